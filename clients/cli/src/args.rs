@@ -5,9 +5,12 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
+use crate::times::{past_version, zoned_version};
+
 const AFTER_HELP: &str = "\
 A STORE is the directory of a store, or a plain SQLite file that has been followed.
 A VERSION is a number, a tag, or a time such as 2026-05-01T12:00:00Z or '2 hours ago'.
+A time must be in the past, and needs a zone unless this machine's zone is UTC.
 The range A..B has the versions after A, up to and including B.
 
 Examples:
@@ -114,7 +117,7 @@ pub enum Command {
     #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
     Backup(Backup),
     /// List the history in a bucket, and its diverged histories
-    #[command(after_help = examples(&["histories s3://backups/app"]))]
+    #[command(after_help = examples(&["histories s3://backups/app", "histories s3://backups/app --acknowledge"]))]
     Histories(Histories),
     /// Restore a store or a plain SQLite file from a bucket or a backup
     #[command(after_help = examples(&["restore s3://backups/app app.db --if-missing", "restore s3://backups/shop shop.maniac --at 2026-05-01T12:00:00Z"]))]
@@ -155,7 +158,7 @@ pub struct Selection {
     #[arg(short, long)]
     pub branch: Option<String>,
     /// An earlier version, which is read-only
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub at: Option<String>,
 }
 
@@ -226,6 +229,9 @@ pub struct Run {
 pub struct Histories {
     /// The URL of a bucket
     pub url: String,
+    /// Keep the diverged histories, but no longer report them as a problem
+    #[arg(long)]
+    pub acknowledge: bool,
     /// The bucket's options, as for maniac_remote
     #[arg(long, value_name = "JSON", value_parser = json_object)]
     pub options: Option<JsonObject>,
@@ -307,10 +313,10 @@ pub struct Log {
     #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = ["insert", "update", "delete", "schema"])]
     pub op: Vec<String>,
     /// Start at this time, or after this version
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub since: Option<String>,
     /// End at this time or version
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = zoned_version)]
     pub until: Option<String>,
     /// Print the oldest first, and then each new version, until interrupted
     #[arg(short, long, conflicts_with_all = ["until", "at"])]
@@ -334,6 +340,7 @@ pub struct Diff {
 #[derive(clap::Args)]
 pub struct Show {
     pub store: PathBuf,
+    #[arg(value_parser = past_version)]
     pub version: String,
     #[command(flatten)]
     pub options: DiffOptions,
@@ -385,7 +392,7 @@ pub struct Branch {
     #[arg(long, value_name = "BRANCH", default_value = "main", requires = "name")]
     pub from: String,
     /// The parent's version at which the new branch starts [default: its head]
-    #[arg(long, value_name = "VERSION", requires = "name")]
+    #[arg(long, value_name = "VERSION", value_parser = past_version, requires = "name")]
     pub at: Option<String>,
     /// Rename the branch
     #[arg(short = 'm', long, value_name = "NEW_NAME", requires = "name", conflicts_with_all = ["from", "at"])]
@@ -401,7 +408,7 @@ pub struct Tag {
     /// The tag to create or delete
     pub name: Option<String>,
     /// The version to tag [default: the head of the branch]
-    #[arg(value_name = "VERSION")]
+    #[arg(value_name = "VERSION", value_parser = past_version)]
     pub at: Option<String>,
     /// The branch of that version [default: main]
     #[arg(short, long, requires = "name")]
@@ -632,8 +639,9 @@ pub struct Restore {
     pub source: String,
     /// A new store if the name ends in .maniac, and otherwise a new plain SQLite file
     pub target: PathBuf,
-    /// An earlier version
-    #[arg(long, value_name = "VERSION")]
+    /// An earlier version: a number, a tag, or a past time with its zone, such as
+    /// 2026-05-01T14:00:00+02:00
+    #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub at: Option<String>,
     /// Do nothing if the target exists
     #[arg(long)]
@@ -680,7 +688,7 @@ pub struct Gc {
 pub struct Erase {
     pub store: PathBuf,
     /// The oldest version, time or tag to keep [default: the newest version]
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub before: Option<String>,
     /// Erase, instead of only showing what would remain
     #[arg(long)]
@@ -776,7 +784,7 @@ pub struct Publish {
     #[serde(default)]
     pub tables: Vec<String>,
     /// Start after a version or an event's position, if the sink has no position
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub after: Option<String>,
     /// When to send all rows: to a new sink, also if its position is lost, at each start, or never
     /// [default: initial]

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::database::lease::LeaseAction;
 use crate::failure::{Failure, Result};
 use crate::signals;
 
@@ -33,7 +34,7 @@ pub enum ToParent {
         url: String,
         options: Option<String>,
         store: PathBuf,
-        action: String,
+        action: LeaseAction,
     },
     /// Asks for the application's start, and returns after it.
     Prepared { is_offline: bool },

@@ -19,6 +19,7 @@ mod signals;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod times;
 mod verify;
 
 use std::io::Write;
@@ -83,6 +84,9 @@ fn load_without_default_log() {
 }
 
 fn run(context: &Context, command: Command) -> Result<ExitCode> {
+    if matches!(command, Command::Run(_) | Command::Inspect(_)) {
+        run::application::protect_key();
+    }
     let outcome = match command {
         Command::Run(args) => return run::run(context, &args).map(ExitCode::from),
         Command::Follow(args) => serve::follow(context, args),

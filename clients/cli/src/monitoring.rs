@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use maniac_base::Kind;
 use maniac_http::{ListenOptions, Request, Response, Server};
@@ -139,12 +139,20 @@ impl StoreReader for SessionTables<'_> {
     }
 }
 
+/// The part of a database's service that a failure concerns.
+#[derive(Clone, Copy, PartialEq)]
+pub enum ServedPart {
+    Store,
+    /// The store works, but is not connected to its bucket.
+    Backup,
+}
+
 /// A store of `maniac serve`, and the error that currently keeps its service from running.
 #[derive(Clone)]
 pub struct ServedStore {
     database: Database,
     is_node: bool,
-    failure: Arc<Mutex<Option<maniac_monitor::Failure>>>,
+    failure: Arc<Mutex<Option<(ServedPart, Failure)>>>,
 }
 
 impl ServedStore {
@@ -154,12 +162,30 @@ impl ServedStore {
             is_node,
             failure: Arc::default(),
         };
-        store.set_failure(Some(Failure::new(Kind::Busy, "the service is starting")));
+        store.set_failure(
+            ServedPart::Store,
+            Failure::new(Kind::Busy, "the service is starting"),
+        );
         store
     }
 
-    pub fn set_failure(&self, failure: Option<Failure>) {
-        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure.map(Into::into);
+    pub fn set_failure(&self, part: ServedPart, failure: Failure) {
+        *self.lock_failure() = Some((part, failure));
+    }
+
+    pub fn clear_failure(&self) {
+        *self.lock_failure() = None;
+    }
+
+    fn failure_of(&self, wanted: ServedPart) -> Option<maniac_monitor::Failure> {
+        match &*self.lock_failure() {
+            Some((part, failure)) if *part == wanted => Some(failure.clone().into()),
+            _ => None,
+        }
+    }
+
+    fn lock_failure(&self) -> MutexGuard<'_, Option<(ServedPart, Failure)>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -198,11 +224,11 @@ impl StoreReader for RequestReader {
     }
 
     fn startup_failure(&self) -> Option<maniac_monitor::Failure> {
-        self.store
-            .failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.store.failure_of(ServedPart::Store)
+    }
+
+    fn backup_failure(&self) -> Option<maniac_monitor::Failure> {
+        self.store.failure_of(ServedPart::Backup)
     }
 }
 

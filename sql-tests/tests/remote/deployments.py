@@ -131,11 +131,12 @@ def the_same_store_resumes():
     copy = Disk()
     shutil.copytree(f"{first.disk.file}.maniac", f"{copy.file}.maniac")
     Instance(disk=copy).logs("waiting for the lease").signal(SIGTERM).exits(130)
-    # The server's clock decides, and not that of the holder.
+    # No clock shows that a lease has expired, because an outage would look the same.
     LEASE.write_text(json.dumps(json.loads(LEASE.read_text()) | {"renewed_ms": 0}))
-    waiting = Instance(disk=copy).logs("waiting for the lease")
     os.utime(LEASE, (0, 0))
-    waiting.started().signal(SIGTERM).exits(0)
+    Instance(disk=copy).logs("waiting for the lease").signal(SIGTERM).exits(130)
+    LEASE.write_text(json.dumps(json.loads(LEASE.read_text()) | {"timeout_ms": 2000}))
+    Instance(disk=copy).logs("waiting for the lease").started().signal(SIGTERM).exits(0)
 
 
 def handovers():

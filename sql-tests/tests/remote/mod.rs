@@ -13,4 +13,5 @@ mod bucket_writers;
 mod buckets;
 mod damaged_backups;
 mod deployments;
+mod ownership;
 mod partial_stores;

@@ -230,13 +230,19 @@ pub static FUNCTIONS: &[Function] = functions! {
     /// Uploads the store as a diverged history of a prefix, and returns a JSON summary.
     _maniac_remote_upload_diverged(url, [options]): Write => remote::upload_diverged;
 
+    /// Uploads the store in place of one root's history, which is kept as replaced or diverged.
+    _maniac_remote_replace(url, root_checksum, kind, [options]): Write => remote::replace_history;
+
+    /// Acknowledges the diverged histories of a prefix, and returns how many were new.
+    _maniac_remote_acknowledge(url, [options]): WriteExternal => remote::acknowledge;
+
     /// Checks the URL and the options of a bucket without a request, and returns the URL.
     _maniac_remote_check(url, [options]): DirectOnly => remote::check;
 
     /// Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.
     _maniac_remote_compare(url, [options]): DirectOnly => remote::compare;
 
-    /// Returns 1 if the last_error of maniac_remote is that another copy has taken over the prefix.
+    /// Returns 1 if the last_error of maniac_remote is that the prefix has another writer, or other commits.
     _maniac_remote_is_fenced(): DirectOnly => remote::is_fenced;
 
     /// Lists the history of a prefix and its diverged histories, as JSON.
@@ -245,7 +251,10 @@ pub static FUNCTIONS: &[Function] = functions! {
     /// Returns 1 if a store's directory was the last writer of a prefix, without opening the store.
     _maniac_remote_last_writer(url, store, [options]): DirectOnly => remote::last_writer;
 
-    /// Acquires, requests or releases the lease of a prefix, and returns its state as JSON.
+    /// Returns 1 if the store's directory has written a prefix's root, even if it was rolled back since.
+    _maniac_remote_is_writer(url, [options]): DirectOnly => remote::is_writer;
+
+    /// Acquires, requests, checks or releases the lease of a prefix, and returns its status as JSON.
     _maniac_remote_lease(url, store, action, [options]): WriteExternal => remote::lease;
 
     /// Checks the settings and the TLS files of a node without starting it.

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_remote::{Bucket, Comparison, Depth, History, Lease, LeaseState};
+use maniac_remote::{
+    Bucket, Comparison, Depth, History, HistoryKind, Lease, LeaseState, LeaseStatus, RootState,
+};
 use maniac_store::{Store, time_text};
 use rusqlite::types::ValueRef;
 use serde_json::json;
@@ -31,30 +33,78 @@ pub fn lease(call: &Call<'_>) -> VfsResult<String> {
     let (url, store, action): (String, String, String) = (call.get(0)?, call.get(1)?, call.get(2)?);
     let store = std::path::absolute(store)
         .map_err(|_| VfsError::input("_maniac_remote_lease needs the path of a store"))?;
-    match action.as_str() {
-        "acquire" | "request" => {
+    let should_continue = call.should_continue();
+    match (action.as_str(), Lease::find(&url, &store)) {
+        ("acquire" | "request", _) => {
             let lease = Lease::open(&url, &call.optional(3)?.unwrap_or_default(), &store)?;
-            lease.acquire(action == "request", &call.should_continue())?;
+            lease.acquire(action == "request", &should_continue)?;
         }
-        "release" => Lease::find(&url, &store).map_or(Ok(()), |lease| lease.release())?,
-        "status" => (),
+        ("release", Some(lease)) => lease.release()?,
+        ("confirm", Some(lease)) => lease.confirm_claim(&should_continue)?,
+        ("check", Some(lease)) => lease.check_root(&should_continue)?,
+        ("release" | "confirm" | "check" | "status", _) => (),
         _ => {
             return Err(VfsError::input(
-                "the action must be 'acquire', 'request', 'status' or 'release'",
+                "the action must be 'acquire', 'request', 'confirm', 'check', 'status' or 'release'",
             ));
         }
     }
-    let state = match Lease::find(&url, &store).map_or(LeaseState::Released, |lease| lease.state())
-    {
+
+    let status =
+        Lease::find(&url, &store).map_or_else(LeaseStatus::default, |lease| lease.status());
+    let lease = match status.lease {
         LeaseState::Released => json!({"state": "released"}),
         LeaseState::Held => json!({"state": "held"}),
         LeaseState::Requested(by) => json!({"state": "requested", "by": by}),
         LeaseState::Shared => json!({"state": "shared"}),
-        LeaseState::Taken(by, timeout) => {
-            json!({"state": "taken", "by": by, "timeout_ms": timeout.as_millis() as u64})
-        }
+        LeaseState::Waiting(by) => json!({"state": "waiting", "by": by}),
+        LeaseState::Taken(by) => json!({"state": "taken", "by": by}),
     };
-    Ok(state.to_string())
+    let root = match status.root {
+        RootState::Unclaimed => "unclaimed",
+        RootState::Own => "own",
+        RootState::Outdated => "outdated",
+        RootState::Foreign => "foreign",
+    };
+    let status = json!({
+        "lease": lease,
+        "root": root,
+        "root_checksum": status.root_checksum.map(checksum_text),
+        "has_lost_writes": status.has_lost_writes,
+    });
+    Ok(status.to_string())
+}
+
+fn checksum_text(checksum: u64) -> String {
+    format!("{checksum:016x}")
+}
+
+pub fn replace_history(call: &Call<'_>) -> VfsResult<String> {
+    let url: String = call.get(0)?;
+    let root_checksum =
+        u64::from_str_radix(&call.get::<String>(1)?, 16).map_err(VfsError::input)?;
+    let kind = match call.get::<String>(2)?.as_str() {
+        "replaced" => HistoryKind::Replaced,
+        "diverged" => HistoryKind::Diverged,
+        _ => return Err(VfsError::input("the kind must be 'replaced' or 'diverged'")),
+    };
+    let options = call.optional(3)?.unwrap_or_default();
+    let should_continue = call.should_continue();
+    let store = call.store()?;
+    maniac_remote::replace_history(
+        &store,
+        &url,
+        &options,
+        root_checksum,
+        kind,
+        &should_continue,
+    )?;
+    Ok(url)
+}
+
+pub fn acknowledge(call: &Call<'_>) -> VfsResult<i64> {
+    let (url, options) = bucket(call)?;
+    Ok(maniac_remote::acknowledge_diverged(&url, &options, &call.should_continue())? as i64)
 }
 
 pub fn check(call: &Call<'_>) -> VfsResult<String> {
@@ -73,6 +123,16 @@ pub fn last_writer(call: &Call<'_>) -> VfsResult<i64> {
     let (url, store): (String, String) = (call.get(0)?, call.get(1)?);
     let bucket = Bucket::open(&url, &call.optional(2)?.unwrap_or_default())?;
     Ok(maniac_remote::is_last_writer(&bucket, Path::new(&store), &call.should_continue())?.into())
+}
+
+pub fn is_writer(call: &Call<'_>) -> VfsResult<bool> {
+    let (url, options) = bucket(call)?;
+    let bucket = Bucket::open(&url, &options)?;
+    Ok(maniac_remote::is_writer(
+        &bucket,
+        call.store()?.path(),
+        &call.should_continue(),
+    )?)
 }
 
 pub fn is_fenced(call: &Call<'_>) -> VfsResult<bool> {
@@ -104,17 +164,18 @@ pub fn upload_diverged(call: &Call<'_>) -> VfsResult<String> {
 
 pub fn histories(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
-    let describe = |History {
-                        url,
-                        kind,
-                        newest,
-                        key_id,
-                    }| {
-        let (version, time) = newest
-            .map(|(version, time_ms)| (version.0, time_text(time_ms)))
-            .unzip();
-        let key_id = key_id.map(|id| format!("{id:016x}"));
-        json!({"url": url, "kind": kind, "version": version, "committed_at": time, "key_id": key_id})
+    let describe = |history: History| {
+        let is_diverged = history.kind == HistoryKind::Diverged;
+        json!({
+            "url": history.url,
+            "kind": history.kind.name(),
+            "version": history.newest.map(|(version, _)| version.0),
+            "committed_at": history.newest.map(|(_, time_ms)| time_text(time_ms)),
+            "oldest_version": history.oldest.map(|version| version.0),
+            "root_checksum": history.root_checksum.map(checksum_text),
+            "key_id": history.key_id.map(|id| format!("{id:016x}")),
+            "acknowledged": is_diverged.then_some(history.is_acknowledged),
+        })
     };
     let all = maniac_remote::histories(&url, &options, &call.should_continue())?;
     Ok(serde_json::Value::from_iter(all.into_iter().map(describe)).to_string())

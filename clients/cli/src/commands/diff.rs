@@ -10,6 +10,7 @@ use crate::failure::{Failure, Result};
 use crate::output::diff_view;
 use crate::output::terminal::{Terminal, width_of};
 use crate::output::text;
+use crate::times;
 
 pub fn diff(context: &Context, args: &Diff) -> Result {
     let session = context.open(
@@ -25,6 +26,8 @@ pub fn diff(context: &Context, args: &Diff) -> Result {
         None if args.from.contains("...") => (&*args.from, ""),
         None => args.from.split_once("..").unwrap_or((&args.from, "")),
     };
+    times::check_unless_branch(&session, range.0)?;
+    times::check_unless_branch(&session, range.1)?;
     print(context, &session, range, &args.options)
 }
 

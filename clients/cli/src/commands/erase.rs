@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::args::Erase;
 use crate::context::{Context, Session};
 use crate::database::bucket_note;
+use crate::database::kept::{self, KeptReason};
 use crate::database::staging::{self, Staging};
 use crate::failure::Result;
 use crate::mirror;
@@ -37,24 +38,24 @@ pub fn run(context: &Context, args: &Erase) -> Result {
             "stop the process that uses it, and delete it",
         ));
     }
-    let kept = format!(
-        "{}.corrupt-*",
-        glob::Pattern::escape(&store.canonicalize()?.to_string_lossy())
-    );
-    remaining.extend(
-        glob::glob(&kept)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|path| item("corrupt store", &path, "delete it")),
-    );
+    for kept in kept::list(&store.canonicalize()?) {
+        let kind = match kept.reason {
+            KeptReason::Corrupt => "corrupt store",
+            KeptReason::Replaced => "replaced store",
+        };
+        remaining.push(item(kind, &kept.path, "delete it"));
+    }
+    let captures = session.records("SELECT file FROM maniac_capture", [])?;
+    let files: Vec<PathBuf> = captures
+        .iter()
+        .map(|row| text(&row["file"]).into())
+        .collect();
+    for kept in files.iter().flat_map(|file| kept::list(file)) {
+        let remedy = "delete it, with its -wal, -shm and -journal";
+        remaining.push(item("replaced file", &kept.path, remedy));
+    }
     if args.yes {
-        let files = session.records("SELECT file FROM maniac_capture", [])?;
-        for target in files
-            .iter()
-            .map(|row| PathBuf::from(text(&row["file"])))
-            .chain([store.to_owned()])
-        {
+        for target in files.into_iter().chain([store.to_owned()]) {
             Staging::discard(&target);
             let left = Some(staging::directory_for(&target)).filter(|path| path.exists());
             remaining.extend(left.map(|path| item("unfinished restore", &path, "delete it")));

@@ -9,6 +9,7 @@ use crate::args::{Branch, Selection, Sql, Tag};
 use crate::context::{Context, Session, is_placeholder, source_name};
 use crate::extensions::{self, IndexGuard};
 use crate::failure::{Failure, Result};
+use crate::times;
 
 pub fn sql(context: &Context, args: Sql) -> Result {
     let script = args
@@ -21,6 +22,7 @@ pub fn sql(context: &Context, args: Sql) -> Result {
         context.open(&args.store, &args.selection)?
     };
     let session = session.with_schema()?;
+    times::report_selection(context, &args.store, &args.selection);
     // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
     // dropping a table deletes the rows of other tables.
     session
@@ -85,6 +87,11 @@ pub fn branch(context: &Context, args: &Branch) -> Result {
             "SELECT maniac_branch_create(?, ?, ?)",
             (name, &args.from, &args.at),
         )?;
+        let fork = Selection {
+            branch: Some(args.from.clone()),
+            at: args.at.clone(),
+        };
+        times::report_selection(context, &args.store, &fork);
         let text = format!(
             "Created branch {name} from version {version} of {}.",
             args.from
@@ -113,6 +120,11 @@ pub fn tag(context: &Context, args: &Tag) -> Result {
             .done(&format!("Deleted tag {name}."), &json!({"tag": name}));
     }
     let version = session.value("SELECT maniac_tag(?, ?)", (name, &args.at))?;
+    let tagged = Selection {
+        branch: args.branch.clone(),
+        at: args.at.clone(),
+    };
+    times::report_selection(context, &args.store, &tagged);
     context.output.done(
         &format!("Tagged version {version} as {name}."),
         &json!({"tag": name, "version": version}),

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::args::{Gc, Store};
 use crate::context::{Context, Session, source_name, utf8};
-use crate::database::bucket_note;
 use crate::database::rebuild::RebuildReport;
+use crate::database::{bucket_note, kept};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::is_node;
 use crate::monitoring::{describe, problems};
@@ -20,7 +20,11 @@ pub fn status(context: &Context, args: &Store) -> Result {
         .join("KEY")
         .exists();
     let rebuilt = RebuildReport::read(database.path());
-    let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "write_locks": described.write_locks, "encrypted": is_encrypted, "rebuilt": rebuilt});
+    let mut kept = kept::list(database.path());
+    if let Some(file) = described.capture["file"].as_str() {
+        kept.extend(kept::list(file.as_ref()));
+    }
+    let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "write_locks": described.write_locks, "encrypted": is_encrypted, "rebuilt": rebuilt, "kept": kept});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns
@@ -67,6 +71,13 @@ pub fn status(context: &Context, args: &Store) -> Result {
         ));
     }
     lines.extend(rebuilt.map(|report| format!("Rebuilt:    {report}")));
+    lines.extend(kept.iter().map(|kept| {
+        format!(
+            "Kept:       {} ({}); delete it when you no longer need it",
+            kept.path.display(),
+            kept.reason.word()
+        )
+    }));
     if let Some(node) = described.local_node() {
         lines.push(format!(
             "Cluster:    node {} of {} members, {}",

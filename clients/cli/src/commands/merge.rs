@@ -7,12 +7,14 @@ use serde_json::{Value, json};
 
 use super::advice;
 use super::undo;
+use crate::args::Selection;
 use crate::args::{Merge, Policy, Reset, Revert, Undo};
 use crate::context::{Context, Session};
 use crate::extensions;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::conflicts::{Conflicts, list_conflicts};
 use crate::output::diff_view;
+use crate::times;
 
 /// The JSON summary has all new ids.
 const MAX_LISTED_IDS: usize = 100;
@@ -268,9 +270,16 @@ impl UndoCommand<'_> {
 }
 
 pub fn reset(context: &Context, args: &Reset) -> Result {
-    let version = context
-        .write(&args.store, args.branch.as_deref())?
-        .value("SELECT maniac_reset(?)", [&args.version])?;
+    let session = context.write(&args.store, args.branch.as_deref())?;
+    times::check_unless_branch(&session, &args.version)?;
+    let version = session.value("SELECT maniac_reset(?)", [&args.version])?;
+    if !times::is_branch(&session, &args.version)? {
+        let target = Selection {
+            branch: args.branch.clone(),
+            at: Some(args.version.clone()),
+        };
+        times::report_selection(context, &args.store, &target);
+    }
     context.output.done(
         &format!("Reset to {}: version {version}.", args.version),
         &json!({"version": version}),

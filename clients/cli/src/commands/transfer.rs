@@ -10,6 +10,7 @@ use crate::context::{Context, Session, is_placeholder, is_url, utf8};
 use crate::context::{committed_version, options_text};
 use crate::failure::{Failure, Result};
 use crate::monitoring::is_node;
+use crate::times;
 
 pub fn import(context: &Context, args: &Import) -> Result {
     let is_new = !args.store.exists() && args.branch.is_none();
@@ -44,6 +45,7 @@ pub fn export(context: &Context, args: &Export) -> Result {
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
     if args.selection.at.is_some() {
         committed_version(&source, utf8(&args.store)?)?;
+        times::report_selection(context, &args.store, &args.selection);
     }
     let bytes = source.value("SELECT maniac_export(?)", [utf8(&args.file)?])?;
     context.output.done(
@@ -106,15 +108,26 @@ fn upload(
 }
 
 pub fn histories(context: &Context, args: &Histories) -> Result {
-    let columns = ["kind", "version", "committed_at", "key_id", "url"]
-        .map(|name| format!("value ->> '{name}' AS {name}"));
+    let session = Session::without_store(context)?;
+    let options = options_text(args.options.as_ref());
+    if args.acknowledge {
+        session.value(
+            "SELECT _maniac_remote_acknowledge(?, ?)",
+            (&args.url, &options),
+        )?;
+    }
+    let columns = [
+        "kind",
+        "version",
+        "committed_at",
+        "key_id",
+        "acknowledged",
+        "url",
+    ]
+    .map(|name| format!("value ->> '{name}' AS {name}"));
     let sql = format!(
         "SELECT {} FROM json_each(_maniac_remote_histories(?, ?))",
         columns.join(", ")
     );
-    Session::without_store(context)?.print(
-        context.output,
-        &sql,
-        (&args.url, options_text(args.options.as_ref())),
-    )
+    session.print(context.output, &sql, (&args.url, &options))
 }

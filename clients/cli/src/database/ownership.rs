@@ -1,33 +1,25 @@
 //! Decides whether a store may write to its prefix, and what becomes of its commits if it may not.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use maniac_base::Kind;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::histories::{History, current_history, replaced_histories};
+use super::lease::{Lease, LeaseAction, LeaseStatus, RootState};
+use super::rebuild::RebuildReport;
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result};
 use crate::link::{PARENT, ToParent};
-use crate::output::service_log::log;
+use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 use crate::stop::Stop;
 
 /// The interval at which an instance that waits reads the lease.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The result of `_maniac_remote_lease`.
-#[derive(Deserialize, PartialEq, Serialize)]
-#[serde(tag = "state", rename_all = "lowercase")]
-pub enum Lease {
-    Released,
-    Held,
-    Requested { by: String },
-    Shared,
-    Taken { by: String, timeout_ms: u64 },
-}
 
 /// The result of `_maniac_remote_compare`.
 #[derive(Clone, Copy, Deserialize, PartialEq)]
@@ -38,6 +30,24 @@ pub enum Comparison {
     Behind,
     Diverged,
     Unrelated,
+}
+
+impl Comparison {
+    /// Returns true if the store has all of the prefix's commits.
+    pub fn continues(self) -> bool {
+        matches!(self, Comparison::Equal | Comparison::Ahead)
+    }
+}
+
+/// The outcome of an attempt to start the uploads.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Connection {
+    Uploading,
+    /// Another instance owns the prefix, which has all commits of this store.
+    StandingBy,
+    /// This instance owns the prefix, but its store has been exchanged for one that lacks commits.
+    /// The prefix's root is still the one that this instance wrote.
+    StoreWasExchanged,
 }
 
 /// The result of `_maniac_remote_upload_diverged`.
@@ -92,34 +102,68 @@ impl Ownership {
         }
     }
 
-    pub fn lease(&self, session: &Session, action: &str) -> Result<Lease> {
-        let parameters = (&self.url, utf8(&self.store)?, action, &self.options);
+    pub fn lease(&self, session: &Session, action: LeaseAction) -> Result<LeaseStatus> {
         if let Some(parent) = PARENT.get() {
-            let (url, options, store) =
-                (self.url.clone(), self.options.clone(), self.store.clone());
-            return parent.call(
-                ToParent::Lease {
-                    url,
-                    options,
-                    store,
-                    action: action.into(),
-                },
-                Duration::MAX,
-            );
+            let call = ToParent::Lease {
+                url: self.url.clone(),
+                options: self.options.clone(),
+                store: self.store.clone(),
+                action,
+            };
+            return parent.call(call, Duration::MAX);
         }
+        let parameters = (&self.url, utf8(&self.store)?, action.word(), &self.options);
         parse(session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)?)
     }
 
-    /// Returns true if the last renewal has found no other holder.
-    pub fn holds_lease(&self) -> bool {
-        let lease = Session::without_key().and_then(|session| self.lease(&session, "status"));
-        matches!(lease, Ok(Lease::Held | Lease::Requested { .. }))
+    /// Returns true if this instance holds the lease, and no other has written to the prefix since
+    /// this one. Fails with `Busy` while that is in doubt.
+    pub fn owns_prefix(&self) -> Result<bool> {
+        let status = self.lease(&Session::without_key()?, LeaseAction::Check)?;
+        match (status.root, status.lease) {
+            (RootState::Unclaimed | RootState::Foreign, _) => Ok(false),
+            (_, Lease::Held | Lease::Requested { .. }) => Ok(true),
+            (_, Lease::Waiting { by }) => Err(self.doubt(&by)),
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns true if the bucket answers, and no longer has all that this instance wrote.
+    pub fn has_lost_writes(&self, session: &Session) -> bool {
+        self.lease(session, LeaseAction::Check).is_ok_and(|status| {
+            status.has_lost_writes
+                || matches!(status.root, RootState::Outdated | RootState::Foreign)
+        })
+    }
+
+    /// Returns true if a store that lacks commits of the prefix is an earlier state of its own
+    /// folder: a copy of it, or the directory that has written those commits itself.
+    pub fn is_put_back(&self, session: &Session) -> Result<bool> {
+        // A copy has the settings of a bucket, but ignores them.
+        let has_bucket = session.value("SELECT count(*) FROM maniac_remote", [])? == 1;
+        if !has_bucket {
+            return Ok(self.store.join("REMOTE").exists());
+        }
+        let parameters = (&self.url, &self.options);
+        Ok(session.value("SELECT _maniac_remote_is_writer(?, ?)", parameters)? == 1)
+    }
+
+    /// Returns true if a history that the prefix had before has all commits of the store.
+    pub fn is_in_replaced_history(&self, session: &Session) -> Result<bool> {
+        for history in replaced_histories(session, &self.url, self.options.as_deref())? {
+            let parameters = (&history.url, &self.options);
+            let comparison = session.value("SELECT _maniac_remote_compare(?, ?)", parameters)?;
+            if matches!(parse(comparison)?, Comparison::Equal | Comparison::Behind) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Releases the lease, and logs a failure.
     pub fn release(&self) {
         if let Err(failure) =
-            Stop::default().enter(|| self.lease(&Session::without_key()?, "release"))
+            Stop::default().enter(|| self.lease(&Session::without_key()?, LeaseAction::Release))
         {
             log(
                 &self.context,
@@ -143,12 +187,33 @@ impl Ownership {
                 (&self.url, &self.options),
             )?)
         };
-        match compare() {
+        let comparison = match compare() {
             Err(failure) if failure.is(Kind::Corrupt) => {
-                self.verify(session).and_then(|()| compare())
+                self.verify(session)?;
+                compare()?
             }
-            comparison => comparison,
+            comparison => comparison?,
+        };
+        if comparison == Comparison::Unrelated && self.root_to_replace(session)?.is_some() {
+            return Ok(Comparison::Ahead);
         }
+        Ok(comparison)
+    }
+
+    /// Returns the prefix's own history, if that has a version.
+    pub fn current_history(&self, session: &Session) -> Result<Option<History>> {
+        current_history(session, &self.url, self.options.as_deref())
+    }
+
+    /// Returns the checksum of the prefix's root, if the store was rebuilt to replace that root.
+    fn root_to_replace(&self, session: &Session) -> Result<Option<String>> {
+        let report = RebuildReport::read(&self.store);
+        let Some(expected) = report.and_then(|report| report.replaces_root) else {
+            return Ok(None);
+        };
+        let current = self.current_history(session)?;
+        let root_checksum = current.and_then(|history| history.root_checksum);
+        Ok(root_checksum.filter(|checksum| *checksum == expected))
     }
 
     pub fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
@@ -160,62 +225,130 @@ impl Ownership {
 
     /// Makes the store the prefix's writer, which fences the previous one.
     pub fn claim(&self, session: &Session) -> Result {
-        session
-            .value("SELECT maniac_remote(?, ?)", (&self.url, &self.options))
-            .map(drop)
+        match self.root_to_replace(session)? {
+            Some(root_checksum) => self.replace_history(session, &root_checksum, "replaced"),
+            None => {
+                session.value("SELECT maniac_remote(?, ?)", (&self.url, &self.options))?;
+                self.lease(session, LeaseAction::Confirm).map(drop)
+            }
+        }
+    }
+
+    /// Uploads the store in place of one root's history, which is kept as a history of this `kind`.
+    fn replace_history(&self, session: &Session, root_checksum: &str, kind: &str) -> Result {
+        let parameters = (&self.url, root_checksum, kind, &self.options);
+        session.value("SELECT _maniac_remote_replace(?, ?, ?, ?)", parameters)?;
+        let message = format!(
+            "the history was replaced by that of {}, so mirrors and publishers need a resync. The \
+             earlier one is kept as a {kind} history: see `maniac histories {}`",
+            self.store.display(),
+            self.url
+        );
+        log(&self.context, "warning", &self.url, &message);
+        self.lease(session, LeaseAction::Confirm).map(drop)
+    }
+
+    /// Makes a store that was exchanged the prefix's history. This is for a store that the
+    /// application writes to directly, and that therefore cannot be rebuilt.
+    pub fn adopt_store(&self, session: &Session) -> Result {
+        let status = self.lease(session, LeaseAction::Check)?;
+        match (status.root, status.root_checksum) {
+            (RootState::Own | RootState::Outdated, Some(root_checksum)) => {
+                self.replace_history(session, &root_checksum, "diverged")
+            }
+            _ => Err(Failure::new(
+                Kind::Busy,
+                format!("{} has changed during the comparison", self.url),
+            )),
+        }
     }
 
     /// Takes the lease, and starts the uploads. Fails with `Busy` or `Stale` if the service shall
     /// stand by and call again. Each call uploads a diverged store as a diverged history.
-    pub fn connect(&mut self, session: &Session) -> Result {
-        let (version, is_first) = (
-            session.value("SELECT latest_version FROM maniac_store", [])?,
-            self.compared.is_none(),
-        );
+    pub fn connect(&mut self, session: &Session) -> Result<Connection> {
+        let is_first = self.compared.is_none();
+        let has_claimed = self.lease(session, LeaseAction::Status)?.root != RootState::Unclaimed;
+        let version = session.value("SELECT latest_version FROM maniac_store", [])?;
         let comparison = match &self.compared {
-            Some((compared, comparison)) if *compared == version => *comparison,
+            Some((compared, comparison)) if *compared == version && !has_claimed => *comparison,
             _ => self.compare(session)?,
         };
         self.compared = Some((version, comparison));
-        if comparison == Comparison::Behind {
-            self.lease(session, "release")?;
-            let message = format!(
-                "standing by: {} has newer commits than this copy. To continue here, stop the application, and \
-                 start it with `maniac run`",
-                self.url
-            );
-            return Err(Failure::new(Kind::Stale, message));
-        } else if matches!(comparison, Comparison::Diverged | Comparison::Unrelated) {
-            // Without another instance, this is a mistake in the setup and not an overlap.
-            let is_mistake = is_first && self.lease(session, "acquire")? == Lease::Held;
-            self.lease(session, "release")?;
-            let failure = self.refusal(comparison, &self.upload_diverged(session)?);
-            return Err(if is_mistake {
-                failure
-            } else {
-                Failure::new(Kind::Stale, failure.message)
-            });
-        } else if let Lease::Taken { by, .. } = self.lease(session, "acquire")? {
-            return Err(Failure::new(
-                Kind::Busy,
-                format!("standing by: {by} holds the lease of {}", self.url),
-            ));
+
+        if !comparison.continues() {
+            // The root is read after the comparison, so that it covers all that was compared.
+            return match self.lease(session, LeaseAction::Check)?.root {
+                RootState::Own => {
+                    self.require_lease(session)?;
+                    Ok(Connection::StoreWasExchanged)
+                }
+                // The bucket went back to before the store's log begins, or to another history.
+                RootState::Outdated => {
+                    self.require_lease(session)?;
+                    self.adopt_store(session)?;
+                    Ok(Connection::Uploading)
+                }
+                RootState::Unclaimed | RootState::Foreign => {
+                    Err(self.give_up(session, comparison, is_first && !has_claimed)?)
+                }
+            };
         }
+
+        self.require_lease(session)?;
         // The previous owner may have uploaded since the comparison.
         self.compared = Some((Value::Null, comparison));
         let has_uploaded = session.value("SELECT max(version) > 0 FROM maniac_remote", [])? == 1;
         match self.claim(session) {
             Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => {
-                self.connect(session)
+                return self.connect(session);
             }
-            claimed => claimed.and_then(|()| {
-                if has_uploaded {
-                    self.verify(session)
-                } else {
-                    Ok(())
-                }
-            }),
+            claimed => claimed?,
         }
+        if has_uploaded {
+            self.verify(session)?;
+        }
+        Ok(Connection::Uploading)
+    }
+
+    /// Tries to take the lease, and fails with `Busy` if it names another instance.
+    fn require_lease(&self, session: &Session) -> Result {
+        let status = self.lease(session, LeaseAction::Acquire)?;
+        match status.lease {
+            Lease::Waiting { by } if status.root != RootState::Unclaimed => Err(self.doubt(&by)),
+            Lease::Waiting { by } | Lease::Taken { by } => Err(Failure::new(
+                Kind::Busy,
+                format!("standing by: {by} holds the lease of {}", self.url),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Releases the lease, because another instance has written commits that the store lacks.
+    /// Uploads the store's own commits as a diverged history, and returns the error to report.
+    fn give_up(
+        &self,
+        session: &Session,
+        comparison: Comparison,
+        is_first: bool,
+    ) -> Result<Failure> {
+        if comparison == Comparison::Behind {
+            self.lease(session, LeaseAction::Release)?;
+            let message = format!(
+                "standing by: {} has newer commits than this copy. To continue here, stop the application, and \
+                 start it with `maniac run`",
+                self.url
+            );
+            return Ok(Failure::new(Kind::Stale, message));
+        }
+        // Without another instance, this is a mistake in the setup and not an overlap.
+        let is_mistake =
+            is_first && self.lease(session, LeaseAction::Acquire)?.lease == Lease::Held;
+        self.lease(session, LeaseAction::Release)?;
+        let failure = self.refusal(comparison, &self.upload_diverged(session)?);
+        if is_mistake {
+            return Ok(failure);
+        }
+        Ok(Failure::new(Kind::Stale, failure.message))
     }
 
     /// Verifies the bucket if the store uploads there, and logs the outcome. The status shows a
@@ -241,18 +374,41 @@ impl Ownership {
 
     /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.
     pub fn check(&self, session: &Session, remote: &Value) -> Result {
-        let lease = match self.lease(session, "status")? {
+        let mut status = self.lease(session, LeaseAction::Status)?;
+        if status.lease == Lease::Shared {
             // This makes no request while the other process lives.
-            Lease::Shared => self.lease(session, "acquire")?,
-            lease => lease,
-        };
-        match (lease, remote["last_error"].as_str()) {
-            (Lease::Taken { by, .. }, _) => Err(self.loss(&by)),
-            (_, Some(error)) if session.value("SELECT _maniac_remote_is_fenced()", [])? == 1 => {
-                Err(Failure::new(Kind::Stale, error))
+            status = self.lease(session, LeaseAction::Acquire)?;
+        }
+        match (status.lease, status.root) {
+            (Lease::Taken { by }, _) => return Err(self.loss(&by)),
+            (Lease::Waiting { by }, _) => return Err(self.doubt(&by)),
+            (_, RootState::Outdated) => {
+                let message = format!(
+                    "the root of {} is missing, unreadable or older than the last upload",
+                    self.url
+                );
+                return Err(Failure::new(Kind::Unavailable, message));
+            }
+            (_, RootState::Foreign) => {
+                let message = format!("the root of {} has another writer", self.url);
+                return Err(Failure::new(Kind::Busy, message));
+            }
+            _ if status.has_lost_writes => {
+                let message = format!("{} has lost its lease, and perhaps other objects", self.url);
+                return Err(Failure::new(Kind::Unavailable, message));
+            }
+            _ => {}
+        }
+        match remote["last_error"].as_str() {
+            Some(_) if session.value("SELECT _maniac_remote_is_fenced()", [])? == 1 => {
+                let message = format!(
+                    "{} does not have the root that this store wrote last",
+                    self.url
+                );
+                Err(Failure::new(Kind::Busy, message))
             }
             // With corrupt settings, no upload starts, and so none reports an error.
-            (_, None) if remote["lag_versions"].as_u64() > Some(0) => {
+            None if remote["lag_versions"].as_u64() > Some(0) => {
                 match session.value("SELECT maniac_wait_remote(0, '0 seconds')", []) {
                     Err(failure) if failure.is(Kind::Input) => {
                         Err(Failure::new(Kind::Unavailable, failure.message))
@@ -268,42 +424,51 @@ impl Ownership {
         Failure::new(Kind::Stale, format!("{by} has taken over {}", self.url))
     }
 
-    /// Takes the lease if it is released or expires within its timeout, and the store could use it.
-    pub fn wait_for_lease(&self, session: &Session) -> Result {
-        let mut since = None::<Instant>;
+    fn doubt(&self, by: &str) -> Failure {
+        let message = format!(
+            "the lease of {} names {by}, which has not renewed it yet. This instance takes it back \
+             unless that happens within the lease's timeout",
+            self.url
+        );
+        Failure::new(Kind::Busy, message)
+    }
+
+    /// Waits until the lease is free, or its holder has renewed it. Returns at once unless the store
+    /// has commits that it could upload with the lease.
+    fn wait_for_lease(&self, session: &Session) -> Result {
         if self.compare(session)? != Comparison::Ahead {
             return Ok(());
         }
-        while let Lease::Taken { by, timeout_ms } = self.lease(session, "acquire")? {
-            if since.is_none() {
-                log(
-                    &self.context,
-                    "info",
-                    &self.url,
-                    &format!("waiting for the lease of {by}"),
-                );
-            }
-            if since.get_or_insert_with(Instant::now).elapsed()
-                > Duration::from_millis(timeout_ms) + POLL_INTERVAL
-            {
-                break;
-            }
+        let mut waits = ProblemLog::new(&self.context, self.url.clone());
+        while let Lease::Waiting { by } = self.lease(session, LeaseAction::Acquire)?.lease {
+            waits.waiting(format!("waiting for the lease of {by}"));
             signals::sleep(POLL_INTERVAL)?;
         }
         Ok(())
     }
 
-    /// Connects before an exit. Returns false if the store stands by and has nothing to upload.
-    /// Commits that the prefix rejects are uploaded as a diverged history, and are an error.
-    pub fn connect_finally(&mut self, session: &Session) -> Result<bool> {
-        let Err(failure) = self.connect(session) else {
-            return Ok(true);
+    /// Connects before an exit. Commits that the prefix rejects are uploaded as a diverged history,
+    /// and are an error.
+    pub fn connect_finally(&mut self, session: &Session) -> Result<Connection> {
+        let mut connected = self.connect(session);
+        if connected
+            .as_ref()
+            .is_err_and(|failure| failure.is(Kind::Busy))
+        {
+            self.wait_for_lease(session)?;
+            connected = self.connect(session);
+        }
+        let Err(failure) = connected else {
+            return connected;
         };
         let stands_by = failure.is(Kind::Busy) || failure.is(Kind::Stale);
         if stands_by || failure.is(Kind::Corrupt) {
             self.rescue(session)?;
         }
-        if stands_by { Ok(false) } else { Err(failure) }
+        if stands_by {
+            return Ok(Connection::StandingBy);
+        }
+        Err(failure)
     }
 
     /// Uploads the store as a diverged history and fails, unless the prefix has all its commits.

@@ -8,12 +8,14 @@ use maniac_disk::Disk;
 use maniac_disk::os::{Os, hand_over};
 use serde_json::Value;
 
+use super::histories::replaced_histories;
 use super::staging::{STORE, Staging};
 use crate::args::{Restore, Selection};
 use crate::context::{Context, Session, utf8};
 use crate::context::{committed_version, options_text};
 use crate::failure::{Failure, Result, at_path};
 use crate::output::service_log::log;
+use crate::times;
 
 /// Restores a plain file from a bucket, and makes `store` able to continue the bucket's history.
 /// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
@@ -117,7 +119,27 @@ impl Bucket<'_> {
             at,
             options_text(self.args.options.as_ref()),
         );
-        Session::without_store(self.context)?.value("SELECT maniac_restore(?, ?, ?, ?)", parameters)
+        let session = Session::without_store(self.context)?;
+        let version = match session.value("SELECT maniac_restore(?, ?, ?, ?)", parameters) {
+            Err(failure) if at.is_some() && failure.is(Kind::NotFound) => {
+                return Err(self.with_replaced_histories(&session, failure));
+            }
+            version => version?,
+        };
+        if let (Some(at), Some(version)) = (at, version.as_i64()) {
+            times::report_restore(self.context, &self.args.source, at, directory, version);
+        }
+        Ok(version)
+    }
+
+    /// Names the histories that may have a version which the current one lacks.
+    fn with_replaced_histories(&self, session: &Session, mut failure: Failure) -> Failure {
+        let options = options_text(self.args.options.as_ref());
+        let histories = replaced_histories(session, &self.args.source, options.as_deref());
+        for history in histories.unwrap_or_default() {
+            failure.message += &format!(". An earlier history is in {}", history.url);
+        }
+        failure
     }
 
     fn compare(&self, store: &Path) -> Result<Value> {
@@ -236,10 +258,26 @@ impl<'a> StagedFile<'a> {
             session.map_err(not_empty)?
         };
         let version = committed_version(&session, source)?;
+        times::report_selection(self.context, store, &selection);
+        self.warn_if_corrupt(&session, &version, source)?;
         session
             .value("SELECT maniac_export(?)", [utf8(&self.path)?])
             .map_err(not_empty)?;
         Ok(version)
+    }
+
+    /// A capture records a corrupt file too, and tags the version before it.
+    fn warn_if_corrupt(&self, session: &Session, version: &Value, source: &str) -> Result {
+        const SQL: &str =
+            "SELECT max(name) FROM maniac_tags WHERE name GLOB 'last-sound-*' AND version < ?";
+        if let Some(tag) = session.value(SQL, [version.as_i64()])?.as_str() {
+            let message = format!(
+                "version {version} may be corrupt, because the file became corrupt after the tag {tag}. \
+                 To get that version, restore with `--at {tag}`"
+            );
+            log(self.context, "warning", source, &message);
+        }
+        Ok(())
     }
 
     pub fn publish(&self) -> Result {

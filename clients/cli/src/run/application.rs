@@ -47,6 +47,7 @@ impl Watchdog {
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", &script])
+            .env_clear()
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -59,6 +60,17 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         // This fails if the shell has ended.
         let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Keeps other processes of the same user from reading `MANIAC_KEY` in this process's environment
+/// or memory. That also prevents core dumps, so it is done only if the variable is set.
+pub fn protect_key() {
+    #[cfg(target_os = "linux")]
+    if env::var_os("MANIAC_KEY").is_some() {
+        use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+        // A sandbox may refuse the call, which must not keep the application from starting.
+        let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
     }
 }
 

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::context::{Context, Session};
-use crate::database::ownership::{Lease, Ownership};
+use crate::database::lease::{Lease, LeaseAction, LeaseStatus};
+use crate::database::ownership::Ownership;
 use crate::failure::{Failure, Result};
 use crate::signals;
 
@@ -31,8 +32,8 @@ impl Leases {
         url: String,
         options: Option<String>,
         store: PathBuf,
-        action: &str,
-    ) -> Result<Lease> {
+        action: LeaseAction,
+    ) -> Result<LeaseStatus> {
         let mut all = self.all();
         signals::check()?;
         let known = all
@@ -45,7 +46,7 @@ impl Leases {
             new
         });
         drop(all);
-        if action == "release" {
+        if action == LeaseAction::Release {
             self.loss.get_or_init(|| ownership.loss("another instance"));
         }
         ownership.lease(&Session::without_key()?, action)
@@ -55,11 +56,13 @@ impl Leases {
     pub fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
         let mut request = None;
         for ownership in self.all().iter() {
-            match ownership.lease(session, "status")? {
+            match ownership.lease(session, LeaseAction::Status)?.lease {
                 // After a start during an outage, the lease has yet to be taken.
                 Lease::Held | Lease::Released => (),
+                // The lease may be an old one that the bucket has gone back to, which proves nothing.
+                Lease::Waiting { .. } => (),
                 Lease::Requested { by } => request = Some((ownership.url.clone(), by)),
-                Lease::Taken { by, .. } => return Err(ownership.loss(&by)),
+                Lease::Taken { by } => return Err(ownership.loss(&by)),
                 Lease::Shared => return Err(ownership.loss("another instance")),
             }
         }

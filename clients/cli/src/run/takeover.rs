@@ -4,7 +4,7 @@
 //!   probe --> check the key --> lease --> keep or replace the store --> fence --> write the file
 //! ```
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs, io};
@@ -14,9 +14,12 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::args::Restore;
-use crate::context::{Context, Session, read_key, utf8};
-use crate::database::ownership::{Comparison, Lease, Ownership, POLL_INTERVAL};
-use crate::database::rebuild::Rebuilder;
+use crate::context::{Context, Session, read_key};
+use crate::database::histories::History;
+use crate::database::kept::{FILE_SUFFIXES, keep_file, with_suffix};
+use crate::database::lease::{Lease, LeaseAction};
+use crate::database::ownership::{Comparison, Ownership, POLL_INTERVAL};
+use crate::database::rebuild::{MAX_REBUILDS, Rebuilder};
 use crate::database::restore::{rename, restore_and_follow, stage_store, sync_parent};
 use crate::database::settings::DatabaseSettings;
 use crate::database::staging::{STORE, Staging};
@@ -36,6 +39,18 @@ pub struct Takeover {
     context: Context,
     file: Option<PathBuf>,
     rebuilder: Option<RefCell<Rebuilder>>,
+    /// True if another instance has been seen to own the prefix while this one waited.
+    has_seen_owner: Cell<bool>,
+}
+
+/// What becomes of the local store and file at a start.
+enum LocalCopy {
+    /// They continue the prefix's history.
+    Continues,
+    /// They are replaced. The bucket can restore the file as it is.
+    IsInBucket,
+    /// They are replaced, and the file is kept.
+    MayBeUnique,
 }
 
 impl Takeover {
@@ -58,6 +73,7 @@ impl Takeover {
             context,
             file,
             rebuilder,
+            has_seen_owner: Cell::new(false),
         }))
     }
 
@@ -87,10 +103,12 @@ impl Takeover {
                 // Finding another process on the same store needs no request.
                 loop {
                     match self.within(POLL_INTERVAL, |session| {
-                        self.ownership.lease(session, "acquire")
+                        Ok(self.ownership.lease(session, LeaseAction::Acquire)?.lease)
                     }) {
                         Ok(Lease::Shared) => signals::sleep(POLL_INTERVAL)?,
-                        Ok(Lease::Taken { .. }) => return self.probe(session, false),
+                        Ok(Lease::Waiting { .. } | Lease::Taken { .. }) => {
+                            return self.probe(session, false);
+                        }
                         _ => break,
                     }
                 }
@@ -168,7 +186,7 @@ impl Takeover {
         };
         self.retry(|| match (compare()?, &self.rebuilder) {
             (Some(true), _) if is_handover => self.stage().map(drop),
-            (None, Some(rebuilder)) => rebuilder.borrow_mut().stage(|| false).map(drop),
+            (None, Some(rebuilder)) => rebuilder.borrow_mut().stage(|| Ok(false)).map(drop),
             _ => Ok(()),
         })
         .map_err(|failure| self.with_advice(failure))?;
@@ -195,17 +213,22 @@ impl Takeover {
                 ));
                 Ok(None)
             }
+            Err(failure) if failure == self.put_back() => {
+                rebuilder.require(&failure.message);
+                Ok(None)
+            }
             Err(failure) if rebuilder.explains_failure(&failure, blames_bucket)? => Ok(None),
             outcome => outcome.map(Some),
         }
     }
 
     /// Returns true if the prefix has commits that this disk lacks.
-    fn check_local_copy(&self, given: Value, current: Option<Value>) -> Result<bool> {
+    fn check_local_copy(&self, given: Option<String>, current: Option<History>) -> Result<bool> {
         let url = &self.ownership.url;
         if self.has_store() {
             let store = self.open()?;
             return match self.ownership.compare(&store)? {
+                Comparison::Unrelated if self.ownership.is_in_replaced_history(&store)? => Ok(true),
                 Comparison::Unrelated => Err(self.unrelated()),
                 comparison => Ok(matches!(
                     comparison,
@@ -213,13 +236,14 @@ impl Takeover {
                 )),
             };
         }
-        let describe = |id: &Value| {
-            id.as_str()
-                .map_or("no key".to_owned(), |id| format!("the key {id}"))
+        let describe = |id: &Option<String>| match id {
+            Some(id) => format!("the key {id}"),
+            None => "no key".to_owned(),
         };
         match current {
-            Some(ref current) if current["key_id"] != given => {
-                let (needed, given) = (describe(&current["key_id"]), describe(&given));
+            Some(ref current) if current.key_id != given => {
+                let needed = describe(&current.key_id);
+                let given = describe(&given);
                 let message = format!(
                     "{url} was written with {needed}, but this instance has {given}: check --keyfile, MANIAC_KEY and MANIAC_KEYFILE"
                 );
@@ -280,15 +304,19 @@ impl Takeover {
     /// Waits for the lease. If it `asks`, an owner that is `maniac run` hands it over.
     pub fn acquire(&self, session: &Session, asks: bool) -> Result {
         let (action, interval) = if asks {
-            ("request", HANDOVER_INTERVAL)
+            (LeaseAction::Request, HANDOVER_INTERVAL)
         } else {
-            ("acquire", POLL_INTERVAL)
+            (LeaseAction::Acquire, POLL_INTERVAL)
         };
         let mut logged = String::new();
         loop {
-            let holder = match self.retry(|| self.ownership.lease(session, action))? {
+            let holder = match self.retry(|| self.ownership.lease(session, action))?.lease {
                 Lease::Held | Lease::Requested { .. } => return Ok(()),
-                Lease::Taken { by, .. } => by,
+                Lease::Waiting { by } => by,
+                Lease::Taken { by } => {
+                    self.has_seen_owner.set(true);
+                    by
+                }
                 Lease::Shared | Lease::Released => "another process on the same store".to_owned(),
             };
             if holder != logged {
@@ -303,14 +331,19 @@ impl Takeover {
     pub fn restore(&self, session: &Session) -> Result {
         let restored = self.retry(|| {
             self.acquire(session, false)?;
-            if let (None, Some(rebuilder)) = (
-                self.unless_defective(false, || self.claim(session))?,
-                &self.rebuilder,
-            ) {
-                rebuilder.borrow_mut().rebuild(|| false)?;
-                self.claim(session)?;
+            let Some(rebuilder) = &self.rebuilder else {
+                return self.claim(session);
+            };
+            for _ in 0..MAX_REBUILDS {
+                if self
+                    .unless_defective(false, || self.claim(session))?
+                    .is_some()
+                {
+                    return Ok(());
+                }
+                rebuilder.borrow_mut().rebuild(|| Ok(false))?;
             }
-            Ok(())
+            self.claim(session)
         });
         restored
             .and_then(|()| self.write_file())
@@ -344,7 +377,12 @@ impl Takeover {
     }
 
     fn update_store(&self, session: &Session) -> Result {
-        if self.has_store() && !self.is_superseded()? {
+        let local_copy = if self.has_store() {
+            self.judge_local_copy()?
+        } else {
+            LocalCopy::IsInBucket
+        };
+        if matches!(local_copy, LocalCopy::Continues) {
             return Ok(());
         }
         let store = &self.ownership.store;
@@ -371,9 +409,18 @@ impl Takeover {
         let version = self.context.read_store(&new)?.head()?;
         self.log("info", &format!("restored version {version}"));
         if let Some(file) = self.file.as_ref().filter(|_| self.has_store()) {
+            if matches!(local_copy, LocalCopy::MayBeUnique) && self.existing_file().is_some() {
+                let kept = keep_file(file)?;
+                let message = format!(
+                    "{} may have rows that the bucket's history lacks, so it is kept as {}",
+                    file.display(),
+                    kept.display()
+                );
+                self.log("warning", &message);
+            }
             // The file goes first, because without its WAL it would look like a change.
-            for suffix in ["", "-wal", "-shm", "-journal"] {
-                remove_durably(format!("{}{suffix}", utf8(file)?).as_ref())?;
+            for suffix in FILE_SUFFIXES {
+                remove_durably(&with_suffix(file, suffix))?;
             }
         }
         if self.has_store() {
@@ -382,8 +429,9 @@ impl Takeover {
         rename(&new, store)
     }
 
-    /// Returns true if the store cannot continue the prefix, and the bucket has all local commits.
-    fn is_superseded(&self) -> Result<bool> {
+    /// Records the file, and compares the store with the prefix. Fails unless the store continues the
+    /// prefix, or the bucket has received all of its commits.
+    fn judge_local_copy(&self) -> Result<LocalCopy> {
         let store = self.open()?;
         let before = store.head()?;
         let recorded = self
@@ -391,7 +439,7 @@ impl Takeover {
             .map(|file| store.follow(file))
             .transpose();
         let comparison = self.ownership.compare(&store)?;
-        let continues = matches!(comparison, Comparison::Equal | Comparison::Ahead);
+        let continues = comparison.continues();
         let recorded = match recorded {
             // The application may have enough space, and the capture resumes when it has too.
             Err(failure) if continues && failure.is(Kind::Full) => None,
@@ -407,9 +455,14 @@ impl Takeover {
             self.log("warning", &message);
         }
         match comparison {
-            Comparison::Equal | Comparison::Ahead => Ok(false),
-            Comparison::Behind => Ok(true),
-            Comparison::Unrelated => Err(self.unrelated()),
+            Comparison::Equal | Comparison::Ahead => Ok(LocalCopy::Continues),
+            Comparison::Unrelated if !self.ownership.is_in_replaced_history(&store)? => {
+                Err(self.unrelated())
+            }
+            _ if self.may_be_put_back(&store)? => Err(self.put_back()),
+            // The history that has the file's commits will expire.
+            Comparison::Unrelated => Ok(LocalCopy::MayBeUnique),
+            Comparison::Behind => self.judge_older_copy(&store),
             Comparison::Diverged => {
                 let diverged = self.ownership.upload_diverged(&store)?;
                 let refusal = self
@@ -423,9 +476,41 @@ impl Takeover {
                     ));
                 }
                 self.log("error", &refusal);
-                Ok(true)
+                Ok(LocalCopy::MayBeUnique)
             }
         }
+    }
+
+    /// Returns true if the file and its store are an earlier state of their folder. Only the operator
+    /// knows whether that is meant to undo later commits, unless this instance was a standby.
+    fn may_be_put_back(&self, store: &Session) -> Result<bool> {
+        Ok(self.existing_file().is_some()
+            && !self.has_seen_owner.get()
+            && self.ownership.is_put_back(store)?)
+    }
+
+    fn put_back(&self) -> Failure {
+        let message = format!(
+            "{} was copied or put back, and lacks commits of {}",
+            self.ownership.store.display(),
+            self.ownership.url
+        );
+        Failure::new(Kind::Stale, message)
+    }
+
+    /// The bucket has received the store's version, but its retention may have dropped it since.
+    fn judge_older_copy(&self, store: &Session) -> Result<LocalCopy> {
+        let version = store.head()?;
+        let current = self.current_history(store)?;
+        let oldest = current.and_then(|history| history.oldest_version);
+        if oldest.is_none_or(|oldest| oldest > version) {
+            return Ok(LocalCopy::MayBeUnique);
+        }
+        let message = format!(
+            "the bucket has newer commits than the local version {version}, which `maniac restore --at {version}` restores"
+        );
+        self.log("info", &message);
+        Ok(LocalCopy::IsInBucket)
     }
 
     /// Exports the file from the store, unless it exists or the store has no transaction.
@@ -441,17 +526,11 @@ impl Takeover {
         restore_and_follow(&self.context, &self.ownership.store, file)
     }
 
-    /// Returns the row of `maniac histories` for the prefix itself, if that has a version.
-    fn current_history(&self, session: &Session) -> Result<Option<Value>> {
-        let Ownership { url, options, .. } = &self.ownership;
-        let histories = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
-        Ok(histories
-            .get(0)
-            .filter(|history| history["kind"] == "current" && !history["version"].is_null())
-            .cloned())
+    fn current_history(&self, session: &Session) -> Result<Option<History>> {
+        self.ownership.current_history(session)
     }
 
-    fn key_id(&self, session: &Session) -> Result<Value> {
+    fn key_id(&self, session: &Session) -> Result<Option<String>> {
         let key = match (
             &self.context.keyfile,
             env::var_os("MANIAC_KEY"),
@@ -460,10 +539,11 @@ impl Takeover {
             (Some(path), ..) => read_key(path)?,
             (_, Some(key), _) => key.into_encoded_bytes(),
             (.., Some(path)) => read_key(path.as_ref())?,
-            _ => return Ok(Value::Null),
+            _ => return Ok(None),
         };
         let id = session.value("SELECT maniac_key(?)", [key])?;
-        session.value("SELECT maniac_key(NULL)", []).and(Ok(id))
+        session.value("SELECT maniac_key(NULL)", [])?;
+        Ok(id.as_str().map(str::to_owned))
     }
 
     fn has_store(&self) -> bool {

@@ -63,7 +63,7 @@ impl WorkerProcess {
                 store,
                 action,
             } => Ok(json!(
-                stop.enter(|| leases.perform(url, options, store, &action))?
+                stop.enter(|| leases.perform(url, options, store, action))?
             )),
             ToParent::Prepared { is_offline } => {
                 let (started, start) = mpsc::channel();

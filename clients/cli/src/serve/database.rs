@@ -13,16 +13,17 @@ use serde_json::Value;
 use super::supervisor::Supervised;
 use crate::context::{Context, Session};
 use crate::database::bucket_note;
-use crate::database::ownership::{Comparison, Ownership};
-use crate::database::rebuild::Rebuilder;
+use crate::database::ownership::{Comparison, Connection, Ownership};
+use crate::database::rebuild::{MAX_REBUILDS, Rebuilder};
 use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
-use crate::monitoring::{ServedStore, is_node, location};
+use crate::monitoring::{ServedPart, ServedStore, is_node, location};
 use crate::monitoring::{describe, problems};
 use crate::output::service_log::{ProblemLog, log};
 
 /// The interval of the messages while a store takes long to close.
 const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
+const NO_ANSWER: &str = "the bucket has not answered";
 
 /// Records and uploads the file's current state, and returns its version.
 pub fn run_once(service: &DatabaseSettings, context: &Context) -> Result<i64> {
@@ -43,8 +44,7 @@ fn upload_once(
         .and_then(|()| service.configure(&session));
     let connect = |ownership: &mut Ownership| {
         check_history(&session, ownership, rebuilder)?;
-        ownership.wait_for_lease(&session)?;
-        ownership.connect_finally(&session)
+        Ok(ownership.connect_finally(&session)? == Connection::Uploading)
     };
     let uploads = match started.and_then(|()| ownership.as_mut().map_or(Ok(true), connect)) {
         Err(failure) if is_new => {
@@ -120,18 +120,23 @@ impl DatabaseService {
             Some(ownership) => ownership.forget_comparison(),
             None => self.ownership = self.service.ownership(&self.context)?,
         }
-        rebuilder.rebuild(|| self.ownership.as_ref().is_some_and(Ownership::holds_lease))
+        rebuilder.rebuild(|| {
+            self.ownership
+                .as_ref()
+                .map_or(Ok(false), Ownership::owns_prefix)
+        })
     }
 
     /// Runs a step. If it fails because of the store, it runs again with a rebuilt one.
     fn with_rebuild<T>(&mut self, step: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
         self.rebuild_if_needed()?;
-        match step(self) {
-            Err(failure) if self.is_store_at_fault(&failure)? => {
-                self.rebuild_if_needed().and_then(|()| step(self))
+        for _ in 0..MAX_REBUILDS {
+            match step(self) {
+                Err(failure) if self.is_store_at_fault(&failure)? => self.rebuild_if_needed()?,
+                outcome => return outcome,
             }
-            outcome => outcome,
         }
+        step(self)
     }
 
     fn is_store_at_fault(&mut self, failure: &Failure) -> Result<bool> {
@@ -141,19 +146,9 @@ impl DatabaseService {
         })
     }
 
-    /// Passes on whether the store writes to the prefix. An outage changes nothing.
-    fn note_ownership(&mut self, is_connected: std::result::Result<bool, &Failure>) {
-        let is_refused = |failure: &Failure| {
-            [Kind::Busy, Kind::Stale, Kind::Input]
-                .iter()
-                .any(|kind| failure.is(*kind))
-        };
-        if let Some(rebuilder) = self
-            .rebuilder
-            .as_mut()
-            .filter(|_| is_connected.err().is_none_or(is_refused))
-        {
-            rebuilder.set_owner(is_connected == Ok(true));
+    fn set_owner(&mut self, is_owner: bool) {
+        if let Some(rebuilder) = &mut self.rebuilder {
+            rebuilder.set_owner(is_owner);
         }
     }
 
@@ -185,17 +180,43 @@ impl DatabaseService {
         self.ownership
             .iter()
             .try_for_each(|ownership| check_history(session, ownership, &mut self.rebuilder))?;
-        let connected = match &mut self.ownership {
-            Some(ownership) if is_last => ownership.connect_finally(session),
-            Some(ownership) => ownership.connect(session).and(Ok(true)),
-            None => self.service.connect(session).and(Ok(true)),
-        };
-        self.note_ownership(connected.as_ref().copied());
+        let connected = self.start_uploads(session, is_last);
+        match &connected {
+            Ok(is_uploading) => self.set_owner(*is_uploading),
+            Err(failure) if failure.is(Kind::Stale) => self.set_owner(false),
+            // Neither an outage nor a doubt about the lease changes who owns the prefix.
+            Err(_) => {}
+        }
         match &connected {
             Ok(_) => bucket_note::remove(&directory),
             Err(failure) => bucket_note::write(&directory, &failure.message),
         }
         connected
+    }
+
+    /// Returns false if the service stands by.
+    fn start_uploads(&mut self, session: &Session, is_last: bool) -> Result<bool> {
+        let Some(ownership) = &mut self.ownership else {
+            self.service.connect(session)?;
+            return Ok(true);
+        };
+        let connection = if is_last {
+            ownership.connect_finally(session)?
+        } else {
+            ownership.connect(session)?
+        };
+        match (connection, &mut self.rebuilder) {
+            (Connection::Uploading, _) => Ok(true),
+            (Connection::StandingBy, _) => Ok(false),
+            (Connection::StoreWasExchanged, Some(rebuilder)) => Err(require_rebuild(
+                rebuilder,
+                "the store was exchanged for one that lacks commits of the bucket",
+            )),
+            (Connection::StoreWasExchanged, None) => {
+                ownership.adopt_store(session)?;
+                Ok(true)
+            }
+        }
     }
 
     fn start_on(&mut self, session: &Session, is_configured: bool) -> Result {
@@ -207,7 +228,7 @@ impl DatabaseService {
                 return Err(failure);
             }
             self.log.waiting(failure.message.clone());
-            self.store.set_failure(Some(failure));
+            self.store.set_failure(ServedPart::Store, failure);
         }
         self.service.creates_cluster = false;
         // Each call appends a version, which a standby must not do for as long as it waits.
@@ -216,11 +237,15 @@ impl DatabaseService {
         }
         self.stage = Stage::Connecting;
         if self.service.remote.is_some() && bucket_note::read(&directory).is_none() {
-            bucket_note::write(&directory, "the bucket has not answered");
+            bucket_note::write(&directory, NO_ANSWER);
+        }
+        if self.service.remote.is_some() && !is_configured {
+            let failure = Failure::new(Kind::Unavailable, NO_ANSWER);
+            self.store.set_failure(ServedPart::Backup, failure);
         }
         self.connect(session, false)?;
         (self.stage, self.service.replaces) = (Stage::Running, false);
-        self.store.set_failure(None);
+        self.store.clear_failure();
         release_cache(session)?;
         if let Value::String(warning) =
             session.value("SELECT max(warning) FROM maniac_capture", [])?
@@ -267,7 +292,14 @@ impl DatabaseService {
             .take()
             .map_or_else(|| self.service.open(&self.context), Ok)?;
         let started = self.start_on(&session, is_configured);
-        self.session = Some(session);
+        // The connection to a store that was moved or replaced would fail at each attempt.
+        let is_gone = self.stage == Stage::Opening
+            && started
+                .as_ref()
+                .is_err_and(|failure| failure.is(Kind::NotFound));
+        if !is_gone {
+            self.session = Some(session);
+        }
         started
     }
 
@@ -344,7 +376,10 @@ impl DatabaseService {
                 .and_then(|()| service.configure(&session)),
             None => service.record(&session),
         };
-        let has_lost_bucket = self.ownership.is_some() && !has_bucket(&session)?;
+        let has_lost_bucket = match &self.ownership {
+            Some(ownership) => !has_bucket(&session)? || ownership.has_lost_writes(&session),
+            None => false,
+        };
         if (self.stage != Stage::Running || has_lost_bucket)
             && (recorded.is_ok() || !is_first)
             && !self.connect(&session, true)?
@@ -438,13 +473,13 @@ impl Supervised for DatabaseService {
             return Ok(());
         };
         if failure.is(Kind::Stale) {
-            self.note_ownership(Ok(false));
+            self.set_owner(false);
         }
-        Err(if self.is_store_at_fault(&failure)? {
-            Failure::new(Kind::Corrupt, failure.message)
-        } else {
-            failure
-        })
+        if !self.is_store_at_fault(&failure)? {
+            return Err(failure);
+        }
+        let defect = self.rebuilder.as_ref().and_then(Rebuilder::failure);
+        Err(defect.unwrap_or(failure))
     }
 
     fn report(&mut self, failure: Failure) -> Result {
@@ -472,7 +507,12 @@ impl Supervised for DatabaseService {
             }
             _ => self.log.set(vec![format!("{failure}; retrying")]),
         }
-        self.store.set_failure(Some(failure));
+        let part = if self.stage == Stage::Connecting {
+            ServedPart::Backup
+        } else {
+            ServedPart::Store
+        };
+        self.store.set_failure(part, failure);
         Ok(())
     }
 
@@ -503,11 +543,30 @@ fn check_history(
     else {
         return Ok(());
     };
-    if has_bucket(session)? || ownership.compare(session) != Ok(Comparison::Unrelated) {
+    if has_bucket(session)? && !rebuilder.trusts_file() {
         return Ok(());
     }
-    rebuilder.require("the store has lost its history");
-    Err(Failure::new(Kind::NotFound, "the store must be rebuilt"))
+    // The connection that follows reports a failed comparison.
+    match ownership.compare(session) {
+        Ok(Comparison::Unrelated) if !has_bucket(session)? => {
+            Err(require_rebuild(rebuilder, "the store has lost its history"))
+        }
+        Ok(Comparison::Behind | Comparison::Diverged)
+            if rebuilder.trusts_file() && ownership.is_put_back(session)? =>
+        {
+            Err(require_rebuild(
+                rebuilder,
+                "the store was put back, and lacks commits of the bucket",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Makes a rebuild due, and returns the error that ends the current step.
+fn require_rebuild(rebuilder: &mut Rebuilder, reason: &str) -> Failure {
+    rebuilder.require(reason);
+    Failure::new(Kind::NotFound, "the store must be rebuilt")
 }
 
 /// Returns the current errors that a corrupt store can cause.

@@ -28,7 +28,7 @@ use crate::context::{Context, Session};
 use crate::database::rebuild::RebuildOptions;
 use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, Result};
-use crate::monitoring::{DashboardConfig, Observers, ServedStore, location};
+use crate::monitoring::{DashboardConfig, Observers, ServedPart, ServedStore, location};
 use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 use crate::stop::Stop;
@@ -274,7 +274,7 @@ impl FailedListing {
             cause.kind,
             format!("cannot list the files of the pattern: {}", cause.message),
         );
-        store.set_failure(Some(failure.clone()));
+        store.set_failure(ServedPart::Store, failure.clone());
         FailedListing {
             log: ProblemLog::new(context, name.clone()),
             name,

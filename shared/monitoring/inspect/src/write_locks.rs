@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use maniac_base::BranchId;
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use maniac_store::{Store, StoreError};
 
@@ -24,7 +25,11 @@ pub const WRITE_LOCKS: Relation = Relation {
 /// `Cluster` if the process that runs the node does not respond in time, and `Log` if a file cannot
 /// be read.
 pub fn write_locks(store: &Arc<Store>) -> Result<Rows, StoreError> {
-    let holders = maniac_cluster::lock_holders(store)?;
+    let mut holders = maniac_cluster::lock_holders(store)?;
+    // A capture holds the lock of `main` for as long as it runs, and no other writer may have it.
+    if store.followed_file().path()?.is_some() {
+        holders.retain(|holder| holder.branch != BranchId::MAIN);
+    }
     let branches = if holders.is_empty() {
         Vec::new()
     } else {

@@ -105,7 +105,7 @@ function showStore(stores, { details, branch, version, versions, changes, row, h
   render("changes", sections.changes, changes, { store: selection.store, file, branch, version, kind, row }, (row) => select({ row }, "row"));
   render("row", sections.rowHistory, history, row, version, (version) => select({ version }));
   render("migrations", sections.migrations, details.migrations);
-  render("bucket", sections.bucket, details.remote);
+  render("bucket", sections.bucket, details.remote, details.backup_error);
   render("cluster", sections.cluster, details.cluster);
 }
 

@@ -210,9 +210,15 @@ export function migrations(rows) {
   })] : null;
 }
 
-export function bucket(remote) {
-  return remote && [heading("Bucket"),
-    html("div", { class: "title" }, code(remote.url), remote.last_error == null ? badge("No errors", "good") : badge("Failing", "bad")),
+function backupBadge(remote, error) {
+  if (error != null || remote.last_error != null) return badge("Failing", "bad");
+  if (remote.diverged_histories > 0) return badge("Diverged", "bad");
+  return badge("No errors", "good");
+}
+
+export function bucket(remote, error) {
+  return remote && [heading("Backup"),
+    html("div", { class: "title" }, code(remote.url), backupBadge(remote, error)),
     facts({
       Version: remote.version,
       Lag: duration(remote.lag_ms),

@@ -105,7 +105,15 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Commits of {{ $labels.store }} do not reach its bucket. See maniac_remote."
+          summary: "Commits of {{ $labels.store }} do not reach its bucket. See /healthz."
+
+      - alert: ManiacHistoryDiverged
+        expr: maniac_backup_diverged_histories > 0
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            The bucket of {{ $labels.store }} has acknowledged commits that the database lacks.
+            Rescue them from the diverged history that `maniac histories` lists.
 
       - alert: ManiacWriteLockHeld
         expr: maniac_write_lock_held_seconds > 60

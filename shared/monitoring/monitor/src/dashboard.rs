@@ -262,6 +262,7 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
         remote,
         cluster,
         mut failure,
+        backup_failure,
         ..
     } = StoreStatus::read(reader);
     let [branches, mut migrations] = [Query::Branches, Query::Migrations].map(|query| {
@@ -281,6 +282,7 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
         "store": store,
         "capture": capture,
         "remote": remote,
+        "backup_error": backup_failure.map(|failure| failure.message),
         "cluster": cluster,
         "branches": branches,
         "migrations": migrations,

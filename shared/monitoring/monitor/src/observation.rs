@@ -77,6 +77,11 @@ pub trait StoreReader {
     fn startup_failure(&self) -> Option<Failure> {
         None
     }
+
+    /// Returns the error that keeps the host from connecting a working store to its bucket.
+    fn backup_failure(&self) -> Option<Failure> {
+        None
+    }
 }
 
 /// A process that is monitored. Several threads may call it at once.
@@ -131,6 +136,8 @@ pub struct StoreStatus {
     is_node: bool,
     /// The first error that occurred.
     pub failure: Option<Failure>,
+    /// The result of [`StoreReader::backup_failure`].
+    pub backup_failure: Option<Failure>,
 }
 
 impl StoreStatus {
@@ -161,7 +168,13 @@ impl StoreStatus {
             write_locks,
             is_node: reader.is_node(),
             failure,
+            backup_failure: reader.backup_failure(),
         }
+    }
+
+    /// Returns true if the store has a bucket, or is meant to have one.
+    pub(crate) fn has_backup(&self) -> bool {
+        !self.remote.is_null() || self.backup_failure.is_some()
     }
 
     /// Returns a message for each member that this node cannot reach.

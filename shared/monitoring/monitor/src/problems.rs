@@ -12,7 +12,7 @@ const MAX_OVERDUE_MS: u64 = 600_000;
 pub struct Problem {
     /// The mirror's name, the store's directory or the process id.
     pub subject: String,
-    /// One of `mirror`, `publisher`, `store`, `capture`, `backup`, `cluster` and `process`.
+    /// One of `mirror`, `publisher`, `store`, `capture`, `backup`, `history`, `cluster` and `process`.
     pub component: &'static str,
     /// What has happened. It never contains a row value.
     pub summary: String,
@@ -176,7 +176,26 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     if let Some(error) = status.store["thread_error"].as_str() {
         add("store", error, &advice_for("internal"));
     }
-    if let Some(error) = status.remote["last_error"].as_str() {
+    if let Some(count @ 1..) = status.remote["diverged_histories"].as_u64() {
+        let url = text(&status.remote["url"]);
+        let histories = if count == 1 {
+            "a diverged history".to_owned()
+        } else {
+            format!("{count} diverged histories")
+        };
+        add(
+            "history",
+            &format!(
+                "the bucket has {histories} with commits that the database lacks: see `maniac histories {url}`"
+            ),
+            &format!(
+                "Restore and rescue the rows that you need. Then run `maniac histories {url} --acknowledge`."
+            ),
+        );
+    }
+    if let Some(failure) = &status.backup_failure {
+        add("backup", &failure.message, &advice_for(&failure.kind));
+    } else if let Some(error) = status.remote["last_error"].as_str() {
         add(
             "backup",
             error,

@@ -96,7 +96,7 @@ impl Session {
         };
         if page_size != 0 && header.page_size != page_size {
             let reason = format!(
-                "its pages now have {} bytes, and those of {} have {page_size}. Follow it into a new store",
+                "its pages now have {} bytes, and those of {} have {page_size}. Follow it into a new store, as a service with a bucket does by itself",
                 header.page_size,
                 store.path().display()
             );

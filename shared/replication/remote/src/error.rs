@@ -66,6 +66,12 @@ pub enum RemoteError {
     /// A service with another copy of the store holds the lease.
     #[error("{holder} holds the lease of {url}: stop that instance, or choose another prefix")]
     Leased { url: String, holder: String },
+    /// The store's disk may be a clone of one whose service still owns the prefix.
+    #[error(
+        "{holder} has not released the lease of {url}, and this store is now on another device or in another boot, so \
+         it may be a clone. Uploads continue once a service has acquired the lease, or after maniac_remote('{url}')"
+    )]
+    PossibleClone { url: String, holder: String },
     /// The root or the store changed during an upload. A retry may succeed.
     #[error("another process uploads to {url} at the same time: try again later")]
     ConcurrentUpload { url: String },
@@ -195,6 +201,7 @@ impl RemoteError {
             RemoteError::Interrupted { .. } => Kind::Interrupted,
             RemoteError::ConcurrentUpload { .. }
             | RemoteError::Leased { .. }
+            | RemoteError::PossibleClone { .. }
             | RemoteError::NotUploaded { .. } => Kind::Busy,
             RemoteError::BadUrl { .. }
             | RemoteError::BadOptions { .. }

@@ -39,10 +39,12 @@ pub use restore::freshness::{Freshness, replica_failure};
 pub use restore::replica::replica;
 pub use restore::staging::restore;
 pub use upload::background::{
-    adopt, collect_garbage, connect, disconnect, finish, resume, transfer_progress, verify, wait,
+    adopt, collect_garbage, connect, disconnect, finish, replace_history, resume,
+    transfer_progress, verify, wait,
 };
-pub use upload::divergence::{Comparison, compare, is_last_writer, upload_diverged};
+pub use upload::divergence::{Comparison, compare, is_last_writer, is_writer, upload_diverged};
 pub use upload::garbage::BucketGarbage;
-pub use upload::histories::{History, histories};
-pub use upload::lease::{Lease, LeaseState};
+pub use upload::histories::{History, HistoryKind, acknowledge_diverged, histories};
+pub use upload::lease::{Lease, LeaseStatus};
+pub use upload::ownership::{LeaseState, RootState};
 pub use upload::verify::{Depth, Verification};

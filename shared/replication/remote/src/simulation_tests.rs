@@ -569,3 +569,81 @@ fn bulk_transactions_are_published_with_their_packs() {
         "{error}"
     );
 }
+
+/// Returns each length and offset of a bucket's metadata that a restore may use.
+fn sizes_of(state: &mut BucketState) -> Vec<&mut u64> {
+    let mut sizes = Vec::new();
+    for checkpoint in &mut state.index.checkpoints {
+        sizes.push(&mut checkpoint.length);
+        sizes.extend(checkpoint.packs.iter_mut().map(|pack| &mut pack.length));
+    }
+    for stored in state.index.pieces.iter_mut().chain(&mut state.root.pieces) {
+        sizes.push(&mut stored.piece.end);
+        sizes.extend(&mut stored.compressed_bytes);
+    }
+    sizes
+}
+
+/// Publishes the state as it is, with valid checksums.
+fn forge(bucket: &Bucket, mut state: BucketState) {
+    state.write_index(bucket, &|| true).unwrap();
+    bucket.put("root", state.root.encode(), &|| true).unwrap();
+}
+
+fn length_of_largest_file(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries
+            .map(|entry| length_of_largest_file(&entry.unwrap().path()))
+            .max()
+            .unwrap_or(0),
+        Err(_) => path.metadata().unwrap().len(),
+    }
+}
+
+/// Restores the first and the newest version to the real disk, and checks the sizes of its files.
+fn assert_restores_stay_small(url: &str) {
+    const MAX_BYTES: u64 = 1 << 20;
+    let bucket = Arc::new(Bucket::open(url, "").unwrap());
+    for at in [Some(VersionRef::Version(Version(1))), None] {
+        for fetch in [FetchMode::Now, FetchMode::OnDemand] {
+            let directory = tempfile::tempdir().unwrap();
+            let target = directory.path().join("store");
+            // A forged object that the restore does not need leaves it successful.
+            let _ = restore_from(&bucket, &target, at.as_ref(), fetch, false, &|_, _| true);
+            assert!(length_of_largest_file(directory.path()) < MAX_BYTES);
+        }
+    }
+}
+
+#[test]
+fn a_false_size_in_the_bucket_makes_no_large_file_or_allocation() {
+    let url = "memory:///forged";
+    fill_bucket(url);
+    let bucket = Bucket::open(url, "").unwrap();
+    let (root, _) = bucket.get("root", &|| true).unwrap().unwrap();
+    let read_original = || {
+        bucket.put("root", root.to_vec(), &|| true).unwrap();
+        BucketState::read(&bucket, &|| true).unwrap().unwrap()
+    };
+
+    for size in [1 << 31, 1 << 62] {
+        for field in 0..sizes_of(&mut read_original()).len() {
+            let mut state = read_original();
+            *sizes_of(&mut state)[field] = size;
+            forge(&bucket, state);
+            assert_restores_stay_small(url);
+        }
+
+        // The pieces keep their lengths, and move to a false offset.
+        let mut state = read_original();
+        let tail = state.root.tail.iter_mut().map(|(piece, _)| piece);
+        let stored = state.index.pieces.iter_mut().chain(&mut state.root.pieces);
+        let uncompressed = stored.filter(|stored| stored.compressed_bytes.is_none());
+        for piece in uncompressed.map(|stored| &mut stored.piece).chain(tail) {
+            piece.start += size;
+            piece.end += size;
+        }
+        forge(&bucket, state);
+        assert_restores_stay_small(url);
+    }
+}

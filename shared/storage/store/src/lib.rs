@@ -123,5 +123,7 @@ pub use staging::check_staging;
 pub use status::{HistoryStatus, Status};
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
 pub use time_search::TimeSearch;
-pub use upload_state::{Remote, RemoteSetting, UploadProgress, UploadRecord, UploadState};
+pub use upload_state::{
+    DivergedCount, Remote, RemoteSetting, UploadProgress, UploadRecord, UploadState,
+};
 pub use version_ref::{VersionRef, time_text};

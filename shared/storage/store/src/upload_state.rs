@@ -1,4 +1,5 @@
-//! The text files `REMOTE` and `SHIPPED`, which hold the upload destination and progress.
+//! The text files `REMOTE`, `SHIPPED` and `DIVERGED`, which hold the upload destination, the
+//! progress, and the number of the bucket's diverged histories.
 //!
 //! They belong to the directory and are not in the log, because a backup or a restored store must
 //! not start writing to the same bucket.
@@ -7,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use maniac_base::Version;
+use maniac_disk::os::boot_id;
 use maniac_disk::{Disk, Open, replace_whole};
 use maniac_log::{Log, segment_path};
 
@@ -16,7 +18,8 @@ use crate::reserve::with_reserve;
 
 const REMOTE: &str = "REMOTE";
 const SHIPPED: &str = "SHIPPED";
-/// The maximum size of either file.
+const DIVERGED: &str = "DIVERGED";
+/// The maximum size of each file.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The destination of uploads.
@@ -81,7 +84,7 @@ pub struct UploadProgress {
     pub interval_ms: u64,
     /// True if `error` reports a corrupt or unreadable file of the store itself.
     pub is_store_corrupt: bool,
-    /// True if `error` reports that another copy of the store has become the bucket's writer.
+    /// True if `error` reports that the bucket has another writer, or commits that the store lacks.
     pub is_fenced: bool,
     /// The time from which the next verification of the bucket is scheduled, in milliseconds since
     /// the Unix epoch, or 0.
@@ -113,6 +116,43 @@ impl UploadRecord {
             writer,
             version: version.map(Version),
         })
+    }
+}
+
+/// The number of diverged histories in a store's bucket that no operator has acknowledged. It has a
+/// file of its own, because the holder of the lease records it without opening the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DivergedCount(pub u64);
+
+impl DivergedCount {
+    /// Returns the number that was last recorded for the directory `store`, or 0.
+    pub fn read(disk: &dyn Disk, store: &Path) -> DivergedCount {
+        match read(disk, &store.join(DIVERGED)) {
+            Ok(None) => DivergedCount(0),
+            // The file exists only while there is a history, so an unreadable one counts as 1.
+            file => {
+                let lines = file.ok().flatten().unwrap_or_default().0;
+                let count = lines.get("histories").and_then(|text| text.parse().ok());
+                DivergedCount(count.unwrap_or(1))
+            }
+        }
+    }
+
+    /// Records the number for the directory `store`.
+    ///
+    /// # Errors
+    /// `Log` if the file cannot be written or removed.
+    pub fn write(self, disk: &dyn Disk, store: &Path) -> Result<(), StoreError> {
+        let path = store.join(DIVERGED);
+        if self == DivergedCount::read(disk, store) {
+            Ok(())
+        } else if self.0 == 0 {
+            remove_file(disk, &path)
+        } else {
+            write(disk, &path, false, &|_| {
+                vec![("histories", self.0.to_string())]
+            })
+        }
     }
 }
 
@@ -170,6 +210,26 @@ impl<'a> UploadState<'a> {
                 }
             },
         ))
+    }
+
+    /// Returns true if the destination was set in another boot, or on another device. A clone of a
+    /// disk has the same inodes and so the same writer id, and differs only in this.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn may_be_clone(&self) -> Result<bool, StoreError> {
+        let Some((lines, _)) = read(&**self.log.disk(), &self.log.path().join(REMOTE))? else {
+            return Ok(false);
+        };
+        Ok(lines.get("mount") != Some(&self.mount()?))
+    }
+
+    /// Returns the directory's device, and the id of this boot.
+    fn mount(&self) -> Result<String, StoreError> {
+        let path = self.log.path();
+        let stat = self.log.disk().stat(path);
+        let (device, _) = stat.map_err(StoreError::io(path, "look at"))?.identity;
+        Ok(format!("{device} {}", boot_id()))
     }
 
     /// Reads `REMOTE` even if uploads are off. A copied file is ignored, based on its inode.
@@ -242,9 +302,11 @@ impl<'a> UploadState<'a> {
         // A node must remember that uploads were turned off, even if it never knew the bucket.
         let unknown = self.log.is_replica().then(Remote::default);
         if let Some(stored) = remote.or(last.as_ref()).or(unknown.as_ref()) {
+            let mount = self.mount()?;
             let lines = |inode: u64| {
                 let mut lines = vec![
                     ("file", inode.to_string()),
+                    ("mount", mount.clone()),
                     ("store", format!("{:032x}", self.log.id().0)),
                     ("writer", format!("{:032x}", stored.writer)),
                     ("url", stored.url.clone()),

@@ -20,10 +20,14 @@ use crate::signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The newest version of a store, and the name and version of each branch and tag.
+/// The newest version of a store, its settings, and the name and version of each branch and tag.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct Inventory {
     pub version: u64,
+    /// In bytes. It is `None` or 0 before the first commit.
+    pub page_size: Option<u32>,
+    /// The argument of `maniac_retain` that sets the same retention.
+    pub retention: Option<String>,
     pub branches: Vec<(String, u64)>,
     pub tags: Vec<(String, u64)>,
 }
@@ -76,6 +80,7 @@ impl Inspection {
 /// Prints the inventory and then the first corruption, each as a line of JSON.
 pub fn inspect(context: &Context, store: &Path) -> Result {
     const INVENTORY: &str = "SELECT json_object('version', latest_version, \
+        'page_size', page_size, 'retention', retention, \
         'branches', json((SELECT json_group_array(json_array(name, head_version)) FROM maniac_branches WHERE name != 'main')), \
         'tags', json((SELECT json_group_array(json_array(name, version)) FROM maniac_tags))) FROM maniac_store";
     let inventory = || Session::new(context.database(store).read(None, None)?).json(INVENTORY, []);

@@ -3,11 +3,14 @@
 //! ```text
 //!   an error --> inspect the store --> restore beside it --> is the file current? --> exchange
 //! ```
+//!
+//! A store has one page size. If the file gets another, the new store is made from the file alone,
+//! and replaces the bucket's history.
 
 mod inspection;
 mod rebuilder;
 mod report;
 
 pub use inspection::inspect;
-pub use rebuilder::{RebuildOptions, Rebuilder};
+pub use rebuilder::{MAX_REBUILDS, RebuildOptions, Rebuilder};
 pub use report::RebuildReport;

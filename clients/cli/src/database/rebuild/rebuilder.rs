@@ -7,21 +7,28 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use maniac_base::Kind;
-use maniac_disk::os::{access_for_copy, hand_over};
+use maniac_disk::os::{ForeignFile, access_for_copy, hand_over};
 
 use super::inspection::{Inspection, Inventory};
 use super::report::RebuildReport;
 use crate::args::Restore;
 use crate::context::options_text;
 use crate::context::{Context, Session, utf8};
+use crate::database::histories::{History, current_history};
+use crate::database::kept::{self, KeptReason};
 use crate::database::restore::{assign, rename, stage_store};
 use crate::database::staging::{STORE, Staging};
 use crate::failure::{Failure, Result, at_path};
 use crate::output::service_log::log;
+use crate::output::text;
 use crate::stop::Stop;
 
 /// An inspection reads the whole store, so one error causes at most one in this time.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(3600);
+/// A file that was corrupt is copied into a new store again after this time.
+const CORRUPT_FILE_INTERVAL: Duration = Duration::from_secs(60);
+/// A store that comes from the bucket may need a second rebuild, if the file has another page size.
+pub const MAX_REBUILDS: usize = 2;
 
 /// The facts about a database that its configuration does not have.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,7 +37,7 @@ pub struct RebuildOptions {
     pub trusts_file: bool,
     /// The store must be inspected before it is opened.
     pub checks_store: bool,
-    /// This instance has already continued the prefix's history with this file.
+    /// This instance has become the prefix's writer, and no other is known to have taken over.
     pub is_owner: bool,
 }
 
@@ -43,13 +50,47 @@ fn identity(path: &Path) -> Option<Identity> {
         .map(|found| (found.ino(), found.created().ok()))
 }
 
+/// Returns the page size in the header of an SQLite file, in bytes.
+/// See <https://sqlite.org/fileformat.html#page_size>.
+fn page_size_of(file: &Path) -> Option<u32> {
+    const MAGIC: &[u8; 16] = b"SQLite format 3\0";
+    let mut header = [0; MAGIC.len() + 2];
+    // Closing an ordinary descriptor would release the locks that this process has on the file.
+    ForeignFile::open(file).ok()?.read(&mut header, 0).ok()?;
+    let size = header.strip_prefix(MAGIC)?.try_into().ok()?;
+    match u16::from_be_bytes(size) {
+        1 => Some(1 << 16),
+        size => Some(size.into()),
+    }
+}
+
+/// Why a store cannot be used.
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Corruption,
+    /// It is missing, or has another history than the bucket.
+    OtherHistory,
+    /// The file now has pages of this many bytes, which the store cannot hold.
+    PageSize(u32),
+}
+
 /// The finding that a store cannot be used.
 struct Defect {
+    cause: Cause,
     reason: String,
     store: Option<Identity>,
     inventory: Option<Inventory>,
-    /// It is remembered, because each attempt downloads the database.
+    /// It is remembered, because each attempt downloads or copies the database.
     refusal: Option<Failure>,
+    /// The time at which the store is inspected again, if the refusal may end by itself.
+    expires_at: Option<Instant>,
+}
+
+/// A new store that is ready to replace the defective one.
+pub struct StagedStore {
+    staging: Staging,
+    /// The checksum of the root whose history it replaces, unless it continues that history.
+    replaces_root: Option<String>,
 }
 
 /// Watches over the store of one followed file that has a bucket.
@@ -59,8 +100,8 @@ pub struct Rebuilder {
     /// The bucket, and the store as its target.
     restore: Restore,
     options: RebuildOptions,
-    /// The file with which this instance has become the prefix's writer.
-    owned_file: Option<Identity>,
+    /// True if the application has run while this instance owned the prefix.
+    was_owner: bool,
     /// The errors that have caused an inspection, without their numbers, each with its time.
     dismissed: HashMap<String, Instant>,
     defect: Option<Defect>,
@@ -74,16 +115,12 @@ impl Rebuilder {
         options: RebuildOptions,
     ) -> Rebuilder {
         restore.target = restore.target.canonicalize().unwrap_or(restore.target);
-        let (context, owned_file) = (
-            context.clone(),
-            identity(&file).filter(|_| options.is_owner),
-        );
         Rebuilder {
-            context,
+            context: context.clone(),
             file,
             restore,
             options,
-            owned_file,
+            was_owner: options.is_owner,
             dismissed: HashMap::new(),
             defect: None,
         }
@@ -91,13 +128,31 @@ impl Rebuilder {
 
     /// Records that this instance has become the prefix's writer, or has ceased to be.
     pub fn set_owner(&mut self, is_owner: bool) {
-        self.owned_file = identity(&self.file).filter(|_| is_owner);
+        self.options.is_owner = is_owner;
+        self.was_owner |= is_owner;
     }
 
     /// Returns true if the file belongs to the prefix, whatever has become of its store.
     pub fn knows_file(&self) -> bool {
+        self.options.trusts_file || self.options.is_owner
+    }
+
+    /// Returns true if the operator has declared that the file is current.
+    pub fn trusts_file(&self) -> bool {
         self.options.trusts_file
-            || self.owned_file.is_some() && self.owned_file == identity(&self.file)
+    }
+
+    /// Returns the error that ends the use of a store for which a rebuild is due.
+    pub fn failure(&self) -> Option<Failure> {
+        let defect = self.defect.as_ref()?;
+        let kind = match defect.cause {
+            Cause::Corruption => Kind::Corrupt,
+            Cause::OtherHistory | Cause::PageSize(_) => Kind::Unavailable,
+        };
+        Some(Failure::new(
+            kind,
+            format!("{}, so the store must be rebuilt", defect.reason),
+        ))
     }
 
     /// Returns true if a rebuild is due, and has not been refused.
@@ -109,28 +164,54 @@ impl Rebuilder {
 
     /// Returns true if the store must not be used. A check that is due reads all of it.
     pub fn is_needed(&mut self) -> Result<bool> {
-        let (store, has_file) = (
-            identity(self.store()),
-            self.file.metadata().is_ok_and(|file| file.len() > 0),
-        );
-        // Another process may have rebuilt the store.
-        self.defect
-            .take_if(|defect| !has_file || store.is_some() && defect.store != store);
+        let store = identity(self.store());
+        let has_file = self.file.metadata().is_ok_and(|file| file.len() > 0);
+        if let Some(defect) = &self.defect {
+            // Another process may have rebuilt the store.
+            let has_new_store = store.is_some() && defect.store != store;
+            let has_new_file = matches!(defect.cause, Cause::PageSize(size) if page_size_of(&self.file) != Some(size));
+            let has_expired = defect.expires_at.is_some_and(|time| time <= Instant::now());
+            // The same error will not cause an inspection, which alone finds such a defect again.
+            self.options.checks_store |= has_new_file || has_expired;
+            if !has_file || has_new_store || has_new_file || has_expired {
+                self.defect = None;
+                self.dismissed.clear();
+            }
+        }
         if self.options.checks_store && has_file && store.is_some() && self.defect.is_none() {
-            let Inspection {
-                inventory,
-                corruption,
-            } = Inspection::of(&self.context, self.store())?;
-            let reason = corruption.map(|corruption| format!("the store is corrupt: {corruption}"));
-            self.defect = reason.map(|reason| Defect {
-                reason,
-                store,
-                inventory,
-                refusal: None,
-            });
+            self.inspect()?;
         }
         self.options.checks_store = false;
         Ok(self.defect.is_some())
+    }
+
+    fn inspect(&mut self) -> Result {
+        let Inspection {
+            inventory,
+            corruption,
+        } = Inspection::of(&self.context, self.store())?;
+        let store_page_size = inventory.as_ref().and_then(|inventory| inventory.page_size);
+        if let Some(corruption) = corruption {
+            let reason = format!("the store is corrupt: {corruption}");
+            self.set_defect(Cause::Corruption, reason, inventory);
+        } else if let (Some(old @ 1..), Some(new)) = (store_page_size, page_size_of(&self.file))
+            && old != new
+        {
+            let reason = format!("the file's page size has changed from {old} to {new} bytes");
+            self.set_defect(Cause::PageSize(new), reason, inventory);
+        }
+        Ok(())
+    }
+
+    fn set_defect(&mut self, cause: Cause, reason: String, inventory: Option<Inventory>) {
+        self.defect = Some(Defect {
+            cause,
+            reason,
+            store: identity(self.store()),
+            inventory,
+            refusal: None,
+            expires_at: None,
+        });
     }
 
     /// Like `is_needed`, but inspects the store if one of these local errors is new.
@@ -187,55 +268,130 @@ impl Rebuilder {
 
     /// Makes a rebuild due, because the store is missing or has another history than the bucket.
     pub fn require(&mut self, reason: &str) {
-        self.defect = Some(Defect {
-            reason: reason.into(),
-            store: identity(self.store()),
-            inventory: None,
-            refusal: None,
-        });
+        self.set_defect(Cause::OtherHistory, reason.into(), None);
     }
 
-    /// Downloads the new store, and fails if the file may be older than that.
-    pub fn stage(&mut self, holds_lease: impl FnOnce() -> bool) -> Result<Staging> {
-        if let Some(refusal) = self
-            .defect
-            .as_ref()
-            .and_then(|defect| defect.refusal.clone())
-        {
-            return Err(refusal);
+    /// Prepares the new store, and fails if the file may be older than the bucket. `owns_prefix`
+    /// returns true if this instance holds the lease, and was the last to write to the prefix.
+    pub fn stage(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result<StagedStore> {
+        match &self.defect {
+            Some(Defect {
+                refusal: Some(refusal),
+                ..
+            }) => Err(refusal.clone()),
+            Some(Defect {
+                cause: Cause::PageSize(_),
+                ..
+            }) => self.stage_from_file(owns_prefix),
+            _ => Ok(StagedStore {
+                staging: self.stage_from_bucket(owns_prefix)?,
+                replaces_root: None,
+            }),
         }
+    }
+
+    fn stage_from_bucket(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result<Staging> {
         let staging = match self.download() {
-            Err(failure) if failure.is(Kind::NotFound) && self.is_prefix_empty()? => {
+            Err(failure) if failure.is(Kind::NotFound) && self.current_history()?.is_none() => {
                 let staging = Staging::open(self.store())?;
-                return self
-                    .context
-                    .create_for(&self.file, &staging.path(STORE))
-                    .and(Ok(staging));
+                self.context.create_for(&self.file, &staging.path(STORE))?;
+                return Ok(staging);
             }
             staging => staging?,
         };
         // The evidence is gathered after the download, so that it covers all that was downloaded.
-        if self.options.trusts_file
-            || self.knows_file() && holds_lease()
-            || self.is_last_writer()?
-            || self.equals_file(&staging.path(STORE))?
-        {
+        if self.is_file_current(owns_prefix)? || self.equals_file(&staging.path(STORE))? {
             return Ok(staging);
         }
+        Err(self.refuse_stale_file(staging)?)
+    }
+
+    /// Copies the file into a new store. Only a sound file may replace the bucket's history.
+    fn stage_from_file(
+        &mut self,
+        owns_prefix: impl FnOnce() -> Result<bool>,
+    ) -> Result<StagedStore> {
+        // The evidence is gathered after the root is read, so that it covers that root.
+        let current = self.current_history()?;
+        let staging = Staging::open(self.store())?;
+        if current.is_some() && !self.is_file_current(owns_prefix)? {
+            return Err(self.refuse_stale_file(staging)?);
+        }
+
         staging.remove_store()?;
-        let (file, url) = (self.file.display(), &self.restore.source);
+        let session = self.context.create_for(&self.file, &staging.path(STORE))?;
+        let inventory = self
+            .defect
+            .as_ref()
+            .and_then(|defect| defect.inventory.as_ref());
+        if let Some(retention) = inventory.and_then(|inventory| inventory.retention.as_ref()) {
+            session.value("SELECT maniac_retain(?)", [retention])?;
+        }
+        session.follow(&self.file)?;
+        let corruption = session.value("SELECT corruption FROM maniac_capture", [])?;
+        drop(session);
+
+        if !corruption.is_null() {
+            staging.remove_store()?;
+            if let Some(defect) = &mut self.defect {
+                defect.expires_at = Some(Instant::now() + CORRUPT_FILE_INTERVAL);
+            }
+            let advice = format!(
+                "{} is corrupt, so it does not replace the bucket's history: repair or restore it",
+                self.file.display()
+            );
+            return Err(self.refuse(Kind::Corrupt, &advice));
+        }
+        Ok(StagedStore {
+            staging,
+            replaces_root: current.and_then(|history| history.root_checksum),
+        })
+    }
+
+    /// Returns true if no other instance can have commits that the file lacks.
+    fn is_file_current(&self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result<bool> {
+        Ok(self.options.trusts_file || owns_prefix()? || self.is_last_writer()?)
+    }
+
+    /// Returns the refusal. If this instance has lost the prefix, the file has commits that no store
+    /// could record, so it is first uploaded as a diverged history.
+    fn refuse_stale_file(&mut self, staging: Staging) -> Result<Failure> {
+        staging.remove_store()?;
+        let mut rescue = String::new();
+        if self.was_owner {
+            let uploaded = self.upload_file_as_diverged(&staging);
+            staging.remove_store()?;
+            rescue = format!(
+                ". The file was uploaded as a diverged history, to {}",
+                uploaded?
+            );
+        }
+        let file = self.file.display();
+        let url = &self.restore.source;
         let advice = format!(
-            "{file} differs from the newest version of {url}, and may be stale. To continue from the bucket, move the \
+            "{file} differs from the newest version of {url}, and may be stale{rescue}. To continue from the bucket, move the \
              file and its store away, and keep the file, which may have rows that the bucket lacks. To continue from \
              the file, pass --rebuild-store to `maniac run` or `maniac follow` once: rows that only the bucket has \
              then remain only in its history"
         );
-        Err(self.refuse(Kind::Input, &advice))
+        Ok(self.refuse(Kind::Input, &advice))
+    }
+
+    /// Returns the URL of the history.
+    fn upload_file_as_diverged(&self, staging: &Staging) -> Result<String> {
+        let session = self.context.create_for(&self.file, &staging.path(STORE))?;
+        session.follow(&self.file)?;
+        let options = options_text(self.restore.options.as_ref());
+        let sql = "SELECT _maniac_remote_upload_diverged(?, ?) ->> 'url'";
+        Ok(text(&session.value(sql, (&self.restore.source, options))?))
     }
 
     /// Replaces the store, which the caller has closed. Its next capture records the file.
-    pub fn rebuild(&mut self, holds_lease: impl FnOnce() -> bool) -> Result {
-        let staging = self.stage(holds_lease)?;
+    pub fn rebuild(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result {
+        let StagedStore {
+            staging,
+            replaces_root,
+        } = self.stage(owns_prefix)?;
         let staged = staging.path(STORE);
         let new = Inspection::of(&self.context, &staged)?;
         if let Some(corruption) = new.corruption {
@@ -248,15 +404,17 @@ impl Rebuilder {
         let (true, Some(defect), store) = (self.is_needed()?, &self.defect, self.store()) else {
             return staging.remove_store();
         };
-        let kept = self
-            .kept_names()
-            .find(|name| !name.exists())
-            .filter(|_| store.exists());
+        let kept_reason = match defect.cause {
+            Cause::Corruption => KeptReason::Corrupt,
+            Cause::OtherHistory | Cause::PageSize(_) => KeptReason::Replaced,
+        };
+        let kept = store.exists().then(|| kept::free_name(store, kept_reason));
         let report = RebuildReport::new(
             defect.reason.clone(),
             kept.clone(),
             defect.inventory.as_ref(),
             &new.inventory.unwrap_or_default(),
+            replaces_root,
         );
         report.write(&staged)?;
         assign(&self.context, &staged, &self.file)?;
@@ -309,23 +467,15 @@ impl Rebuilder {
             .clone()
     }
 
-    fn is_prefix_empty(&self) -> Result<bool> {
-        let parameters = (
-            &self.restore.source,
-            options_text(self.restore.options.as_ref()),
-        );
-        let histories = self
-            .session()?
-            .json("SELECT _maniac_remote_histories(?, ?)", parameters)?;
-        Ok(histories[0]["kind"] != "current" || histories[0]["version"].is_null())
+    fn current_history(&self) -> Result<Option<History>> {
+        let options = options_text(self.restore.options.as_ref());
+        current_history(&self.session()?, &self.restore.source, options.as_deref())
     }
 
     /// The kept stores count too, because a crash may have interrupted a rebuild.
     fn is_last_writer(&self) -> Result<bool> {
-        for store in [self.store().to_owned()]
-            .into_iter()
-            .chain(self.kept_names().take_while(|name| name.exists()))
-        {
+        let kept_stores = kept::list(self.store()).into_iter().map(|kept| kept.path);
+        for store in [self.store().to_owned()].into_iter().chain(kept_stores) {
             let parameters = (
                 &self.restore.source,
                 utf8(&store)?,
@@ -344,15 +494,13 @@ impl Rebuilder {
 
     fn equals_file(&self, staged: &Path) -> Result<bool> {
         let session = Session::new(self.context.database(staged).branch("main")?);
+        // A capture refuses a file with another page size.
+        let page_size = session.value("SELECT page_size FROM maniac_store", [])?;
+        if page_size_of(&self.file).is_some_and(|of_file| page_size != of_file) {
+            return Ok(false);
+        }
         let head = session.value("SELECT maniac_head()", [])?;
         Ok(session.value("SELECT maniac_follow(?, 'replace')", [utf8(&self.file)?])? == head)
-    }
-
-    fn kept_names(&self) -> impl Iterator<Item = PathBuf> {
-        (1..u32::MAX).map(|number| {
-            self.store()
-                .with_added_extension(format!("corrupt-{number}"))
-        })
     }
 
     fn session(&self) -> Result<Session> {

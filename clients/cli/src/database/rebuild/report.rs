@@ -23,6 +23,9 @@ pub struct RebuildReport {
     kept: Option<PathBuf>,
     /// `None` if the previous store could not be read.
     lost: Option<Lost>,
+    /// The checksum of the root whose history the store replaces, if it was made from the file alone.
+    #[serde(default)]
+    pub replaces_root: Option<String>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -39,6 +42,7 @@ impl RebuildReport {
         kept: Option<PathBuf>,
         old: Option<&Inventory>,
         new: &Inventory,
+        replaces_root: Option<String>,
     ) -> RebuildReport {
         let missing = |old: &[(String, u64)], new: &[(String, u64)]| {
             old.iter()
@@ -56,6 +60,7 @@ impl RebuildReport {
             version: new.version,
             kept,
             lost,
+            replaces_root,
         }
     }
 
@@ -71,41 +76,53 @@ impl RebuildReport {
         };
         File::create(&path).and_then(write).map_err(at_path(&path))
     }
+
+    fn describe_losses(&self) -> String {
+        let Some(lost) = &self.lost else {
+            return "any later versions, branches and tags".to_owned();
+        };
+        let mut losses = Vec::new();
+        if let Some((first, last)) = lost.versions {
+            losses.push(format!("versions {first} to {last}"));
+        }
+        for name in &lost.branches {
+            losses.push(format!("the head of branch {name}"));
+        }
+        for name in &lost.tags {
+            losses.push(format!("tag {name}"));
+        }
+        if losses.is_empty() {
+            return "nothing".to_owned();
+        }
+        losses.join(", ")
+    }
 }
 
 impl Display for RebuildReport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lost =
-            self.lost
-                .as_ref()
-                .map_or("any later versions, branches and tags".to_owned(), |lost| {
-                    let versions = lost
-                        .versions
-                        .map(|(first, last)| format!("versions {first} to {last}"));
-                    let branches = lost
-                        .branches
-                        .iter()
-                        .map(|name| format!("the head of branch {name}"));
-                    let tags = lost.tags.iter().map(|name| format!("tag {name}"));
-                    versions
-                        .into_iter()
-                        .chain(branches)
-                        .chain(tags)
-                        .collect::<Vec<_>>()
-                        .join(", ")
-                });
-        let lost = if lost.is_empty() { "nothing" } else { &lost };
-        write!(
-            formatter,
-            "from the file and version {} of the bucket ({}). Lost: {lost}",
-            self.version, self.reason
-        )?;
-        self.kept.iter().try_for_each(|kept| {
+        let reason = &self.reason;
+        if self.replaces_root.is_some() {
+            write!(
+                formatter,
+                "from the file alone ({reason}). It replaces the bucket's history, so mirrors and \
+                 publishers need a resync. `maniac histories` lists the earlier history, with its \
+                 branches and tags"
+            )?;
+        } else {
+            write!(
+                formatter,
+                "from the file and version {} of the bucket ({reason}). Lost: {}",
+                self.version,
+                self.describe_losses()
+            )?;
+        }
+        if let Some(kept) = &self.kept {
             write!(
                 formatter,
                 ". The previous store was moved to {}",
                 kept.display()
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 }

@@ -69,7 +69,8 @@ pub use process_local::{ProcessLocal, ProcessSetting};
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
 pub use system::{
-    ThreadClock, is_main_thread, lower_thread_priority, nonlocal_file_system, process_start_time,
+    ThreadClock, boot_id, is_main_thread, lower_thread_priority, nonlocal_file_system,
+    process_start_time,
 };
 
 /// The [`Disk`] of the real operating system.

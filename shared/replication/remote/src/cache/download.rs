@@ -8,7 +8,7 @@ use maniac_base::Version;
 use maniac_disk::{Disk, File, Open};
 
 use crate::cache::{self, PartialPack, Progress};
-use crate::client::bucket::Bucket;
+use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::fetch::{Part, Target};
 use crate::client::seek_table::SeekTable;
 use crate::error::{RemoteError, io};
@@ -42,18 +42,26 @@ pub fn pack_path(store: &Path, number: u32) -> PathBuf {
 /// Opens or creates a partial pack for each pack that the directory lacks. A pack file with other
 /// contents is removed.
 pub fn prepare_missing(
-    disk: &dyn Disk,
+    bucket: &Bucket,
     store: &Path,
     packs: &[StoredPack],
+    should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
+    let disk = bucket.disk();
     let mut missing = Vec::new();
     for pack in packs {
         let path = pack_path(store, pack.number);
+        let object = ObjectFile::pack(pack, path.clone());
         if disk.stat(&path).is_ok() {
-            if ObjectFile::pack(pack, path.clone()).is_downloaded(disk) {
+            if object.is_downloaded(disk) {
                 continue;
             }
             files::remove(disk, &path)?;
+        }
+        // An existing partial pack was checked when it was created.
+        let is_begun = PartialPack::open(disk, &path).is_ok_and(|begun| begun.is_of(pack));
+        if !is_begun {
+            object.check_length(bucket, should_continue)?;
         }
         missing.push(Arc::new(
             PartialPack::create(disk, &path, *pack).map_err(io(&path, "create"))?,
@@ -77,6 +85,9 @@ pub fn download(
         .iter()
         .filter(|expected| !expected.is_downloaded(disk))
         .collect();
+    for expected in &missing {
+        expected.check_length(bucket, &|| progress(0, 0))?;
+    }
     // The many pieces of a segment share one file descriptor.
     for of_file in missing.chunk_by(|one, other| one.path == other.path) {
         let path = &of_file[0].path;
@@ -169,6 +180,26 @@ impl ObjectFile {
             checked,
             encoding: Encoding::Plain,
         }
+    }
+
+    /// Fails with `Corrupt` unless the object has the length that the bucket's index claims. Call
+    /// this before that length sizes a file or a list of requests. A length that fits into one
+    /// request is harmless and is not checked, so that small objects cost no second request.
+    pub fn check_length(
+        &self,
+        bucket: &Bucket,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        if self.length <= REQUEST_BYTES
+            || bucket.has_whole(&self.object, self.length, self.encoding, should_continue)?
+        {
+            return Ok(());
+        }
+        let reason = format!(
+            "it does not exist, or does not have the {} bytes that the index names",
+            self.length
+        );
+        Err(bucket.corrupt(&self.object, &reason))
     }
 
     /// Returns the requests that copy a range of the content to its position in `file`.

@@ -74,9 +74,7 @@ impl PartialPack {
     /// Creates an empty partial pack, or reopens an earlier download of the same pack.
     pub fn create(disk: &dyn Disk, path: &Path, pack: StoredPack) -> io::Result<PartialPack> {
         match PartialPack::open(disk, path) {
-            Ok(found) if found.object() == pack.name() && found.pack.length == pack.length => {
-                return Ok(found);
-            }
+            Ok(found) if found.is_of(&pack) => return Ok(found),
             _ => (),
         }
         disk.open(&data_path(path), Open::Replace)?
@@ -123,6 +121,11 @@ impl PartialPack {
             seek_table,
             verified,
         })
+    }
+
+    /// Returns true if this is a download of `pack`.
+    pub fn is_of(&self, pack: &StoredPack) -> bool {
+        self.object() == pack.name() && self.pack.length == pack.length
     }
 
     pub fn data(&self) -> &dyn File {

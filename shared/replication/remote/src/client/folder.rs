@@ -11,8 +11,9 @@ use crate::error::RemoteError;
 use crate::format::{ROOT_NAME, is_collectable};
 
 /// The names in a backup's or an origin's folder. `object_store` appends `#N` while it writes.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "root",
+    "acknowledged",
     "lock",
     "lease",
     "probe",

@@ -12,6 +12,10 @@ use crate::error::RemoteError;
 use crate::format::seekable::decompress_object;
 use crate::format::{Encoding, Index, Root, StoredPiece, index_name, is_index};
 
+/// Without an index, the length of a compressed piece is unknown. A longer one counts as corrupt,
+/// so that a small object cannot exhaust the memory.
+const MAX_PIECE_BYTES: u64 = 1 << 30;
+
 pub struct Salvaged {
     pub state: BucketState,
     /// True if the root is intact, and the reconstructed log reaches the end that it records.
@@ -165,7 +169,10 @@ fn next_piece(
             .collect();
         let intact = |(bytes, name): (Option<Bytes>, &String)| {
             let (bytes, encoding) = match name.ends_with(Encoding::Zstd.suffix()) {
-                true => (decompress_object(&bytes?)?.into(), Encoding::Zstd),
+                true => (
+                    decompress_object(&bytes?, MAX_PIECE_BYTES)?.into(),
+                    Encoding::Zstd,
+                ),
                 false => (bytes?, Encoding::Plain),
             };
             name.ends_with(&format!("-{:016x}{}", checksum(&bytes), encoding.suffix()))

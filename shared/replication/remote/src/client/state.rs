@@ -153,6 +153,15 @@ impl BucketState {
                 .is_some_and(|piece| piece.segment > Version(1))
     }
 
+    /// Returns the oldest version that can be restored, if there is any.
+    pub fn oldest_version(&self) -> Option<Version> {
+        let log_start = self.log().next()?.segment;
+        if log_start == Version(1) {
+            return Some(log_start);
+        }
+        self.index.checkpoints.first().map(|first| first.version)
+    }
+
     /// Returns the newest checkpoint, if some of its packs are not the current writer's own.
     pub fn foreign(&self) -> Option<&StoredCheckpoint> {
         self.index

@@ -4,7 +4,9 @@ use bytes::BufMut;
 use maniac_base::{Version, with_checksum};
 use maniac_store::{LogPiece, LogPosition};
 
-use super::codec::{DecodeError, FORMAT, TRUNCATED, open, piece, pieces, put_piece, put_pieces};
+use super::codec::{
+    DecodeError, FORMAT, TRUNCATED, open, own_checksum, piece, pieces, put_piece, put_pieces,
+};
 use super::fields::Fields;
 use super::objects::StoredPiece;
 use super::seekable::{compress, decompress};
@@ -108,6 +110,11 @@ impl Root {
             }
         }
         with_checksum(out)
+    }
+
+    /// Returns a number that distinguishes this root from all others.
+    pub fn checksum(&self) -> u64 {
+        own_checksum(&self.encode())
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Root, DecodeError> {

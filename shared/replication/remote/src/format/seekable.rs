@@ -50,11 +50,15 @@ pub fn frame_length(bytes: &[u8]) -> Option<usize> {
     zstd_safe::find_frame_compressed_size(bytes).ok()
 }
 
-/// Returns the content of a whole object, or `None` if the object is corrupt.
-pub fn decompress_object(mut object: &[u8]) -> Option<Vec<u8>> {
+/// Returns the content of a whole object, or `None` if the object is corrupt or has more than
+/// `max_bytes` of content.
+pub fn decompress_object(mut object: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
     let mut content = Vec::new();
     while !object.starts_with(&SKIPPABLE_MAGIC.to_le_bytes()) {
         content.extend(decompress(object.split_off(..frame_length(object)?)?)?);
+        if content.len() as u64 > max_bytes {
+            return None;
+        }
     }
     Some(content)
 }

@@ -1,11 +1,12 @@
 //! Selects the checkpoint and the log pieces that a restore needs, without any I/O.
 
 use maniac_base::Version;
-use maniac_store::{TimeSearch, VersionRef, time_text};
+use maniac_store::{LogPiece, TimeSearch, VersionRef, time_text};
 
+use crate::client::bucket::Bucket;
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
-use crate::format::{StoredCheckpoint, StoredPiece};
+use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPiece};
 
 /// The objects that a restore downloads.
 pub struct RestorePlan<'a> {
@@ -82,6 +83,30 @@ pub fn plan_restore<'a>(
         with_tail,
         last,
     })
+}
+
+/// Fails with `Corrupt` unless each piece begins its segment or continues the previous piece. The
+/// offsets come from the bucket, and a false one would otherwise make a file of any size.
+pub fn check_offsets(
+    bucket: &Bucket,
+    pieces: impl IntoIterator<Item = LogPiece>,
+) -> Result<(), RemoteError> {
+    let mut previous: Option<LogPiece> = None;
+    for piece in pieces {
+        let end_of_previous = match previous {
+            Some(previous) if previous.segment == piece.segment => previous.end,
+            _ => 0,
+        };
+        if piece.start > end_of_previous {
+            let reason = format!(
+                "its log has a gap before byte {} of segment {}",
+                piece.start, piece.segment
+            );
+            return Err(bucket.corrupt(ROOT_NAME, &reason));
+        }
+        previous = Some(piece);
+    }
+    Ok(())
 }
 
 /// Returns the version up to which the log must be read to find the version at a time.

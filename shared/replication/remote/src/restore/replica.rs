@@ -33,6 +33,7 @@ use crate::error::{RemoteError, io};
 use crate::files::{self, host_disk};
 use crate::format::{StoredCheckpoint, StoredPack, StoredPiece};
 use crate::restore::freshness::{record_current, record_failure};
+use crate::restore::plan::check_offsets;
 use crate::restore::staging::{GENERATION, restore_from};
 
 /// The interval at which the bucket's root is polled.
@@ -361,6 +362,7 @@ impl ReplicaUpdater {
         if first.start > 0 || last.last < checkpoint.version {
             return Ok(false);
         }
+        check_offsets(&self.bucket, pieces.iter().map(|(piece, _)| *piece))?;
         self.download_checkpoint(checkpoint, should_continue)?;
         store
             .log()
@@ -403,6 +405,7 @@ impl ReplicaUpdater {
             }
             PieceBytes::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
         };
+        object.check_length(&self.bucket, should_continue)?;
         let parts = object.parts(start..end, file.into());
         fetch(
             &self.bucket,
@@ -444,7 +447,7 @@ impl ReplicaUpdater {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let disk = self.bucket.disk();
-        let packs = prepare_missing(disk, &self.path, &checkpoint.packs)?;
+        let packs = prepare_missing(&self.bucket, &self.path, &checkpoint.packs, should_continue)?;
         let path = manifest_path(&self.path, checkpoint.version);
         let partial = path.with_extension("new");
         let manifest = ObjectFile::manifest(checkpoint, partial.clone());

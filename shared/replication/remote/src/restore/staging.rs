@@ -15,11 +15,11 @@ use maniac_disk::os::process_access;
 use maniac_disk::{Access, Disk, Open};
 use maniac_log::{LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
-    GivenKey, KeyChoice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch,
-    VersionRef, check_staging, time_text,
+    GivenKey, KeyChoice, LogPiece, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock,
+    TimeSearch, VersionRef, check_staging, time_text,
 };
 
-use super::plan::{RestorePlan, plan_restore};
+use super::plan::{RestorePlan, check_offsets, plan_restore};
 use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
 use crate::cache::{self, PartialPack, Progress, origin};
 use crate::client::bucket::{Bucket, ShouldContinue};
@@ -427,6 +427,13 @@ fn assemble(
         later,
         ..plan_restore(bucket.url(), state, at)?
     };
+    let tail = state.root.tail.as_ref().filter(|_| plan.with_tail);
+    // A compressed segment is written with its own length, which a download checks.
+    let written_pieces = plan.pieces.iter().map(|stored| LogPiece {
+        end: stored.piece.start + stored.length(),
+        ..stored.piece
+    });
+    check_offsets(bucket, written_pieces.chain(tail.map(|(piece, _)| *piece)))?;
     for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
     }
@@ -446,14 +453,19 @@ fn assemble(
         .flat_map(|at| &at.packs)
         .map(|pack| (pack.number, *pack))
         .collect();
-    let packs = prepare_packs(disk, staging, &Vec::from_iter(packs.into_values()))?;
+    let packs = prepare_packs(
+        bucket,
+        staging,
+        &Vec::from_iter(packs.into_values()),
+        &|| progress(0, 0),
+    )?;
     let fetches_all = fetch == FetchMode::Now;
     download(bucket, &objects, &packs, fetches_all, progress)?;
     if !fetches_all && (follows || !packs.is_empty()) {
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
     }
-    if let Some((piece, bytes)) = state.root.tail.as_ref().filter(|_| plan.with_tail) {
+    if let Some((piece, bytes)) = tail {
         let path = segment_path(staging, piece.segment);
         let file = disk.open(&path, Open::Create);
         file.and_then(|file| file.write_all_at(bytes, piece.start))
@@ -581,10 +593,12 @@ fn remove_left_over(
 
 /// Removes the unneeded packs of an earlier attempt, and returns the packs to download.
 fn prepare_packs(
-    disk: &dyn Disk,
+    bucket: &Bucket,
     staging: &Path,
     packs: &[StoredPack],
+    should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
+    let disk = bucket.disk();
     let (dir, origin) = (staging.join("chunks"), staging.join(ORIGIN));
     files::remove(disk, &origin)?;
     for path in files::list(disk, &dir)? {
@@ -601,7 +615,7 @@ fn prepare_packs(
             files::remove(disk, &path)?;
         }
     }
-    prepare_missing(disk, staging, packs)
+    prepare_missing(bucket, staging, packs, should_continue)
 }
 
 /// Truncates the log to the requested version, and syncs all files. Returns that version, and the

@@ -25,9 +25,11 @@ use crate::client::probe::probe;
 use crate::error::{RemoteError, io};
 use crate::files::host_disk;
 use crate::lock::{lock, lock_task};
+use crate::upload::divergence::newest_commit;
 use crate::upload::garbage::BucketGarbage;
+use crate::upload::histories::{HistoryKind, record_diverged};
 use crate::upload::uploader::{GRACE_MS, Uploader};
-use crate::upload::verify::{self, Depth, Verification, record_warnings};
+use crate::upload::verify::{self, Depth, VERIFY_INTERVAL_MS, Verification, record_warnings};
 use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
 /// The delay after a failure.
@@ -43,8 +45,7 @@ const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// The interval at which a long upload saves the number of bytes that it has sent.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of the bucket's verification by the wall clock, and its delay after a failed request.
-const VERIFY_INTERVAL_MS: i64 = 24 * VERIFY_RETRY_MS;
+/// The delay of the bucket's next verification after a failed request.
 const VERIFY_RETRY_MS: i64 = 60 * 60 * 1000;
 /// The name of the operation in an `Interrupted` error.
 const WAITING: &str = "waiting for an upload";
@@ -124,37 +125,96 @@ pub fn connect_bucket(
     replaces: bool,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    let warnings = probe(&bucket, should_continue)?;
-    // Readers notice a replaced history by its new writer.
-    let writer = match replaces {
-        true => bucket
-            .disk()
-            .random()
-            .map_err(io(store.path(), "find a random number for"))?,
-        false => store.upload_state().writer_id(bucket.url())?,
+    let uploads = store.upload_state();
+    let previous_writer = if replaces {
+        // Readers notice a replaced history by its new writer.
+        new_writer_id(store)?
+    } else {
+        uploads.writer_id(bucket.url())?
     };
+    // A clone of a disk has the id of its original, which only another id fences off.
+    let writer = if !replaces && !store.is_replica() && uploads.may_be_clone()? {
+        new_writer_id(store)?
+    } else {
+        previous_writer
+    };
+    let uploader = Uploader::new(bucket, previous_writer);
+    start_uploads(
+        store,
+        uploader,
+        writer,
+        should_continue,
+        |uploader| match uploader.claim(store, writer, should_continue) {
+            Err(RemoteError::Diverged { .. }) if replaces && !store.is_replica() => {
+                uploader.supersede(store, HistoryKind::Replaced, None, should_continue)
+            }
+            claimed => claimed,
+        },
+    )
+}
+
+/// Like [`connect`], but replaces the prefix's history, even if that belongs to another store. The
+/// history is kept in a folder of this `kind`. `root_checksum` names the root that is replaced.
+///
+/// # Errors
+/// `ConcurrentUpload` if the prefix has another root, and `Refused` if the store has no commit or
+/// belongs to a cluster. The prefix's history is then unchanged. Otherwise see [`connect`].
+pub fn replace_history(
+    store: &Arc<Store>,
+    url: &str,
+    options: &str,
+    root_checksum: u64,
+    kind: HistoryKind,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    if store.is_replica() || newest_commit(store)? == Version(0) {
+        let reason = format!(
+            "{} is empty or belongs to a cluster, so it does not replace the history of {url}. Stop the \
+             application, move the store away, and start it with `maniac run`",
+            store.path().display()
+        );
+        return Err(RemoteError::Refused { reason });
+    }
+    let writer = new_writer_id(store)?;
+    let uploader = Uploader::new(Bucket::open(url, options)?, writer);
+    start_uploads(store, uploader, writer, should_continue, |uploader| {
+        uploader.supersede(store, kind, Some(root_checksum), should_continue)
+    })
+}
+
+fn new_writer_id(store: &Store) -> Result<u128, RemoteError> {
+    let random = store.disk().random();
+    random.map_err(io(store.path(), "find a random number for"))
+}
+
+/// Probes the bucket, and lets `claim` write a root of `writer`. It then saves the destination, and
+/// starts the store's upload thread.
+fn start_uploads(
+    store: &Arc<Store>,
+    mut uploader: Uploader,
+    writer: u128,
+    should_continue: ShouldContinue<'_>,
+    claim: impl FnOnce(&mut Uploader) -> Result<(), RemoteError>,
+) -> Result<(), RemoteError> {
+    let bucket = uploader.bucket().clone();
+    let warnings = probe(&bucket, should_continue)?;
     let remote = Remote {
         url: bucket.url().to_owned(),
         options: bucket.public_options().to_owned(),
         writer,
     };
-    let mut uploader = Uploader::new(bucket, writer);
     let lock = lock_task(
-        uploader.bucket().disk(),
+        bucket.disk(),
         store.path(),
         Task::Upload,
         WAITING,
         should_continue,
     )?;
-    match uploader.claim(store, should_continue) {
-        Err(RemoteError::Diverged { .. }) if replaces && !store.is_replica() => {
-            uploader.supersede(store, should_continue)?
-        }
-        claimed => claimed?,
-    }
+    claim(&mut uploader)?;
     store.upload_state().set_remote(Some(&remote), None)?;
     record_warnings(store, &warnings)?;
     drop(lock);
+    record_diverged(&bucket, store.path(), should_continue);
     if has_bucket_duty(store) {
         start_thread(store, remote, uploader, true);
     }
@@ -921,7 +981,10 @@ impl Upload {
                     refused,
                     // A concurrent checkpoint or key rotation can cause such an error once.
                     is_store_corrupt: error.is_local_loss() && text == before.error,
-                    is_fenced: matches!(error, RemoteError::Fenced { .. }),
+                    is_fenced: matches!(
+                        error,
+                        RemoteError::Fenced { .. } | RemoteError::Diverged { .. }
+                    ),
                     error: text,
                     orphans_ms,
                     ..totals

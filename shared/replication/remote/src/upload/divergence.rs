@@ -13,7 +13,7 @@ use crate::error::{RemoteError, io};
 use crate::format::Encoding;
 use crate::format::seekable::decompress_object;
 use crate::lock::lock_task;
-use crate::upload::histories::{self, DIVERGED};
+use crate::upload::histories::{self, HistoryKind};
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 use crate::upload::writer::WriterId;
@@ -84,7 +84,23 @@ pub fn is_last_writer(
     }))
 }
 
-fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
+/// Like [`is_last_writer`], but also returns true if the directory has been rolled back since.
+///
+/// # Errors
+/// `Storage` if the root cannot be requested.
+pub fn is_writer(
+    bucket: &Bucket,
+    store: &Path,
+    should_continue: ShouldContinue<'_>,
+) -> Result<bool, RemoteError> {
+    let Some(record) = UploadRecord::read(bucket.disk(), store) else {
+        return Ok(false);
+    };
+    let root = intact_root(bucket, should_continue)?;
+    Ok(root.is_some_and(|root| WriterId(record.writer).is_standalone(root.writer)))
+}
+
+pub fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
     store.refresh()?;
     Ok(store
         .refs()
@@ -140,7 +156,7 @@ fn has_received(
             let object = bucket.get(&stored.name(), should_continue)?;
             let decode = |bytes: &[u8]| match stored.encoding {
                 Encoding::Plain => Some(bytes.to_vec()),
-                Encoding::Zstd => decompress_object(bytes),
+                Encoding::Zstd => decompress_object(bytes, stored.length()),
             };
             (stored.piece, object.and_then(|(bytes, _)| decode(&bytes)))
         }
@@ -194,21 +210,26 @@ pub fn upload_diverged(
     let (newest, mut found) = (newest_commit(store)?, None);
     // The name begins with a part of the store's id, so that other stores need not be read.
     let name = histories::folder_name(
-        DIVERGED,
+        HistoryKind::Diverged,
         (store.id().0 as u64) << 32 | u64::from(writer as u32),
     );
-    let own = format!("{}/{}", bucket.url(), &name[..name.len() - 8]);
+    let store_prefix = &name[..name.len() - 8];
+    let own = format!("{}/{store_prefix}", bucket.url());
     let folders = histories::list(&bucket, should_continue)?;
-    for (_, folder) in folders
-        .into_iter()
-        .filter(|(_, folder)| folder.url().starts_with(&own))
-    {
-        let uploader = Uploader::new(folder, writer);
+    for folder in folders {
+        let Some(name) = folder.bucket.url().strip_prefix(&own) else {
+            continue;
+        };
+        let uploader = Uploader::new(bucket.below(&format!("{store_prefix}{name}")), writer);
         match uploader.read_continuable(store, should_continue) {
             Ok(state) if state.root.end.version >= newest => {
+                histories::record_diverged(&bucket, store.path(), should_continue);
                 return Ok((uploader.bucket().url().to_owned(), false));
             }
-            Ok(_) => found = Some(uploader),
+            Ok(_) => {
+                folder.withdraw_acknowledgement(should_continue)?;
+                found = Some(uploader);
+            }
             Err(
                 RemoteError::Diverged { .. }
                 | RemoteError::AnotherStore { .. }
@@ -218,7 +239,8 @@ pub fn upload_diverged(
         }
     }
     let mut uploader = found.unwrap_or_else(|| Uploader::new(bucket.below(&name), writer));
-    uploader.claim(store, should_continue)?;
+    uploader.claim(store, writer, should_continue)?;
     uploader.flush(store, Version(0), should_continue)?;
+    histories::record_diverged(&bucket, store.path(), should_continue);
     Ok((uploader.bucket().url().to_owned(), true))
 }

@@ -3,34 +3,122 @@
 //! Each is a complete prefix, `aside/KIND-ID`, and refers to no object outside it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use maniac_base::Version;
-use maniac_store::{LogPosition, Retention, Store};
+use maniac_store::{DivergedCount, LogPosition, Retention, Store};
 
 use crate::client::bucket::{Bucket, ListedObject, ShouldContinue};
-use crate::client::state::BucketState;
+use crate::client::state::{BucketState, intact_root};
 use crate::error::RemoteError;
 use crate::format::key_file::master_key_id;
-use crate::format::{DIVERGED_FOLDER, LEASE_NAME, ROOT_NAME, Root, is_collectable, own_checksum};
+use crate::format::{DIVERGED_FOLDER, LEASE_NAME, ROOT_NAME, is_collectable, own_checksum};
 
-/// The kind of a history that the prefix had before it was replaced. It expires.
-const REPLACED: &str = "replaced";
-/// The kind of a history with commits that never reached the prefix's own. It does not expire.
-pub const DIVERGED: &str = "diverged";
+/// The object that marks a diverged history as acknowledged. It has no content.
+const ACKNOWLEDGED: &str = "acknowledged";
 /// How long a replaced history is kept if the retention is a number of versions.
 const DEFAULT_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+
+/// The relation of a history to its prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryKind {
+    /// The prefix's own history.
+    Current,
+    /// The prefix had this history before it was replaced. It expires.
+    Replaced,
+    /// It has commits that the prefix's own history lacks, so it does not expire.
+    Diverged,
+}
+
+impl HistoryKind {
+    /// Returns the word with which the name of such a history's folder begins.
+    pub fn name(self) -> &'static str {
+        match self {
+            HistoryKind::Current => "current",
+            HistoryKind::Replaced => "replaced",
+            HistoryKind::Diverged => "diverged",
+        }
+    }
+}
 
 /// One restorable history in a prefix.
 pub struct History {
     /// The URL from which it can be read and restored.
     pub url: String,
-    /// `current`, `replaced` or `diverged`.
-    pub kind: String,
+    /// Its relation to the prefix.
+    pub kind: HistoryKind,
     /// Its newest version and that one's time, in milliseconds since the Unix epoch. They are `None`
-    /// if its root is unreadable.
+    /// if its root is unreadable, or its upload is unfinished.
     pub newest: Option<(Version, i64)>,
+    /// Its oldest restorable version, if its index is readable.
+    pub oldest: Option<Version>,
+    /// The checksum by which [`replace_history`](crate::replace_history) names its root.
+    pub root_checksum: Option<u64>,
     /// The id of the key that opens it, if it is encrypted.
     pub key_id: Option<u64>,
+    /// True if an operator has acknowledged this diverged history since its last upload.
+    pub is_acknowledged: bool,
+}
+
+/// The objects of one history.
+pub struct HistoryFolder {
+    pub kind: HistoryKind,
+    pub bucket: Bucket,
+    is_acknowledged: bool,
+}
+
+impl HistoryFolder {
+    fn is_unresolved(&self) -> bool {
+        self.kind == HistoryKind::Diverged && !self.is_acknowledged
+    }
+
+    /// Makes the history a problem again, because it is about to get commits that nobody has seen.
+    pub fn withdraw_acknowledgement(
+        &self,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        if self.is_acknowledged {
+            self.bucket.delete(ACKNOWLEDGED, should_continue)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the history has no root, or is the current one and has no version.
+    fn describe(
+        &self,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<History>, RemoteError> {
+        let mut history = History {
+            url: self.bucket.url().to_owned(),
+            kind: self.kind,
+            newest: None,
+            oldest: None,
+            root_checksum: None,
+            key_id: None,
+            is_acknowledged: self.is_acknowledged,
+        };
+        let root = match BucketState::read(&self.bucket, should_continue) {
+            Ok(None) => return Ok(None),
+            Ok(Some(state)) => {
+                history.oldest = state.oldest_version();
+                Some(state.root)
+            }
+            Err(RemoteError::Corrupt { .. } | RemoteError::OtherFormat { .. }) => {
+                intact_root(&self.bucket, should_continue)?
+            }
+            Err(error) => return Err(error),
+        };
+        match root {
+            Some(root) if root.end.version > Version(0) => {
+                history.newest = Some((root.end.version, root.time_ms));
+                history.root_checksum = Some(root.checksum());
+                history.key_id = master_key_id(&root.key);
+            }
+            Some(_) if self.kind != HistoryKind::Diverged => return Ok(None),
+            _ => {}
+        }
+        Ok(Some(history))
+    }
 }
 
 /// Lists the prefix's own history, and then the diverged ones, oldest first.
@@ -43,52 +131,84 @@ pub fn histories(
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<History>, RemoteError> {
     let bucket = Bucket::open(url, options)?;
-    let diverged = list(&bucket, should_continue)?;
-    let mut found = Vec::new();
-    for (kind, bucket) in [("current".to_owned(), bucket)].into_iter().chain(diverged) {
-        let (newest, key_id) = match bucket
-            .get(ROOT_NAME, should_continue)?
-            .map(|(bytes, _)| Root::decode(&bytes))
-        {
-            Some(Ok(Root {
-                end, time_ms, key, ..
-            })) if end.version > Version(0) => (Some((end.version, time_ms)), master_key_id(&key)),
-            Some(Err(_)) => (None, None),
-            _ => continue,
-        };
-        found.push(History {
-            url: bucket.url().to_owned(),
-            kind,
-            newest,
-            key_id,
-        });
-    }
-    found.sort_by_key(|history| {
-        (
-            history.kind != "current",
-            history.newest.map(|(_, time_ms)| time_ms),
-        )
+    let mut folders = list(&bucket, should_continue)?;
+    folders.push(HistoryFolder {
+        kind: HistoryKind::Current,
+        bucket,
+        is_acknowledged: false,
     });
-    Ok(found)
+    let mut histories = Vec::new();
+    for folder in folders {
+        histories.extend(folder.describe(should_continue)?);
+    }
+    histories.sort_by_key(|history| {
+        let newest_ms = history.newest.map(|(_, time_ms)| time_ms);
+        (history.kind != HistoryKind::Current, newest_ms)
+    });
+    Ok(histories)
 }
 
-/// Returns the kind and the prefix of each diverged history.
+/// Marks the prefix's diverged histories as acknowledged, so that they are no longer reported as a
+/// problem. They stay restorable. Returns the number of those that had no such mark.
+///
+/// # Errors
+/// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable. Some may have been marked then.
+pub fn acknowledge_diverged(
+    url: &str,
+    options: &str,
+    should_continue: ShouldContinue<'_>,
+) -> Result<usize, RemoteError> {
+    let mut folders = list(&Bucket::open(url, options)?, should_continue)?;
+    folders.retain(HistoryFolder::is_unresolved);
+    for folder in &folders {
+        folder
+            .bucket
+            .put(ACKNOWLEDGED, Vec::new(), should_continue)?;
+    }
+    Ok(folders.len())
+}
+
+/// Counts the diverged histories that are not acknowledged, for the status of the directory
+/// `store`. After a failure, the previous count remains, because uploads do not depend on it.
+pub fn record_diverged(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) {
+    let record = || -> Result<(), RemoteError> {
+        let mut folders = list(bucket, should_continue)?;
+        folders.retain(HistoryFolder::is_unresolved);
+        Ok(DivergedCount(folders.len() as u64).write(bucket.disk(), store)?)
+    };
+    if let Err(error) = record() {
+        tracing::warn!(%error, "cannot count the diverged histories");
+    }
+}
+
+/// Returns the histories beside the prefix's own.
 pub fn list(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
-) -> Result<Vec<(String, Bucket)>, RemoteError> {
+) -> Result<Vec<HistoryFolder>, RemoteError> {
     let objects = bucket.below(DIVERGED_FOLDER).list(should_continue)?;
-    let history = |object: &ListedObject| {
-        let (name, _) = object
-            .name
-            .split_once('/')
-            .filter(|(_, rest)| *rest == ROOT_NAME)?;
-        Some((
-            name.split_once('-')?.0.to_owned(),
-            bucket.below(&format!("{DIVERGED_FOLDER}/{name}")),
-        ))
+    let folders_with = |wanted: &str| -> BTreeSet<&str> {
+        let paths = objects
+            .iter()
+            .filter_map(|object| object.name.split_once('/'));
+        paths
+            .filter(|(_, name)| *name == wanted)
+            .map(|(folder, _)| folder)
+            .collect()
     };
-    Ok(objects.iter().filter_map(history).collect())
+    let acknowledged = folders_with(ACKNOWLEDGED);
+    let mut folders = Vec::new();
+    for name in folders_with(ROOT_NAME) {
+        let kinds = [HistoryKind::Replaced, HistoryKind::Diverged];
+        if let Some(kind) = kinds.into_iter().find(|kind| name.starts_with(kind.name())) {
+            folders.push(HistoryFolder {
+                kind,
+                bucket: bucket.below(&format!("{DIVERGED_FOLDER}/{name}")),
+                is_acknowledged: acknowledged.contains(name),
+            });
+        }
+    }
+    Ok(folders)
 }
 
 /// Returns the URL of each diverged history, even if it is incomplete.
@@ -109,14 +229,15 @@ pub fn folders(
 }
 
 /// Returns the folder of a history, relative to the prefix.
-pub fn folder_name(kind: &str, id: u64) -> String {
-    format!("{DIVERGED_FOLDER}/{kind}-{id:016x}")
+pub fn folder_name(kind: HistoryKind, id: u64) -> String {
+    format!("{DIVERGED_FOLDER}/{}-{id:016x}", kind.name())
 }
 
-/// Keeps the published history as a diverged one, and schedules its expiry in `state`, which will
-/// replace it. A retry copies only the objects that are still missing.
+/// Copies the published history into a folder of this `kind`. The expiry of a replaced history is
+/// scheduled in `state`, which will replace it. A retry copies only the objects that are missing.
 pub fn keep(
     bucket: &Bucket,
+    kind: HistoryKind,
     state: &mut BucketState,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
@@ -126,7 +247,7 @@ pub fn keep(
         url: bucket.url().to_owned(),
     })?;
     let (root, mut missing) = (published.root.encode(), published.referenced());
-    let name = folder_name(REPLACED, own_checksum(&root));
+    let name = folder_name(kind, own_checksum(&root));
     let diverged = bucket.below(&name);
     for object in diverged.list(should_continue)? {
         missing.remove(&object.name);
@@ -135,9 +256,11 @@ pub fn keep(
     diverged.put(ROOT_NAME, root, should_continue)?;
     tracing::warn!(
         url = diverged.url(),
-        "the bucket's history is replaced; a copy is kept for the retention"
+        "the bucket's history is replaced; a copy is kept"
     );
-    state.index.garbage.push((bucket.disk().now_ms(), name));
+    if kind == HistoryKind::Replaced {
+        state.index.garbage.push((bucket.disk().now_ms(), name));
+    }
     Ok(())
 }
 
@@ -155,7 +278,7 @@ pub fn retained_since(store: &Store) -> Result<i64, RemoteError> {
 /// Selects the objects of the replaced histories that were last written before `since_ms`. Roots
 /// come first, so that a history which is partly deleted is not listed.
 pub fn expired(objects: &[ListedObject], since_ms: i64) -> Vec<&ListedObject> {
-    let prefix = format!("{DIVERGED_FOLDER}/{REPLACED}-");
+    let prefix = format!("{DIVERGED_FOLDER}/{}-", HistoryKind::Replaced.name());
     let replaced = objects.iter().filter_map(|object| {
         let (id, name) = object.name.strip_prefix(&prefix)?.split_once('/')?;
         (is_collectable(name) || [ROOT_NAME, LEASE_NAME].contains(&name)).then_some((id, object))

@@ -1,33 +1,31 @@
-//! Acquires, renews and releases the lease of a prefix. See docs/design/buckets.md#the-lease.
+//! Acquires, renews and releases the lease of a prefix, as [`Ownership`] decides.
 //!
-//! The lease decides who may become the writer. It does not protect the history: the conditional
-//! write of the root does, whatever the clocks say.
-//!
-//! The lock order is `Lease::known`, then any one of the other locks.
+//! The lock order is `Lease::protocol`, then any one of the other locks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use maniac_disk::Locks;
+use maniac_base::Kind;
 use maniac_disk::os::{ProcessLocal, host_id};
-use maniac_store::Store;
-use parking_lot::Mutex;
+use maniac_store::{DivergedCount, Store, UploadRecord};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::error::{RemoteError, io};
-use crate::format::{LEASE_NAME, LeaseRecord};
+use crate::format::{LEASE_NAME, LeaseRecord, ROOT_NAME, Root};
 use crate::lock::lock;
-use crate::upload::lease_file;
+use crate::upload::histories::record_diverged;
+use crate::upload::lease_file::{self, LeaseFile};
+use crate::upload::ownership::{
+    Goal, LeaseState, Now, Ownership, RENEWALS_PER_TIMEOUT, Reply, Request, RootState, RootSummary,
+};
 use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
-const RENEWALS_PER_TIMEOUT: u32 = 3;
-/// The maximum delay of the renewal that follows a failure, or a first request for a handover.
-const RECHECK_DELAY: Duration = Duration::from_secs(1);
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// For this many timeouts, the instance that has handed over cannot ask for the lease back. Its
-/// supervisor may restart it before the deployment removes it.
-const HAND_BACK_TIMEOUTS: u32 = 4;
+/// A release or a check may take this long. So may a renewal, however short the lease's timeout is.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+/// A listing costs as much as a renewal, so only every so many renewals look for diverged histories.
+const RENEWALS_PER_LISTING: u64 = 6;
 /// Servers report the time of a write in whole seconds.
 const SERVER_TICK_MS: i64 = 1000;
 const WAITING: &str = "waiting for the lease";
@@ -35,19 +33,28 @@ const WAITING: &str = "waiting for the lease";
 /// The leases that this process holds or waits for.
 static LEASES: ProcessLocal<Mutex<Vec<Arc<Lease>>>> = ProcessLocal::new(Mutex::default);
 
-/// The relation of this process to a lease.
+/// What this process knew about a prefix after its last request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaseState {
-    /// This process has not asked for the lease, or has released it.
-    Released,
-    /// This process holds the lease.
-    Held,
-    /// This process holds the lease, and the named instance asks for a handover.
-    Requested(String),
-    /// Another process holds the lease for the same store directory.
-    Shared,
-    /// The named instance holds the lease, with this timeout.
-    Taken(String, Duration),
+pub struct LeaseStatus {
+    /// Who has the lease.
+    pub lease: LeaseState,
+    /// Who has written the root.
+    pub root: RootState,
+    /// The checksum of that root, by which [`replace_history`](crate::replace_history) names it.
+    pub root_checksum: Option<u64>,
+    /// True if the bucket has lost a renewal since the last claim, and must therefore be verified.
+    pub has_lost_writes: bool,
+}
+
+impl Default for LeaseStatus {
+    fn default() -> LeaseStatus {
+        LeaseStatus {
+            lease: LeaseState::Released,
+            root: RootState::Unclaimed,
+            root_checksum: None,
+            has_lost_writes: false,
+        }
+    }
 }
 
 /// The lease of one prefix, for one store directory. It is renewed in the background.
@@ -55,26 +62,61 @@ pub struct Lease {
     bucket: Bucket,
     store: PathBuf,
     token: String,
-    /// The host and the store.
-    name: String,
+    /// The origin of the state machine's monotonic time.
+    opened_at: Instant,
     /// It stays locked during requests.
-    known: Mutex<KnownLease>,
-    state: Mutex<LeaseState>,
-    /// The time of the next renewal, while this process holds the lease.
+    protocol: Mutex<Protocol>,
+    status: Mutex<LeaseStatus>,
+    /// The time of the next renewal, while this process is the owner.
     due: Mutex<Option<Instant>>,
-    file: Mutex<Option<Box<dyn Locks>>>,
 }
 
-/// The lease as this process last read or wrote it.
-struct KnownLease {
-    record: LeaseRecord,
+/// The state machine, and what is needed to perform its requests.
+struct Protocol {
+    ownership: Ownership,
+    /// The version of the lease that was last read or written.
+    lease_version: ObjectVersion,
+    root: CachedRoot,
+    /// It is locked while this process is the owner.
+    file: Option<LeaseFile>,
+}
+
+/// The root that was last read. It is downloaded again only if it has changed.
+struct CachedRoot {
     version: ObjectVersion,
-    /// When this process first saw the record's renewal.
-    since: Instant,
-    /// The instance that had asked for a handover at the last renewal.
-    successor: Option<String>,
-    /// The instance that this one has asked for a handover, and when.
-    predecessor: Option<(String, Instant)>,
+    summary: Option<RootSummary>,
+    checksum: Option<u64>,
+}
+
+impl CachedRoot {
+    const ABSENT: CachedRoot = CachedRoot {
+        version: ObjectVersion::ABSENT,
+        summary: None,
+        checksum: None,
+    };
+
+    fn refresh(
+        &mut self,
+        bucket: &Bucket,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        match bucket.get_if_changed(ROOT_NAME, &self.version, should_continue) {
+            Ok(Some((bytes, version))) => {
+                self.version = version;
+                let root = Root::decode(&bytes).ok();
+                self.checksum = root.as_ref().map(Root::checksum);
+                self.summary = root.map(|root| RootSummary {
+                    writer: root.writer,
+                    number: root.number,
+                    version: root.end.version,
+                });
+            }
+            Ok(None) => {}
+            Err(RemoteError::Empty { .. }) => *self = CachedRoot::ABSENT,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
 }
 
 impl Lease {
@@ -98,44 +140,41 @@ impl Lease {
             return Ok(lease);
         }
         let bucket = Bucket::open(url, options)?;
-        let (record, version) = (LeaseRecord::default(), ObjectVersion::ABSENT);
+        let random = bucket.disk().random();
+        let token = format!(
+            "{:032x}",
+            random.map_err(io(store, "find a random number for"))?
+        );
+        let host = host_id();
+        let host_name = host.split(' ').next().unwrap_or_default();
+        let name = format!("{host_name}:{}", store.display());
+        let protocol = Protocol {
+            ownership: Ownership::new(token.clone(), name, bucket.lease_timeout()),
+            lease_version: ObjectVersion::ABSENT,
+            root: CachedRoot::ABSENT,
+            file: None,
+        };
         let lease = Arc::new(Lease {
-            token: format!(
-                "{:032x}",
-                bucket
-                    .disk()
-                    .random()
-                    .map_err(io(store, "find a random number for"))?
-            ),
-            name: format!(
-                "{}:{}",
-                host_id().split(' ').next().unwrap_or_default(),
-                store.display()
-            ),
             bucket,
             store: store.to_owned(),
-            known: Mutex::new(KnownLease {
-                record,
-                version,
-                since: Instant::now(),
-                successor: None,
-                predecessor: None,
-            }),
-            state: Mutex::new(LeaseState::Released),
+            token,
+            opened_at: Instant::now(),
+            protocol: Mutex::new(protocol),
+            status: Mutex::default(),
             due: Mutex::default(),
-            file: Mutex::default(),
         });
         LEASES.lock().push(lease.clone());
         Ok(lease)
     }
 
-    /// Returns the state after the last attempt or renewal. This makes no request.
-    pub fn state(&self) -> LeaseState {
-        self.state.lock().clone()
+    /// Returns the status after the last attempt or renewal. This makes no request.
+    pub fn status(&self) -> LeaseStatus {
+        self.status.lock().clone()
     }
 
-    /// Takes the lease if it is free, has expired, or belonged to this store. Otherwise it `asks` for
-    /// a handover, which the holder grants only if the caller keeps asking.
+    /// Takes the lease if it is free, or was left by a crash on this disk. A held lease becomes free
+    /// once repeated calls have found it unchanged for its timeout. If it `asks`, the call also
+    /// requests a handover, which the holder grants only if the caller keeps asking.
     ///
     /// # Errors
     /// `Storage` or `Interrupted` if a request fails. A later call recognizes a write that succeeded.
@@ -147,43 +186,57 @@ impl Lease {
         if asks {
             self.bucket.require_conditions("a handover")?;
         }
-        let (disk, known) = (
-            self.bucket.disk(),
-            &mut *lock(&self.known, WAITING, should_continue)?,
-        );
-        while self.due.lock().is_none() {
-            let is_shared = lease_file::is_locked(disk, &self.store);
-            if asks || !is_shared {
-                known.refresh(&self.bucket, should_continue)?;
-            }
-            if is_shared || !self.may_take(known, should_continue)? {
-                *self.state.lock() = if is_shared {
-                    LeaseState::Shared
-                } else {
-                    known.taken()
-                };
-                return if asks {
-                    self.ask(known, should_continue)
-                } else {
-                    Ok(())
-                };
-            }
-            if let Some(folder) = self.bucket.folder().filter(|_| Store::is_at(&self.store)) {
-                folder.create_for(&self.store)?;
-            }
-            if self.write(known, self.bucket.lease_timeout(), should_continue)? {
-                *self.state.lock() = LeaseState::Held;
-                *self.due.lock() = Some(Instant::now() + self.interval());
-                if !watcher::park(self.clone()) {
-                    self.end(LeaseState::Released);
-                    return Err(io(&self.store, "start a thread for")(
-                        std::io::ErrorKind::WouldBlock.into(),
-                    ));
-                }
+        let mut protocol = self.lock(should_continue)?;
+        let was_owner = protocol.ownership.renewal_delay().is_some();
+        let local = lease_file::read(self.bucket.disk(), &self.store);
+        let goal = if asks {
+            Goal::AskForHandover(local)
+        } else {
+            Goal::Acquire(local)
+        };
+        let outcome = self.run_round(&mut protocol, goal, should_continue);
+
+        if !was_owner && let Some(delay) = protocol.ownership.renewal_delay() {
+            *self.due.lock() = Some(Instant::now() + delay);
+            if !watcher::park(self.clone()) {
+                drop(protocol);
+                self.release()?;
+                let error = std::io::ErrorKind::WouldBlock.into();
+                return Err(io(&self.store, "start a thread for")(error));
             }
         }
-        self.save_token();
-        Ok(())
+        outcome
+    }
+
+    /// Records that the store has just become the prefix's writer. From then on, each renewal
+    /// compares the root with what the store has uploaded.
+    ///
+    /// # Errors
+    /// `Storage` or `Interrupted` if the root cannot be requested.
+    pub fn confirm_claim(&self, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let mut protocol = self.lock(should_continue)?;
+        self.run_round(&mut protocol, Goal::ConfirmClaim, should_continue)
+    }
+
+    /// Updates the status of the root now. This makes no request before the first claim.
+    ///
+    /// # Errors
+    /// `Storage` if the request fails or takes more than a few seconds, and `Interrupted`.
+    pub fn check_root(&self, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let started_at = Instant::now();
+        let is_in_time = || should_continue() && started_at.elapsed() < ROUND_TIMEOUT;
+        let checked = self
+            .lock(&is_in_time)
+            .and_then(|mut protocol| self.run_round(&mut protocol, Goal::CheckRoot, &is_in_time));
+        match checked {
+            Err(RemoteError::Interrupted { .. }) if should_continue() => Err(RemoteError::storage(
+                self.bucket.url(),
+                "reading root",
+                Kind::Unavailable,
+                "the bucket does not answer",
+            )),
+            checked => checked,
+        }
     }
 
     /// Releases the lease if this process holds it, and forgets it.
@@ -194,163 +247,165 @@ impl Lease {
         LEASES.lock().retain(|lease| !std::ptr::eq(&**lease, self));
         // This cancels a running renewal.
         *self.due.lock() = None;
-        let (known, start) = (&mut *self.known.lock(), Instant::now());
-        let released = match known.record.token == self.token {
-            true => self
-                .rewrite(known, Duration::ZERO, &|| start.elapsed() < RELEASE_TIMEOUT)
-                .map(drop),
-            false => Ok(()),
-        };
-        self.end(LeaseState::Released);
-        released
+        let mut protocol = self.protocol.lock();
+        let started_at = Instant::now();
+        self.run_round(&mut protocol, Goal::Release, &|| {
+            started_at.elapsed() < ROUND_TIMEOUT
+        })
     }
 
-    fn end(&self, state: LeaseState) {
-        *self.due.lock() = None;
-        *self.file.lock() = None;
-        *self.state.lock() = state;
-    }
-
-    fn interval(&self) -> Duration {
-        self.bucket.lease_timeout() / RENEWALS_PER_TIMEOUT
-    }
-
-    fn may_take(
+    fn lock(
         &self,
-        known: &KnownLease,
         should_continue: ShouldContinue<'_>,
-    ) -> Result<bool, RemoteError> {
-        Ok(known.record.token == self.token
-            || known.since.elapsed() >= known.timeout()
-            || lease_file::has_token(self.bucket.disk(), &self.store, &known.record.token)
-            || has_expired(&self.bucket, &known.record, should_continue)?)
+    ) -> Result<MutexGuard<'_, Protocol>, RemoteError> {
+        lock(&self.protocol, WAITING, should_continue)
     }
 
-    fn ask(
+    fn now(&self) -> Now {
+        Now {
+            monotonic: self.opened_at.elapsed(),
+            unix_ms: self.bucket.disk().now_ms(),
+        }
+    }
+
+    /// Performs the requests of one round, and publishes what the state machine has concluded.
+    fn run_round(
         &self,
-        known: &mut KnownLease,
+        protocol: &mut Protocol,
+        goal: Goal,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        known.predecessor = Some((known.record.holder.clone(), Instant::now()))
-            .filter(|(name, _)| *name != self.name);
-        if known.record.successor.is_none() {
-            let request = LeaseRecord {
-                successor: Some(self.name.clone()),
-                ..known.record.clone()
-            };
-            self.bucket.swap(
-                LEASE_NAME,
-                &known.version,
-                request.encode(),
-                should_continue,
-            )?;
+        let mut outcome = Ok(());
+        let mut next = protocol.ownership.begin(goal, self.now());
+        while let Some(request) = next {
+            let reply = self.perform(protocol, &request, should_continue);
+            let reply = reply.unwrap_or_else(|error| {
+                outcome = Err(error);
+                Reply::Failed
+            });
+            next = protocol.ownership.advance(reply, self.now());
+            // A crash before this makes the next start wait, so it precedes the next request.
+            self.save_renewal(protocol);
         }
-        Ok(())
+        self.save_renewal(protocol);
+        if protocol.ownership.renewal_delay().is_none() {
+            protocol.file = None;
+        }
+        *self.status.lock() = LeaseStatus {
+            lease: protocol.ownership.state().clone(),
+            root: protocol.ownership.root_state(),
+            root_checksum: protocol.root.checksum,
+            has_lost_writes: protocol.ownership.has_lost_writes(),
+        };
+        outcome
     }
 
-    /// Saves the token once the store exists. Without it, a restart has to wait for the timeout.
-    fn save_token(&self) {
-        let disk = self.bucket.disk();
-        let mut file = self.file.lock();
-        if Store::is_at(&self.store)
-            && (file.is_none() || !lease_file::has_token(disk, &self.store, &self.token))
-        {
-            *file = None;
-            *file = lease_file::write(disk, &self.store, &self.token)
-                .inspect_err(|error| tracing::warn!(%error, "cannot save the token of the lease"))
-                .ok();
+    fn perform(
+        &self,
+        protocol: &mut Protocol,
+        request: &Request,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Reply, RemoteError> {
+        match request {
+            Request::ReadLease => {
+                let (record, version) = read(&self.bucket, should_continue)?;
+                protocol.lease_version = version;
+                Ok(Reply::Lease(record))
+            }
+            Request::WriteLease(record) => self.write(protocol, record, should_continue),
+            Request::ReadRoot => {
+                let uploaded = UploadRecord::read(self.bucket.disk(), &self.store);
+                protocol.root.refresh(&self.bucket, should_continue)?;
+                let root = protocol.root.summary;
+                Ok(Reply::Root { root, uploaded })
+            }
         }
     }
 
-    /// Replaces the known version of the lease. Returns false if the bucket has another one.
     fn write(
         &self,
-        known: &mut KnownLease,
-        timeout: Duration,
+        protocol: &mut Protocol,
+        record: &LeaseRecord,
         should_continue: ShouldContinue<'_>,
-    ) -> Result<bool, RemoteError> {
-        // The record is saved first, because a write that fails may still take effect.
-        known.record = LeaseRecord {
-            token: self.token.clone(),
-            holder: self.name.clone(),
-            number: known.record.number.wrapping_add(1),
-            renewed_ms: self.bucket.disk().now_ms(),
-            timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX),
-            successor: None,
+    ) -> Result<Reply, RemoteError> {
+        let is_first = protocol.lease_version == ObjectVersion::ABSENT;
+        if let Some(folder) = self.bucket.folder()
+            && is_first
+            && Store::is_at(&self.store)
+        {
+            folder.create_for(&self.store)?;
+        }
+        let version = &protocol.lease_version;
+        match self
+            .bucket
+            .swap(LEASE_NAME, version, record.encode(), should_continue)
+        {
+            Ok(Some(version)) => {
+                protocol.lease_version = version;
+                Ok(Reply::Written)
+            }
+            Ok(None) => Ok(Reply::Conflict),
+            // Servers report a lease that was deleted as missing, and not as a failed condition.
+            Err(error) if error.kind() == Kind::NotFound && !is_first => Ok(Reply::Conflict),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Saves the last renewal once the store exists. Without it, a restart waits for the timeout.
+    fn save_renewal(&self, protocol: &mut Protocol) {
+        let Some(number) = protocol.ownership.renewal_number() else {
+            return;
         };
-        let written = self.bucket.swap(
-            LEASE_NAME,
-            &known.version,
-            known.record.encode(),
-            should_continue,
-        )?;
-        Ok(written.map(|version| known.version = version).is_some())
-    }
-
-    /// Writes the lease again, and returns the state that it had: held, requested or taken.
-    fn rewrite(
-        &self,
-        known: &mut KnownLease,
-        timeout: Duration,
-        should_continue: ShouldContinue<'_>,
-    ) -> Result<LeaseState, RemoteError> {
-        match self.write(known, timeout, should_continue) {
-            Ok(true) => return Ok(LeaseState::Held),
-            Err(error) if error.kind() != maniac_base::Kind::NotFound => return Err(error),
-            _ => (),
-        }
-        loop {
-            known.refresh(&self.bucket, should_continue)?;
-            // A lease that was deleted has no token.
-            if !known.record.token.is_empty() && known.record.token != self.token {
-                return Ok(known.taken());
-            }
-            let state = known
-                .record
-                .successor
-                .take()
-                .map_or(LeaseState::Held, LeaseState::Requested);
-            if self.write(known, timeout, should_continue)? {
-                return Ok(state);
-            }
-        }
-    }
-
-    /// A renewal erases a request for a handover. Only a repeated request counts, so that an
-    /// instance which has died since its request stops no application.
-    fn renew(&self) {
-        let (known, timeout) = (&mut *self.known.lock(), self.bucket.lease_timeout());
-        let is_held = || self.due.lock().is_some();
-        if !is_held() {
+        if !Store::is_at(&self.store) {
             return;
         }
-        let protected = known
-            .predecessor
-            .clone()
-            .filter(|(_, since)| since.elapsed() / HAND_BACK_TIMEOUTS < timeout);
-        let (earlier, mut delay) = (known.successor.take(), self.interval());
-        match self.rewrite(known, timeout, &is_held) {
-            Ok(taken @ LeaseState::Taken(..)) => return self.end(taken),
-            Ok(LeaseState::Requested(name))
-                if protected.is_none_or(|(protected, _)| protected != name) =>
-            {
-                match earlier {
-                    Some(_) => *self.state.lock() = LeaseState::Requested(name.clone()),
-                    None => delay = delay.min(RECHECK_DELAY),
-                }
-                known.successor = Some(name);
-            }
-            Ok(_) => *self.state.lock() = LeaseState::Held,
-            Err(error) => {
-                tracing::warn!(%error, "cannot renew the lease; retrying");
-                delay = delay.min(RECHECK_DELAY);
-            }
+        let disk = self.bucket.disk();
+        match LeaseFile::save(protocol.file.take(), disk, &self.store, &self.token, number) {
+            Ok(file) => protocol.file = Some(file),
+            Err(error) => tracing::warn!(%error, "cannot save the renewal of the lease"),
         }
-        self.save_token();
-        self.due
-            .lock()
-            .iter_mut()
-            .for_each(|due| *due = Instant::now() + delay);
+    }
+
+    /// Renews the lease if that is due. Returns false once this process is no longer the owner.
+    fn renew_if_due(&self) -> bool {
+        let mut protocol = self.protocol.lock();
+        let started_at = Instant::now();
+        match *self.due.lock() {
+            Some(due) if due > started_at => return true,
+            Some(_) => {}
+            None => return false,
+        }
+
+        // The client's own retries would otherwise keep waiting after the end of an outage.
+        let limit = (self.bucket.lease_timeout() / RENEWALS_PER_TIMEOUT).max(ROUND_TIMEOUT);
+        let should_continue = || self.due.lock().is_some() && started_at.elapsed() < limit;
+        match self.run_round(&mut protocol, Goal::Renew, &should_continue) {
+            Ok(()) => self.look_for_diverged_histories(&protocol.ownership, &should_continue),
+            Err(error) => tracing::warn!(%error, "cannot renew the lease; retrying"),
+        }
+
+        let mut due = self.due.lock();
+        if due.is_some() {
+            let delay = protocol.ownership.renewal_delay();
+            *due = delay.map(|delay| started_at + delay);
+        }
+        due.is_some()
+    }
+
+    /// An instance that was cut off may upload a diverged history at any time. While one is
+    /// reported, each renewal looks again, so that the report ends soon after its resolution.
+    fn look_for_diverged_histories(
+        &self,
+        ownership: &Ownership,
+        should_continue: ShouldContinue<'_>,
+    ) {
+        let Some(number) = ownership.renewal_number() else {
+            return;
+        };
+        let is_reported = DivergedCount::read(self.bucket.disk(), &self.store).0 > 0;
+        if is_reported || number % RENEWALS_PER_LISTING == 0 {
+            record_diverged(&self.bucket, &self.store, should_continue);
+        }
     }
 }
 
@@ -365,38 +420,9 @@ impl Watched for Lease {
     }
 
     fn run(self: Arc<Self>) {
-        loop {
-            if self.has_urgent_work() {
-                self.renew();
-            }
-            if self.due.lock().is_none() || watcher::park(self.clone()) {
-                return;
-            }
+        while self.renew_if_due() && !watcher::park(self.clone()) {
             self.bucket.disk().sleep(POLL_INTERVAL);
         }
-    }
-}
-
-impl KnownLease {
-    fn refresh(
-        &mut self,
-        bucket: &Bucket,
-        should_continue: ShouldContinue<'_>,
-    ) -> Result<(), RemoteError> {
-        let (record, version) = read(bucket, should_continue)?;
-        if (&record.token, record.number) != (&self.record.token, self.record.number) {
-            self.since = Instant::now();
-        }
-        (self.record, self.version) = (record, version);
-        Ok(())
-    }
-
-    fn timeout(&self) -> Duration {
-        Duration::from_millis(self.record.timeout_ms.into())
-    }
-
-    fn taken(&self) -> LeaseState {
-        LeaseState::Taken(self.record.holder.clone(), self.timeout())
     }
 }
 
@@ -411,6 +437,22 @@ fn read(
     Ok((serde_json::from_slice(&bytes).unwrap_or_default(), version))
 }
 
+/// Returns the lease if it is neither released nor held for the directory `store`.
+fn read_foreign(
+    bucket: &Bucket,
+    store: &Path,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Option<LeaseRecord>, RemoteError> {
+    let disk = bucket.disk();
+    let (record, _) = read(bucket, should_continue)?;
+    let is_held_here = |lease: &Arc<Lease>| {
+        lease.token == record.token && disk.resolve(&lease.store).is_ok_and(|path| path == store)
+    };
+    let is_own =
+        LEASES.lock().iter().any(is_held_here) || lease_file::has_token(disk, store, &record.token);
+    Ok((record.timeout_ms > 0 && !is_own).then_some(record))
+}
+
 /// Returns true if the lease is older than its timeout. The server's clock has to confirm that,
 /// because the clocks of two instances may differ.
 fn has_expired(
@@ -418,34 +460,46 @@ fn has_expired(
     record: &LeaseRecord,
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
-    let limit_ms = i64::from(record.timeout_ms) + SERVER_TICK_MS;
-    if record.timeout_ms == 0
-        || bucket.disk().now_ms().abs_diff(record.renewed_ms) <= limit_ms as u64
-    {
-        return Ok(record.timeout_ms == 0);
-    }
     const CLOCK: &str = "probe/0000000000000000";
+    let limit_ms = i64::from(record.timeout_ms) + SERVER_TICK_MS;
+    if bucket.disk().now_ms().abs_diff(record.renewed_ms) <= limit_ms as u64 {
+        return Ok(false);
+    }
     bucket.put(CLOCK, Vec::new(), should_continue)?;
-    Ok(bucket.written_ms(CLOCK, should_continue)?
-        - bucket.written_ms(LEASE_NAME, should_continue)?
-        > limit_ms)
+    let now_ms = bucket.written_ms(CLOCK, should_continue)?;
+    let renewed_ms = bucket.written_ms(LEASE_NAME, should_continue)?;
+    Ok(now_ms - renewed_ms > limit_ms)
 }
 
-/// Fails with `Leased` while a service holds the lease for another store directory.
+/// Fails with `Leased` while a service holds the lease for another store directory. This guards an
+/// explicit call that takes no lease itself, so the server's clock may show that it has expired.
 pub fn check_not_taken(
     bucket: &Bucket,
     store: &Path,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    let (disk, (record, _)) = (bucket.disk(), read(bucket, should_continue)?);
-    let is_own = |lease: &Arc<Lease>| {
-        lease.token == record.token && disk.resolve(&lease.store).is_ok_and(|path| path == store)
+    let Some(record) = read_foreign(bucket, store, should_continue)? else {
+        return Ok(());
     };
-    let is_own =
-        LEASES.lock().iter().any(is_own) || lease_file::has_token(disk, store, &record.token);
-    match is_own || has_expired(bucket, &record, should_continue)? {
-        true => Ok(()),
-        false => Err(RemoteError::Leased {
+    if has_expired(bucket, &record, should_continue)? {
+        return Ok(());
+    }
+    Err(RemoteError::Leased {
+        url: bucket.url().to_owned(),
+        holder: record.holder,
+    })
+}
+
+/// Fails with `PossibleClone` unless the lease is released, or held for the directory `store`. An
+/// expired lease does not suffice, because its holder may only be waiting for the end of an outage.
+pub fn check_released(
+    bucket: &Bucket,
+    store: &Path,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    match read_foreign(bucket, store, should_continue)? {
+        None => Ok(()),
+        Some(record) => Err(RemoteError::PossibleClone {
             url: bucket.url().to_owned(),
             holder: record.holder,
         }),

@@ -10,6 +10,9 @@ pub mod lease;
 mod lease_file;
 pub mod local_file;
 mod local_piece;
+pub mod ownership;
+#[cfg(test)]
+mod ownership_tests;
 mod plan;
 pub mod rebase;
 pub mod uploader;

@@ -97,7 +97,7 @@ fn prepare(
     download(
         bucket,
         &[manifest],
-        &prepare_missing(disk, directory, &unsure)?,
+        &prepare_missing(bucket, directory, &unsure, should_continue)?,
         false,
         &|_, _| should_continue(),
     )

@@ -28,8 +28,8 @@ use crate::format::key_file::{data_keys, has_same_keys};
 use crate::format::{Index, ROOT_NAME, Root, is_diverged_history, is_index};
 use crate::upload::checkpoint::CheckpointSender;
 use crate::upload::compaction::{LogCompactor, merge_small_pieces};
-use crate::upload::histories::{self, has_history_of};
-use crate::upload::lease::check_not_taken;
+use crate::upload::histories::{self, HistoryKind, has_history_of};
+use crate::upload::lease::{check_not_taken, check_released};
 use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
 
 /// If the root lists more pieces, they move to the index, since every upload rewrites the root.
@@ -96,10 +96,11 @@ impl Uploader {
     }
 
     /// Becomes the bucket's writer, provided that the store has all of the bucket's commits, and
-    /// that no other copy holds the lease.
+    /// that no other copy holds the lease. From then on, the store has the id `writer`.
     pub fn claim(
         &mut self,
         store: &Arc<Store>,
+        writer: u128,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         self.check_cluster(store)?;
@@ -108,6 +109,7 @@ impl Uploader {
         if store.is_replica() && is_node(state.root.writer) {
             return Ok(());
         }
+        self.writer = WriterId(writer);
         if !self.has_written(&state) {
             check_not_taken(&self.bucket, store.path(), should_continue)?;
         }
@@ -126,15 +128,24 @@ impl Uploader {
         Ok(())
     }
 
-    /// Keeps the bucket's history as a diverged one, and uploads the store in its place.
+    /// Keeps the bucket's history in a folder of this `kind`, and uploads the store in its place.
+    /// With a `root_checksum`, it fails with `ConcurrentUpload` if the bucket has another root.
     pub fn supersede(
         &mut self,
         store: &Arc<Store>,
+        kind: HistoryKind,
+        root_checksum: Option<u64>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         check_not_taken(&self.bucket, store.path(), should_continue)?;
         let mut state = self.read(should_continue)?;
-        histories::keep(&self.bucket, &mut state, should_continue)?;
+        if root_checksum.is_some_and(|expected| expected != state.root.checksum()) {
+            return Err(RemoteError::ConcurrentUpload {
+                url: self.bucket.url().to_owned(),
+            });
+        }
+        histories::keep(&self.bucket, kind, &mut state, should_continue)?;
+        state.root.store = store.id().0;
         self.replace_all(store, state, should_continue)
     }
 
@@ -558,10 +569,13 @@ impl Uploader {
         if !store.is_replica() {
             // The directory may have been rolled back from a file system backup, and written since.
             let state = self.read_owned(should_continue)?;
-            return match state.has_other_time(store)? {
-                true => Err(self.diverged(&state)),
-                false => Ok(state),
-            };
+            if state.has_other_time(store)? {
+                return Err(self.diverged(&state));
+            }
+            if store.upload_state().may_be_clone()? {
+                check_released(&self.bucket, store.path(), should_continue)?;
+            }
+            return Ok(state);
         }
         let url = self.bucket.url().to_owned();
         let state = self.read(should_continue)?;
@@ -661,7 +675,7 @@ impl Uploader {
                     "cannot continue the log in the bucket; replacing it"
                 );
                 if !state.lacks_base() && !has_history_of(store, state)? {
-                    histories::keep(&self.bucket, state, should_continue)?;
+                    histories::keep(&self.bucket, HistoryKind::Replaced, state, should_continue)?;
                 }
                 restarts_log = true;
                 state.root.key = key;

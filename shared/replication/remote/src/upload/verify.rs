@@ -20,12 +20,16 @@ use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::files::checksum_of;
 use crate::format::{Encoding, Index, ROOT_NAME, Root};
-use crate::upload::histories::has_history_of;
+use crate::upload::histories::{has_history_of, record_diverged};
 use crate::upload::lease::check_not_taken;
 use crate::upload::local_file::LocalFile;
 use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 
+/// The interval of the bucket's verification by the wall clock.
+pub const VERIFY_INTERVAL_MS: i64 = 24 * 60 * 60 * 1000;
+/// The delay of the verification that follows a repair.
+const RECHECK_DELAY_MS: i64 = 60 * 1000;
 const VERIFYING: &str = "verifying the bucket";
 
 /// Objects by name, with their local files. A part of a segment also has its range of the log.
@@ -58,8 +62,10 @@ pub fn verify(
     depth: Depth,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Verification, RemoteError> {
-    let (uploads, verified_ms) = (store.upload_state(), uploader.bucket().disk().now_ms());
+    let uploads = store.upload_state();
+    let mut verified_ms = uploader.bucket().disk().now_ms();
     record_warnings(store, &probe(uploader.bucket(), should_continue)?)?;
+    record_diverged(uploader.bucket(), store.path(), should_continue);
     // A listing cannot show that a known corruption is gone.
     let depth = if uploads.progress()?.corruption.is_some() {
         Depth::Full
@@ -67,6 +73,10 @@ pub fn verify(
         depth
     };
     let verification = repair_all(uploader, store, depth, should_continue)?;
+    // The cause of a loss, such as a deletion of the whole prefix, may not have ended yet.
+    if !verification.repaired.is_empty() {
+        verified_ms += RECHECK_DELAY_MS - VERIFY_INTERVAL_MS;
+    }
     uploads.set_progress(&UploadProgress {
         corruption: None,
         verified_ms,

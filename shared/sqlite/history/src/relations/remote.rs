@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_store::{LogPosition, Store, StoreError, Task, TaskLock};
+use maniac_store::{DivergedCount, LogPosition, Store, StoreError, Task, TaskLock};
 
 use super::{Field, Relation, Rows, Type};
 use crate::HistoryError;
@@ -27,6 +27,7 @@ pub const REMOTE: Relation = Relation {
         ("upload_interval_ms", Type::Integer),
         ("store_corruption", Type::Text),
         ("warning", Type::Text),
+        ("diverged_histories", Type::Integer),
     ],
 };
 
@@ -109,6 +110,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         },
         store_corruption.into(),
         warning.into(),
+        Field::count(DivergedCount::read(&**store.disk(), store.path()).0),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -1,0 +1,47 @@
+//! Reads the result of `_maniac_remote_histories`.
+
+use maniac_base::Kind;
+use serde::Deserialize;
+
+use crate::context::Session;
+use crate::failure::{Failure, Result};
+
+/// One history of a prefix.
+#[derive(Deserialize)]
+pub struct History {
+    pub url: String,
+    kind: String,
+    /// The newest version. It is `None` if the root is unreadable.
+    version: Option<i64>,
+    /// The oldest restorable version. It is `None` if the index is unreadable.
+    pub oldest_version: Option<i64>,
+    /// Names the root to `_maniac_remote_replace`.
+    pub root_checksum: Option<String>,
+    pub key_id: Option<String>,
+}
+
+/// Returns the prefix's own history, if that has a version.
+pub fn current_history(
+    session: &Session,
+    url: &str,
+    options: Option<&str>,
+) -> Result<Option<History>> {
+    let mut histories = list(session, url, options)?.into_iter();
+    Ok(histories.find(|history| history.kind == "current" && history.version.is_some()))
+}
+
+/// Returns the histories that the prefix had before its current one.
+pub fn replaced_histories(
+    session: &Session,
+    url: &str,
+    options: Option<&str>,
+) -> Result<Vec<History>> {
+    let mut histories = list(session, url, options)?;
+    histories.retain(|history| history.kind == "replaced" && history.oldest_version.is_some());
+    Ok(histories)
+}
+
+fn list(session: &Session, url: &str, options: Option<&str>) -> Result<Vec<History>> {
+    let rows = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
+    serde_json::from_value(rows).map_err(|error| Failure::new(Kind::Internal, error))
+}

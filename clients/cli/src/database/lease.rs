@@ -1,0 +1,79 @@
+//! The actions and the result of `_maniac_remote_lease`.
+
+use serde::{Deserialize, Serialize};
+
+/// What a call does before it returns the status.
+#[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
+pub enum LeaseAction {
+    /// Takes the lease if it is free.
+    Acquire,
+    /// Like `Acquire`, but otherwise asks the holder for a handover.
+    Request,
+    /// Records that the store has just become the prefix's writer.
+    Confirm,
+    /// Reads the root again.
+    Check,
+    /// Makes no request.
+    Status,
+    Release,
+}
+
+impl LeaseAction {
+    /// Returns the argument of the SQL function.
+    pub fn word(self) -> &'static str {
+        match self {
+            LeaseAction::Acquire => "acquire",
+            LeaseAction::Request => "request",
+            LeaseAction::Confirm => "confirm",
+            LeaseAction::Check => "check",
+            LeaseAction::Status => "status",
+            LeaseAction::Release => "release",
+        }
+    }
+}
+
+/// What this instance knew about a prefix after its last request.
+#[derive(Deserialize, Serialize)]
+pub struct LeaseStatus {
+    pub lease: Lease,
+    pub root: RootState,
+    /// Names the root to `_maniac_remote_replace`. It is `None` if that is missing or unreadable.
+    pub root_checksum: Option<String>,
+    /// True if the bucket has lost a renewal of the lease, and so perhaps other objects.
+    pub has_lost_writes: bool,
+}
+
+/// Who has the lease.
+#[derive(Deserialize, PartialEq, Serialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+pub enum Lease {
+    Released,
+    Held,
+    /// This instance holds the lease, and another one asks for a handover.
+    Requested {
+        by: String,
+    },
+    /// Another process holds it for the same store.
+    Shared,
+    /// It names another instance, which has not yet shown that it runs.
+    Waiting {
+        by: String,
+    },
+    /// Another instance has been seen to renew it, or has written to the prefix.
+    Taken {
+        by: String,
+    },
+}
+
+/// The relation of the prefix's root to the last one that this instance wrote.
+#[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RootState {
+    /// This instance has not become the prefix's writer.
+    Unclaimed,
+    Own,
+    /// It is missing, unreadable or older.
+    Outdated,
+    /// Another writer has replaced it.
+    Foreign,
+}

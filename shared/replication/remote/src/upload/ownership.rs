@@ -1,0 +1,569 @@
+//! Decides which instance owns a prefix. See docs/design/buckets.md#the-lease.
+//!
+//! [`Ownership`] is a state machine without I/O and without a clock. Its caller begins a round with
+//! a [`Goal`], performs each [`Request`], and passes the [`Reply`] back until no request follows.
+//!
+//! ```text
+//!              the lease is free                 the lease names another instance
+//!   Waiting ----------------------> Holding ------------------------------------> Contested
+//!      ^                               ^------------- the lease is free --------------|
+//!      +------------ that instance renews the lease, or has written the root ---------+
+//! ```
+//!
+//! The lease decides who may become the writer. It does not protect the history: the conditional
+//! write of the root does, whatever this machine concludes.
+
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_store::UploadRecord;
+
+use crate::format::LeaseRecord;
+use crate::upload::writer::WriterId;
+
+pub const RENEWALS_PER_TIMEOUT: u32 = 3;
+/// The maximum delay of a round that follows a failure, a doubt or a first request for a handover.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
+/// A read may always take this long without counting as an outage, however short the timeout is.
+const TOLERATED_READ_TIME: Duration = Duration::from_secs(2);
+/// For this many timeouts, the instance that has handed over cannot ask for the lease back. Its
+/// supervisor may restart it before the deployment removes it.
+const HAND_BACK_TIMEOUTS: u32 = 4;
+
+/// The relation of this process to a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseState {
+    /// This process has not asked for the lease, or has released it.
+    Released,
+    /// This process holds the lease.
+    Held,
+    /// This process holds the lease, and the named instance asks for a handover.
+    Requested(String),
+    /// Another process holds the lease for the same store directory.
+    Shared,
+    /// The lease names this instance, which has not yet shown that it runs.
+    Waiting(String),
+    /// The named instance has been seen to renew the lease, or has written to the prefix.
+    Taken(String),
+}
+
+/// The relation of a prefix's root to the last one that this process wrote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RootState {
+    /// This process has not become the prefix's writer, so it has no root to compare with.
+    Unclaimed,
+    /// The root is that one, or a later one of the same writer.
+    Own,
+    /// The root is missing, unreadable or older, so the bucket has lost uploads.
+    Outdated,
+    /// Another writer has replaced it.
+    Foreign,
+}
+
+/// The fields of a root that show who wrote it, and in which order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RootSummary {
+    pub writer: u128,
+    pub number: u64,
+    pub version: Version,
+}
+
+/// What a store directory knows about the lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalLease {
+    /// A running process holds the lease for this directory.
+    Locked,
+    /// A process that has ended saved this renewal, in this boot and on this device.
+    Saved { token: String, number: u64 },
+    /// The directory has no renewal, or may be a copy of the one that saved it.
+    Unknown,
+}
+
+/// The purpose of a round of requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// Takes the lease if it is free.
+    Acquire(LocalLease),
+    /// Takes the lease if it is free, and otherwise asks its holder for a handover.
+    AskForHandover(LocalLease),
+    /// Renews the lease, or tries to take a contested one back. It then checks the root.
+    Renew,
+    Release,
+    /// Reads the lease and the root, and writes nothing.
+    CheckRoot,
+    /// Adopts the root as this process's own, because the store has just become its writer.
+    ConfirmClaim,
+}
+
+/// A request to the bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    ReadLease,
+    /// Replaces the lease, on the condition that it is still the one that was last read or written.
+    WriteLease(LeaseRecord),
+    ReadRoot,
+}
+
+/// The outcome of a [`Request`].
+pub enum Reply {
+    /// A lease that is missing or malformed is the default record.
+    Lease(LeaseRecord),
+    Written,
+    /// The condition of a write was not met.
+    Conflict,
+    Root {
+        /// `None` if the root is missing or unreadable.
+        root: Option<RootSummary>,
+        /// What the store directory had recorded before the root was requested.
+        uploaded: Option<UploadRecord>,
+    },
+    /// The request has failed. A write may still have taken effect.
+    Failed,
+}
+
+/// A reading of this machine's clocks.
+#[derive(Clone, Copy)]
+pub struct Now {
+    /// The time since any fixed moment, by a monotonic clock.
+    pub monotonic: Duration,
+    /// Milliseconds since the Unix epoch. They are written to the lease, and decide nothing here.
+    pub unix_ms: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Waiting,
+    Holding,
+    /// This process held the lease, which now names another instance. A bucket that went back
+    /// looks the same, so the process stays the owner until it has proof.
+    Contested,
+}
+
+/// One process's view of the ownership of one prefix.
+pub struct Ownership {
+    token: String,
+    /// The host and the store, for messages.
+    name: String,
+    timeout: Duration,
+    role: Role,
+    state: LeaseState,
+    lease: ObservedLease,
+    /// The highest number that any lease has had, so that a renewal never repeats one.
+    highest_number: u64,
+    /// The newest root that is known to be this process's own.
+    own_root: Option<RootSummary>,
+    root_state: RootState,
+    /// The number of the last lease that this process is known to have written.
+    written_number: u64,
+    /// True if the bucket has lost such a lease since the last claim.
+    has_lost_writes: bool,
+    handover: Handover,
+    goal: Goal,
+    /// The request whose reply is due, and the time at which it was made.
+    pending: Option<(Request, Duration)>,
+    /// True unless the current round has shown that the next one is needed soon.
+    is_calm: bool,
+}
+
+/// The requests for a handover that this process has received and made.
+#[derive(Default)]
+struct Handover {
+    /// The instance whose request the current round has found.
+    requester: Option<String>,
+    /// True if the previous renewal found a request too.
+    was_requested: bool,
+    /// The instance that this one has asked for a handover, and when.
+    predecessor: Option<(String, Duration)>,
+}
+
+impl Ownership {
+    /// `token` must be unique to this process. `timeout` is that of the leases that it writes.
+    pub fn new(token: String, name: String, timeout: Duration) -> Ownership {
+        Ownership {
+            token,
+            name,
+            timeout,
+            role: Role::Waiting,
+            state: LeaseState::Released,
+            lease: ObservedLease::default(),
+            highest_number: 0,
+            own_root: None,
+            root_state: RootState::Unclaimed,
+            written_number: 0,
+            has_lost_writes: false,
+            handover: Handover::default(),
+            goal: Goal::Renew,
+            pending: None,
+            is_calm: true,
+        }
+    }
+
+    pub fn state(&self) -> &LeaseState {
+        &self.state
+    }
+
+    pub fn root_state(&self) -> RootState {
+        self.root_state
+    }
+
+    /// Returns true if the lease has vanished or gone back since the last claim. The bucket may then
+    /// lack other objects too, although a later upload has left a root that looks right.
+    pub fn has_lost_writes(&self) -> bool {
+        self.has_lost_writes
+    }
+
+    /// Returns the number of this process's renewal, while the lease is known to have one.
+    pub fn renewal_number(&self) -> Option<u64> {
+        (self.role == Role::Holding).then_some(self.written_number)
+    }
+
+    /// Returns the time from the start of the last round to the next [`Goal::Renew`], or `None` if
+    /// this process is not the owner.
+    pub fn renewal_delay(&self) -> Option<Duration> {
+        let interval = self.timeout / RENEWALS_PER_TIMEOUT;
+        match self.role {
+            Role::Waiting => None,
+            Role::Holding if self.is_calm => Some(interval),
+            Role::Holding | Role::Contested => Some(interval.min(RECHECK_DELAY)),
+        }
+    }
+
+    /// Begins a round, and returns its first request if it needs one.
+    pub fn begin(&mut self, goal: Goal, now: Now) -> Option<Request> {
+        let request = match (&goal, self.role) {
+            (Goal::Acquire(LocalLease::Locked), Role::Waiting) => {
+                self.state = LeaseState::Shared;
+                None
+            }
+            (Goal::Acquire(_) | Goal::AskForHandover(_), Role::Waiting) => Some(Request::ReadLease),
+            (Goal::Acquire(_) | Goal::AskForHandover(_), _) => None,
+            (Goal::Renew, Role::Waiting) => None,
+            // Some servers accept a conditional write to a deleted object, so only a read shows a loss.
+            (Goal::Renew, _) => Some(Request::ReadLease),
+            (Goal::Release, _) => self.begin_release(now),
+            (Goal::CheckRoot, _) if self.own_root.is_none() => None,
+            (Goal::CheckRoot, _) => Some(Request::ReadLease),
+            (Goal::ConfirmClaim, _) => Some(Request::ReadRoot),
+        };
+        if goal == Goal::Renew {
+            self.is_calm = true;
+        }
+        self.goal = goal;
+        self.await_reply(request, now)
+    }
+
+    /// Takes the reply to the last request, and returns the round's next request if it needs one.
+    pub fn advance(&mut self, reply: Reply, now: Now) -> Option<Request> {
+        let (request, requested_at) = self.pending.take()?;
+        let next = match (reply, request) {
+            (Reply::Lease(record), _) => {
+                self.highest_number = self.highest_number.max(record.number);
+                self.lease.observe(record, requested_at, now.monotonic);
+                self.on_lease_read(now)
+            }
+            (Reply::Written, Request::WriteLease(record)) if record.token == self.token => {
+                self.written_number = record.number;
+                self.lease = ObservedLease::written(record);
+                self.on_own_lease_written(now)
+            }
+            (Reply::Conflict, Request::WriteLease(record)) if record.token == self.token => {
+                Some(Request::ReadLease)
+            }
+            // The caller repeats a request for a handover, whether or not it was written.
+            (Reply::Written | Reply::Conflict, _) => None,
+            (Reply::Root { root, uploaded }, _) => self.on_root_read(root, uploaded.as_ref(), now),
+            (Reply::Failed, request) => {
+                self.lease.interrupt();
+                // A root that cannot be read does not make the next renewal more urgent.
+                self.is_calm &= request == Request::ReadRoot;
+                None
+            }
+        };
+        self.await_reply(next, now)
+    }
+
+    fn await_reply(&mut self, request: Option<Request>, now: Now) -> Option<Request> {
+        self.pending = request.clone().map(|request| (request, now.monotonic));
+        request
+    }
+
+    /// Returns the write that makes this process the holder. A timeout of zero releases the lease.
+    fn write_own(&mut self, timeout: Duration, now: Now) -> Request {
+        self.highest_number = self.highest_number.wrapping_add(1);
+        self.lease.may_be_own = true;
+        Request::WriteLease(LeaseRecord {
+            token: self.token.clone(),
+            holder: self.name.clone(),
+            number: self.highest_number,
+            renewed_ms: now.unix_ms,
+            timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX),
+            successor: None,
+        })
+    }
+
+    fn begin_release(&mut self, now: Now) -> Option<Request> {
+        self.resign(LeaseState::Released);
+        if self.lease.record.token == self.token {
+            Some(self.write_own(Duration::ZERO, now))
+        } else if self.lease.may_be_own {
+            Some(Request::ReadLease)
+        } else {
+            None
+        }
+    }
+
+    fn resign(&mut self, state: LeaseState) {
+        self.role = Role::Waiting;
+        self.state = state;
+        self.own_root = None;
+        self.root_state = RootState::Unclaimed;
+        self.has_lost_writes = false;
+    }
+
+    fn on_lease_read(&mut self, now: Now) -> Option<Request> {
+        if self.own_root.is_some() && self.lease.record.number < self.written_number {
+            self.has_lost_writes = true;
+        }
+        let is_own = self.lease.record.token == self.token;
+        match self.goal.clone() {
+            Goal::Release if is_own => Some(self.write_own(Duration::ZERO, now)),
+            Goal::Acquire(local) => self.take_if_free(&local, now),
+            Goal::AskForHandover(local) => {
+                let takeover = self.take_if_free(&local, now);
+                takeover.or_else(|| self.ask_for_handover(now))
+            }
+            Goal::Renew if is_own => {
+                self.handover.requester = self.lease.record.successor.clone();
+                Some(self.write_own(self.timeout, now))
+            }
+            Goal::Renew => self.contest(),
+            Goal::CheckRoot => Some(Request::ReadRoot),
+            Goal::Release | Goal::ConfirmClaim => None,
+        }
+    }
+
+    fn take_if_free(&mut self, local: &LocalLease, now: Now) -> Option<Request> {
+        let record = &self.lease.record;
+        let is_free = match local {
+            LocalLease::Locked => {
+                self.state = LeaseState::Shared;
+                return None;
+            }
+            // The reply to an earlier write was lost.
+            _ if record.token == self.token => true,
+            // A later renewal shows that the process which saved this one runs on another disk.
+            LocalLease::Saved { token, number }
+                if *token == record.token && *number == record.number =>
+            {
+                true
+            }
+            // If the bucket went back, the instance that held the lease gets time to repair it.
+            _ => self.lease.unchanged_for >= self.lease.timeout() + self.lease.displaced_timeout,
+        };
+        if is_free {
+            return Some(self.write_own(self.timeout, now));
+        }
+        let holder = self.lease.holder();
+        self.state = if self.lease.is_renewed {
+            LeaseState::Taken(holder)
+        } else {
+            LeaseState::Waiting(holder)
+        };
+        None
+    }
+
+    fn ask_for_handover(&mut self, now: Now) -> Option<Request> {
+        let record = &self.lease.record;
+        self.handover.predecessor =
+            (record.holder != self.name).then(|| (record.holder.clone(), now.monotonic));
+        if record.successor.is_some() || record.timeout_ms == 0 {
+            return None;
+        }
+        Some(Request::WriteLease(LeaseRecord {
+            successor: Some(self.name.clone()),
+            ..record.clone()
+        }))
+    }
+
+    /// Reacts to a lease that is no longer this process's own. The root is read before the lease is
+    /// taken back, because another instance may have written to the prefix and then ended.
+    fn contest(&mut self) -> Option<Request> {
+        if self.lease.is_renewed {
+            self.resign(LeaseState::Taken(self.lease.holder()));
+            return None;
+        }
+        self.role = Role::Contested;
+        if !self.lease.timeout().is_zero() {
+            self.state = LeaseState::Waiting(self.lease.holder());
+        }
+        Some(Request::ReadRoot)
+    }
+
+    fn on_own_lease_written(&mut self, now: Now) -> Option<Request> {
+        if self.goal == Goal::Release {
+            return None;
+        }
+        self.role = Role::Holding;
+        self.state = LeaseState::Held;
+
+        // A renewal erases a request for a handover. Only a repeated request counts, so that an
+        // instance which has died since its request stops no application.
+        let requester = self.handover.requester.take();
+        let requester = requester.filter(|name| !self.has_just_succeeded(name, now));
+        let was_requested =
+            std::mem::replace(&mut self.handover.was_requested, requester.is_some());
+        match requester {
+            Some(name) if was_requested => self.state = LeaseState::Requested(name),
+            Some(_) => self.is_calm = false,
+            None => {}
+        }
+
+        self.own_root.is_some().then_some(Request::ReadRoot)
+    }
+
+    /// Returns true if the named instance has recently handed the lease over to this one.
+    fn has_just_succeeded(&self, name: &str, now: Now) -> bool {
+        let Some((predecessor, asked_at)) = &self.handover.predecessor else {
+            return false;
+        };
+        predecessor == name && (now.monotonic - *asked_at) / HAND_BACK_TIMEOUTS < self.timeout
+    }
+
+    fn on_root_read(
+        &mut self,
+        root: Option<RootSummary>,
+        uploaded: Option<&UploadRecord>,
+        now: Now,
+    ) -> Option<Request> {
+        if self.goal == Goal::ConfirmClaim
+            && self.role != Role::Waiting
+            && let Some(uploaded) = uploaded
+        {
+            self.has_lost_writes = false;
+            // The root may have been lost or replaced since the claim, which the comparison reveals.
+            self.own_root = Some(RootSummary {
+                writer: uploaded.writer,
+                number: 0,
+                version: Version(0),
+            });
+        }
+        self.root_state = self.compare_root(root, uploaded);
+        if self.root_state == RootState::Own {
+            self.own_root = root;
+        }
+
+        // While this process holds the lease, an unknown writer may be its own unconfirmed claim.
+        if self.role != Role::Contested {
+            return None;
+        }
+        if self.root_state == RootState::Foreign {
+            self.resign(LeaseState::Taken(self.lease.holder()));
+            return None;
+        }
+        let is_free = self.lease.unchanged_for >= self.lease.timeout();
+        (is_free && self.goal == Goal::Renew).then(|| self.write_own(self.timeout, now))
+    }
+
+    fn compare_root(
+        &self,
+        root: Option<RootSummary>,
+        uploaded: Option<&UploadRecord>,
+    ) -> RootState {
+        let Some(own) = self.own_root else {
+            return RootState::Unclaimed;
+        };
+        let Some(root) = root else {
+            return RootState::Outdated;
+        };
+        // Another process of the same directory may have set the bucket again, with a new id.
+        let uploaded = uploaded.filter(|record| WriterId(record.writer).is_standalone(root.writer));
+        let is_own_writer = uploaded.is_some() || WriterId(own.writer).is_standalone(root.writer);
+        if !is_own_writer {
+            return if root.number > own.number {
+                RootState::Foreign
+            } else {
+                RootState::Outdated
+            };
+        }
+        let uploaded_version = uploaded.and_then(|record| record.version);
+        if root.number < own.number || Some(root.version) < uploaded_version {
+            RootState::Outdated
+        } else {
+            RootState::Own
+        }
+    }
+}
+
+/// The lease as this process last read or wrote it, and what its earlier reads have shown.
+#[derive(Default)]
+struct ObservedLease {
+    record: LeaseRecord,
+    /// For how long reads have succeeded without a break, and have found this renewal.
+    unchanged_for: Duration,
+    /// The end of the last read, unless a request has failed since.
+    read_at: Option<Duration>,
+    /// True if the record's holder has been seen to renew it.
+    is_renewed: bool,
+    /// The timeout of the previous record, if this one is older than that.
+    displaced_timeout: Duration,
+    /// True if this process has sent a lease of its own since the last read.
+    may_be_own: bool,
+}
+
+impl ObservedLease {
+    fn written(record: LeaseRecord) -> ObservedLease {
+        ObservedLease {
+            record,
+            ..ObservedLease::default()
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        Duration::from_millis(self.record.timeout_ms.into())
+    }
+
+    fn holder(&self) -> String {
+        if self.record.holder.is_empty() {
+            "another instance".to_owned()
+        } else {
+            self.record.holder.clone()
+        }
+    }
+
+    /// Starts the count again, because the holder may have been unable to reach the bucket too.
+    fn interrupt(&mut self) {
+        self.unchanged_for = Duration::ZERO;
+        self.read_at = None;
+    }
+
+    fn observe(&mut self, record: LeaseRecord, requested_at: Duration, now: Duration) {
+        let is_same_holder = record.token == self.record.token;
+        if is_same_holder && record.number == self.record.number {
+            self.count_time(requested_at, now);
+        } else {
+            let is_newer = record.number > self.record.number;
+            self.is_renewed = is_same_holder && is_newer && record.timeout_ms > 0;
+            self.displaced_timeout = if is_newer {
+                Duration::ZERO
+            } else {
+                self.timeout()
+            };
+            self.unchanged_for = Duration::ZERO;
+        }
+        self.record = record;
+        self.read_at = Some(now);
+        self.may_be_own = false;
+    }
+
+    /// Adds the time since the previous read, as far as the bucket is known to have answered in it.
+    fn count_time(&mut self, requested_at: Duration, now: Duration) {
+        let interval = (self.timeout() + self.displaced_timeout) / RENEWALS_PER_TIMEOUT;
+        if now - requested_at > interval.max(TOLERATED_READ_TIME) {
+            // The client retries by itself, so an outage may look like one slow request.
+            self.unchanged_for = Duration::ZERO;
+        } else if let Some(read_at) = self.read_at {
+            // This process may have been suspended together with the holder, so a gap counts little.
+            self.unchanged_for += (now - read_at).min(interval);
+        }
+    }
+}
