@@ -33,8 +33,8 @@ fn a_commit_takes_one_request_and_an_idle_store_none() {
     let mut writer = writer(&bucket, "SELECT 1");
     assert_eq!(
         count(&bucket.proxy.requests(), "list"),
-        2,
-        "the probe, and the search for a history without a root"
+        3,
+        "the probe, the search for a history without a root, and the count of diverged histories"
     );
     for _ in 0..10 {
         writer.text(COMMIT);

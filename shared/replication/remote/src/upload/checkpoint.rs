@@ -60,13 +60,13 @@ impl CheckpointSender {
                 }
                 Ok(_) => (),
                 Err(error) if !should_continue() => return Err(error),
-                Err(error) if self.failures + 1 < ATTEMPTS => {
+                Err(error) if self.failures + 1 < ATTEMPTS && !is_corrupt(&error) => {
                     self.failures += 1;
                     return Err(error);
                 }
                 // The bucket's packs may be corrupt or the disk full. A full upload works anyway.
                 Err(error) => {
-                    tracing::warn!(%error, "rebase keeps failing; uploading the whole checkpoint");
+                    tracing::warn!(%error, "cannot rebase; uploading the whole checkpoint");
                     own = self.own(store, &[], state.root.writer, files)?;
                 }
             }
@@ -125,6 +125,11 @@ impl CheckpointSender {
         }
         Ok(own)
     }
+}
+
+/// Returns true if an object in the bucket is corrupt, in which case a retry would fail as well.
+fn is_corrupt(error: &RemoteError) -> bool {
+    matches!(error, RemoteError::Corrupt { .. })
 }
 
 impl Outgoing {
