@@ -249,6 +249,20 @@ def crashes_and_reloads():
         assert insert(db) == one("FROM total")
 
 
+def the_pace_follows_the_readers():
+    db = application()
+    interval = "SELECT batch_interval_ms FROM maniac_status()"
+
+    with serving(DATABASE + MIRROR, "app"):
+        assert one(interval) == 2000
+        for _ in range(3):
+            assert insert(db) == one(COUNT), "a query does not wait for the interval"
+    with serving(DATABASE + MIRROR + "options = { routing = true }", "app"):
+        assert one(interval) is None, "a router does not wait, so the mirror sets its own pace"
+    with serving(DATABASE + MIRROR + "options = { batch_interval = '300 ms' }", "app"):
+        assert one(interval) == 300
+
+
 def out_of_memory():
     db = application()
     with serving(

@@ -43,3 +43,11 @@ fn each_kind_of_mirror_is_served() {
 fn clients_of_quack_can_only_read() {
     run_cases("command/served_mirrors.py", &["quack"]);
 }
+
+#[test]
+fn a_mirror_that_only_commands_read_applies_batches_seconds_apart() {
+    run_cases(
+        "command/served_mirrors.py",
+        &["the_pace_follows_the_readers"],
+    );
+}

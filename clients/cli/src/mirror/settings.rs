@@ -21,6 +21,8 @@ type Checked<T = ()> = Result<T, String>;
 
 /// The name under which a served mirror's lake is attached.
 pub const LAKE_ALIAS: &str = "lake";
+/// The default time between two batches of a mirror whose readers all wait for the newest commit.
+const ON_DEMAND_BATCH_INTERVAL: &str = "2 seconds";
 /// The parameters of `maniac_attach` that a `[[mirror]]` has settings for, or that need none.
 const NOT_AMONG_OPTIONS: [&str; 8] = [
     "schema",
@@ -229,6 +231,23 @@ impl MirrorSettings {
         }
     }
 
+    /// Returns true if only commands read the mirror, and the user has not chosen its pace. A command
+    /// first waits for the newest commit, so frequent batches would make no answer newer.
+    fn is_read_on_demand(&self) -> bool {
+        let is_routed = match self.options.get("routing") {
+            Some(routing) => *routing != json!(false),
+            None => self.configured.mirror.routing == Some(true),
+        };
+        // A statement of `setup` can start a server in DuckDB.
+        let has_other_readers =
+            is_routed || self.quack.is_some() || self.lake.is_some() || !self.setup.is_empty();
+        let has_pace = self.options.contains_key("mode")
+            || self.options.contains_key("batch_interval")
+            || self.configured.ingestion.mode.is_some()
+            || self.configured.ingestion.batch_interval.is_some();
+        !has_other_readers && !has_pace
+    }
+
     /// Returns the named arguments of the call that attaches the mirror. Null stands for NULL.
     pub fn arguments(&self) -> JsonObject {
         let mut arguments = JsonObject::new();
@@ -253,6 +272,9 @@ impl MirrorSettings {
             ("wait", json!(false)),
         ] {
             arguments.insert(name.to_owned(), value);
+        }
+        if self.is_read_on_demand() {
+            arguments.insert("batch_interval".to_owned(), json!(ON_DEMAND_BATCH_INTERVAL));
         }
         if let Some(text) = &self.config_text {
             arguments.insert("config".to_owned(), json!(text));

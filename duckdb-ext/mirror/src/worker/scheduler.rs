@@ -1,8 +1,8 @@
 //! Decides what a mirror's worker does next. The scheduler performs no I/O and reads no clock.
 //!
 //! A batch costs DuckDB milliseconds however few rows it has, and a busy machine takes that time
-//! from writers and queries. Unless the user has set an interval, the scheduler therefore spaces
-//! batches by their cost (docs/design/mirrors.md#the-pace-of-batches).
+//! from writers and queries. Unless the user has set an interval, the scheduler therefore waits as
+//! long as the promised age of the rows allows (docs/design/mirrors.md#the-pace-of-batches).
 
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,11 @@ use crate::report::State;
 pub const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a lake tier checks whether a flush is due.
 pub const LAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The batch interval is this multiple of the CPU time of the last batch.
+/// The median time from a commit's arrival to the end of its batch. A mirror promises a median age
+/// of 50 ms, of which the remainder is left for the way from the writer to the mirror.
+const MEDIAN_DELAY: Duration = Duration::from_millis(40);
+/// The batch interval is at least this multiple of the CPU time of the last batch.
 const INTERVAL_PER_CPU_TIME: u32 = 3;
-const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The retry delay doubles with each consecutive failure, including the first.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
 /// A mirror is idle if no batch has started for this long.
@@ -210,9 +212,15 @@ impl Scheduler {
     }
 }
 
+/// Returns the time from the start of a batch that has taken `cpu_time` to the start of the next.
 fn batch_interval(fixed: Option<Duration>, cpu_time: Duration) -> Duration {
-    fixed
-        .unwrap_or((cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL))
+    if let Some(interval) = fixed {
+        return interval;
+    }
+    // The median commit waits for half of an interval, and then for its own batch.
+    let by_age = MEDIAN_DELAY.saturating_sub(cpu_time) * 2;
+    let by_cost = cpu_time * INTERVAL_PER_CPU_TIME;
+    by_age.max(by_cost).min(MAX_BATCH_INTERVAL)
 }
 
 #[cfg(test)]
@@ -357,10 +365,10 @@ mod tests {
         scheduler.record_batch(now, ms(10));
         assert_eq!(
             scheduler.batch_deadline(State::Streaming, None, now),
-            Some(now + ms(30))
+            Some(now + ms(60))
         );
         assert_eq!(
-            scheduler.batch_deadline(State::Streaming, None, now + ms(30)),
+            scheduler.batch_deadline(State::Streaming, None, now + ms(60)),
             None
         );
         assert_eq!(scheduler.batch_deadline(State::CatchingUp, None, now), None);
@@ -371,13 +379,14 @@ mod tests {
     }
 
     #[test]
-    fn costly_batches_are_further_apart_unless_the_user_has_chosen() {
+    fn batches_are_as_far_apart_as_the_age_allows_or_their_cost_needs() {
         let intervals = |chosen: Option<u64>| {
-            [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), ms(cpu_time)).as_millis())
+            [1, 10, 30, 900]
+                .map(|cpu_time| batch_interval(chosen.map(ms), ms(cpu_time)).as_millis())
         };
-        assert_eq!(intervals(None), [20, 48, 100]);
-        assert_eq!(intervals(Some(0)), [0; 3]);
-        assert_eq!(intervals(Some(5_000)), [5_000; 3]);
+        assert_eq!(intervals(None), [78, 60, 90, 100]);
+        assert_eq!(intervals(Some(0)), [0; 4]);
+        assert_eq!(intervals(Some(5_000)), [5_000; 4]);
     }
 
     #[test]
