@@ -31,3 +31,8 @@ fn a_service_verifies_on_a_schedule() {
 fn an_attach_repairs_large_tables_and_views_in_the_background() {
     run_cases("command/client_writes.py", &["large_tables_and_views"]);
 }
+
+#[test]
+fn smoke_a_query_compares_its_cache_unless_it_is_proved_unchanged() {
+    run_cases("command/client_writes.py", &["the_cache_of_a_query"]);
+}

@@ -1,6 +1,5 @@
 //! Finds the running mirrors of a store, and queries them.
 
-use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use maniac_route::protocol::{Command, Format};
 use serde::{Deserialize, Serialize};
 
 use super::duckdb::DuckDb;
+use super::kept::Cache;
 use super::progress::with_progress;
 use super::socket::{POLL_INTERVAL, Socket};
 use super::sql::literal;
@@ -32,8 +32,10 @@ pub struct Label {
 pub struct Mirror {
     pub(super) label: Label,
     pub(super) socket: Socket,
-    /// The process and the lock of its database, unless they belong to a service.
-    pub(super) _owned: Option<(DuckDb, Option<File>)>,
+    /// The process, unless it belongs to a service.
+    pub(super) _duckdb: Option<DuckDb>,
+    /// The process's database file. It must be dropped after the process, which closes the file.
+    pub(super) cache: Option<Cache>,
 }
 
 /// Returns the mirrors that this user's services run for a file or store, in order of name.
@@ -43,7 +45,8 @@ pub fn served(path: &Path) -> Result<Vec<Mirror>> {
         mirrors.extend(read_label(&socket)?.map(|label| Mirror {
             label,
             socket,
-            _owned: None,
+            _duckdb: None,
+            cache: None,
         }));
     }
     mirrors.sort_by(|one, other| one.name().cmp(other.name()));

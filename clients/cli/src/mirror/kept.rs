@@ -1,5 +1,6 @@
 //! Opens the mirror that `maniac query` keeps beside a store. It is a cache, and can be deleted.
 
+use std::env;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use super::duckdb::{DuckDb, find_program};
 use super::files::{
     create_private, database_name, default_name, directory_of, is_encrypted, resolved,
 };
+use super::fingerprint::{self, wal_of};
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
@@ -24,6 +26,46 @@ const BLOCK_BYTES: u32 = 64 << 10;
 /// Each start replays DuckDB's write-ahead log, so it is checkpointed at this size.
 const MAX_WAL_BYTES: u64 = 256 << 10;
 
+/// The variable with which DuckDB's extension omits the comparison of an attach.
+const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
+
+/// The database file of a mirror, which no other command uses while this value exists.
+pub struct Cache {
+    database: PathBuf,
+    /// True if the file is known to have no changes by other clients.
+    is_trusted: bool,
+    _lock: File,
+}
+
+impl Drop for Cache {
+    fn drop(&mut self) {
+        if self.is_trusted {
+            // Without a fingerprint, the next command only has to compare the tables.
+            let _ = fingerprint::save(&self.database);
+        }
+    }
+}
+
+/// Starts the mirror of a branch for a query, after any other command has finished with it. If
+/// another client may have written to the cache, its tables are first compared and repaired.
+pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
+    let mut mirror = start(context, store, branch)?;
+    let is_comparison_off = env::var_os(COMPARE_AT_ATTACH).is_some_and(|value| value == "off");
+    if let Some(cache) = &mut mirror.cache
+        && !cache.is_trusted
+        && !is_comparison_off
+    {
+        // The attach leaves large tables to the background, for which a query would not wait.
+        let verify = call("maniac_verify", Some(&mirror.label.name), &json!({}));
+        with_progress(
+            || Some("comparing the cache with the store".to_owned()),
+            || mirror.socket.execute(&verify),
+        )?;
+        cache.is_trusted = true;
+    }
+    Ok(mirror)
+}
+
 /// Starts the mirrors that earlier queries have left for a file or store.
 pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let store = context.locate(path)?;
@@ -34,7 +76,8 @@ pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
         Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
     let names = branches.iter().filter_map(|branch| branch["name"].as_str());
     let kept = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
-    kept.map(|name| open(context, store.path(), name)).collect()
+    kept.map(|name| start(context, store.path(), name))
+        .collect()
 }
 
 /// Deletes this user's idle mirrors of `maniac query`, unless `dry_run` is set. Returns the other
@@ -82,14 +125,14 @@ pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
 }
 
 /// Starts the mirror of a branch, after any other command has finished with it.
-pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
+fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     // These failures must not discard the database.
     find_program()?;
     if !is_url(utf8(store)?) {
         context.database(store).read(Some(branch), None)?;
     }
     let store = resolved(store);
-    let (database, lock) = lock_database(&store, branch)?.unzip();
+    let mut cache = lock_cache(&store, branch)?;
     let (name, keyfile) = (default_name(&store, branch), context.keyfile.clone());
     let label = Label {
         name,
@@ -98,26 +141,33 @@ pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
         keyfile,
         is_ready: true,
     };
-    let existing = database.as_ref().filter(|path| path.exists());
-    let duckdb = match (attach(database.as_deref(), &label), existing) {
+    let is_existing = cache.as_ref().is_some_and(|cache| cache.database.exists());
+    let duckdb = match (attach(cache.as_ref(), &label), &mut cache) {
         // The store may have been restored, or the file may be corrupt or of a newer DuckDB.
-        (Err(_), Some(path)) => {
+        (Err(_), Some(cache)) if is_existing => {
             signals::check()?;
-            let _ = fs::remove_file(wal_of(path));
-            fs::remove_file(path).map_err(at_path(path))?;
-            attach(Some(path), &label)?
+            let _ = fs::remove_file(wal_of(&cache.database));
+            fs::remove_file(&cache.database).map_err(at_path(&cache.database))?;
+            cache.is_trusted = true;
+            attach(Some(cache), &label)?
         }
         (outcome, _) => outcome?,
     };
     Ok(Mirror {
         label,
         socket: duckdb.socket.clone(),
-        _owned: Some((duckdb, lock)),
+        _duckdb: Some(duckdb),
+        cache,
     })
 }
 
-fn attach(database: Option<&Path>, label: &Label) -> Result<DuckDb> {
-    let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |_| ())?;
+fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
+    let database = cache.map(|cache| cache.database.as_path());
+    let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |command| {
+        if cache.is_some_and(|cache| cache.is_trusted) {
+            command.env(COMPARE_AT_ATTACH, "off");
+        }
+    })?;
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
     let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile, "timeout": "1 day"});
     let (socket, statement) = (
@@ -144,12 +194,8 @@ fn attach(database: Option<&Path>, label: &Label) -> Result<DuckDb> {
     Ok(duckdb)
 }
 
-fn wal_of(database: &Path) -> PathBuf {
-    database.with_extension("duckdb.wal")
-}
-
 /// Returns `None` if the rows must not or cannot be written beside the store.
-fn lock_database(store: &Path, branch: &str) -> Result<Option<(PathBuf, File)>> {
+fn lock_cache(store: &Path, branch: &str) -> Result<Option<Cache>> {
     let create = || {
         let directory = directory_of(store)
             .ok()
@@ -164,9 +210,14 @@ fn lock_database(store: &Path, branch: &str) -> Result<Option<(PathBuf, File)>> 
     };
     loop {
         match lock.try_lock() {
-            Ok(()) => return Ok(Some((database, lock))),
+            Ok(()) => break,
             Err(TryLockError::WouldBlock) => signals::sleep(POLL_INTERVAL)?,
             Err(TryLockError::Error(error)) => return Err(at_path(&database)(error)),
         }
     }
+    Ok(Some(Cache {
+        is_trusted: !database.exists() || fingerprint::is_unchanged(&database),
+        database,
+        _lock: lock,
+    }))
 }

@@ -10,6 +10,7 @@
 pub mod client;
 pub mod duckdb;
 pub mod files;
+mod fingerprint;
 mod kept;
 mod progress;
 mod quack;
