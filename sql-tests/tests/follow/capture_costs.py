@@ -323,4 +323,77 @@ def commands_compress_the_history():
     assert size("log") < 30_000_000
 
 
+def wakeups(process):
+    """Returns the number of times that the present threads of a process have gone to sleep."""
+    total = 0
+    for status in pathlib.Path(f"/proc/{process.pid}/task").glob("*/status"):
+        with contextlib.suppress(OSError):
+            total += int(status.read_text().split("voluntary_ctxt_switches:")[1].split()[0])
+    return total
+
+
+def commit_steadily(db, commits):
+    for _ in range(commits):
+        db.execute("INSERT INTO t(v) VALUES (randomblob(100))")
+        time.sleep(0.01)
+
+
+def commit_until_read_in_batches(db, service):
+    """Commits until the capture wakes up less often than the application commits.
+
+    Returns the number of commits.
+    """
+    commits = 0
+
+    def is_batching():
+        nonlocal commits
+        before = wakeups(service.process)
+        commit_steadily(db, 50)
+        commits += 50
+        return wakeups(service.process) - before < 50
+
+    eventually(is_batching)
+    return commits
+
+
+def each_commit_of_a_batch_is_a_version():
+    db = create()
+    with Service() as service:
+        start = catch_up()
+
+        commits = commit_until_read_in_batches(db, service)
+
+        assert kinds(after=start) == ["transaction"] * commits
+        assert_equal_to_file()
+
+
+def a_checkpoint_ends_a_batch():
+    db = create()
+    with Service() as service:
+        start = catch_up()
+        commits = 0
+
+        for mode in "TRUNCATE", "RESTART", "TRUNCATE":
+            commits += commit_until_read_in_batches(db, service)
+            is_busy = value(db, f"PRAGMA wal_checkpoint({mode})")
+            assert not is_busy, mode
+
+        assert kinds(after=start) == ["transaction"] * commits
+        assert_equal_to_file()
+
+
+def the_last_close_ends_a_batch():
+    create().close()
+    with Service() as service:
+        start = catch_up()
+        commits = 0
+
+        for _ in range(3):
+            with contextlib.closing(connect()) as db:
+                commits += commit_until_read_in_batches(db, service)
+
+        assert kinds(after=start) == ["transaction"] * commits
+        assert_equal_to_file()
+
+
 run_case(globals())

@@ -274,3 +274,15 @@ fn the_history_is_compressed() {
         &["history_of_many_indexes", "commands_compress_the_history"],
     );
 }
+
+#[test]
+fn commits_that_nobody_waits_for_are_read_in_batches() {
+    run_cases(
+        "follow/capture_costs.py",
+        &[
+            "each_commit_of_a_batch_is_a_version",
+            "a_checkpoint_ends_a_batch",
+            "the_last_close_ends_a_batch",
+        ],
+    );
+}

@@ -1,6 +1,7 @@
 //! Stores: commits, crashes, retention and formats.
 
 mod ageing;
+mod cold_reads;
 mod failed_commits;
 mod file_controls;
 mod foreign_names;

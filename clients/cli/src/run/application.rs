@@ -24,6 +24,9 @@ use crate::signals;
 const SIGNALS: [i32; 8] = [
     SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
 ];
+/// The longest wait for a signal. The end of a child is a signal too, so it is noticed at once.
+const SIGNAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval at which the processes that the application has left are looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between SIGTERM and SIGKILL for the application, and for the processes that it leaves.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -139,7 +142,7 @@ impl Application {
     fn forward_signal(&self) {
         let number = self
             .signals
-            .recv_timeout(POLL_INTERVAL)
+            .recv_timeout(SIGNAL_TIMEOUT)
             .ok()
             .filter(|number| *number != SIGCHLD);
         if let Some(signal) = number.and_then(Signal::from_named_raw) {

@@ -150,8 +150,9 @@ pub trait Disk: Send + Sync {
     /// Sleeps while the word has the value, at most for `timeout`; may return early.
     fn wait(&self, word: &AtomicU32, value: u32, timeout: Duration);
     /// Wakes up to `count` threads, in any process, that wait on `word`. The caller has changed
-    /// the word, so a system without futexes can poll it instead.
-    fn wake(&self, word: &AtomicU32, count: u32);
+    /// the word, so a system without futexes can poll it instead. Returns true if a thread is
+    /// known to have been waiting.
+    fn wake(&self, word: &AtomicU32, count: u32) -> bool;
     /// Returns 128 cryptographically secure random bits.
     fn random(&self) -> io::Result<u128>;
     /// Returns an id that changes at each reboot, or zeroes if it is unknown.
@@ -193,6 +194,11 @@ pub trait File: Send + Sync {
     fn stat(&self) -> io::Result<Stat>;
     /// Maps `length` bytes for reading. The mapping may extend past the end, to allow for growth.
     fn map(&self, length: usize) -> io::Result<Box<dyn Map>>;
+    /// Like `map`, for a file of which most callers need single pages. A read that misses the page
+    /// cache loads only its own pages, unless [`Map::read`] recognizes a scan.
+    fn map_for_lookups(&self, length: usize) -> io::Result<Box<dyn Map>> {
+        self.map(length)
+    }
     /// Maps the file as a `HEAD` that is shared with other processes.
     fn words(&self, writable: bool) -> io::Result<Box<dyn Words>>;
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::PageWriter;
 use maniac_disk::Access;
+use maniac_disk::os::release_free_memory;
 use maniac_store::{Snapshot, Store};
 
 use crate::corruption::CorruptionMonitor;
@@ -107,7 +108,12 @@ impl Recorder {
     /// Commits a comparison of all pages. A recorder must begin with one.
     pub fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<()> {
         self.prepare_commit(page_count)?;
+        let is_first_copy = self.head().page_count() == 0;
         self.writer.commit_comparison(page_count, is_resync)?;
+        if is_first_copy {
+            // The copy has buffered megabytes of pages, which no ordinary commit will need again.
+            release_free_memory();
+        }
         self.monitor.look_for_repair(self.writer.pending().base())
     }
 

@@ -158,6 +158,11 @@ impl Session {
         }
     }
 
+    /// Returns true if new commits may stay unread until the database file is next written.
+    pub fn can_wait(&self) -> bool {
+        matches!(&self.reader, Reader::Wal(reader) if reader.can_wait())
+    }
+
     /// Returns the time until the background comparison continues, or `None` if none is needed.
     pub fn verification_delay(&self) -> Option<Duration> {
         self.verifier.as_ref().map(Verifier::delay)

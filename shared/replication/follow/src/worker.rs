@@ -10,6 +10,7 @@ use maniac_store::{Store, Task, TaskLock};
 use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseHeader, check_writers};
 use crate::files::events::{CLOCK_TICK, FileEvents, time_to_next_tick};
+use crate::files::watcher::BATCH_INTERVAL;
 use crate::heartbeat::Heartbeat;
 use crate::location::{Location, file_system_warning};
 use crate::poll::{Attempt, Poll, Stop};
@@ -22,7 +23,12 @@ use crate::status_file::StatusFile;
 
 /// A commit to a WAL ends in shared memory, after its last file event, so the capture also polls.
 /// The interval is this fraction of the time since that event.
-const IDLE_TIME_PER_INTERVAL: u32 = 10;
+const IDLE_TIME_PER_INTERVAL: u32 = 4;
+/// The capture reads each commit at once for this long after it has seen a waiting reader.
+const READER_TIMEOUT: Duration = Duration::from_secs(3);
+/// It does the same after a checkpoint. A writer that causes them this often leaves too little time
+/// to read a batch before the WAL should restart.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest interval for a file without events.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A capture gives up its thread after this time without a change.
@@ -96,6 +102,8 @@ pub struct Worker {
     comparison_time: Duration,
     compared_at: Instant,
     next_check: Instant,
+    /// The last time at which a mirror or another reader was waiting for the store's next commit.
+    reader_seen_at: Option<Instant>,
     /// `None` while the capture stands by. It is released after the recorder's write lock.
     lock: Option<TaskLock>,
 }
@@ -168,6 +176,7 @@ impl Worker {
             comparison_time: Duration::ZERO,
             compared_at: Instant::now(),
             next_check: Instant::now(),
+            reader_seen_at: None,
             lock: None,
         }
     }
@@ -183,6 +192,7 @@ impl Worker {
             }
             self.next_check = Instant::now() + CHECK_INTERVAL;
         }
+        self.look_for_reader();
         let request = self.reporter.status.last_request()?;
         let is_awaited = request != self.reporter.answered && self.reporter.pending.is_none();
         if let Some(delay) = self.comparison_delay(is_awaited) {
@@ -217,6 +227,19 @@ impl Worker {
                 self.report(&error, request)
             }
         }
+    }
+
+    /// Notices a waiting reader. This must precede the poll, whose commits end the reader's wait.
+    /// Looking wakes the reader, so it is not repeated at each step.
+    fn look_for_reader(&mut self) {
+        if !self.has_seen_reader_within(CHECK_INTERVAL) && self.store.has_waiter() {
+            self.reader_seen_at = Some(Instant::now());
+        }
+    }
+
+    fn has_seen_reader_within(&self, period: Duration) -> bool {
+        self.reader_seen_at
+            .is_some_and(|time| time.elapsed() < period)
     }
 
     fn stand_by(&mut self) -> Result<Next> {
@@ -434,31 +457,53 @@ impl Worker {
             // A large transaction takes many short steps.
             reporter.status.record_work()?;
         }
+
+        let is_finished = poll == Poll::Current && backlog == 0 && request == reporter.answered;
+        let next = if !is_finished {
+            self.events.end_batching();
+            Next::After(Duration::ZERO)
+        } else if self.may_batch() && self.events.begin_batching() {
+            Next::After(BATCH_INTERVAL)
+        } else {
+            self.events.end_batching();
+            self.next_poll()
+        };
+        let verification = self.session.as_ref().and_then(Session::verification_delay);
+        Ok(match (next, verification) {
+            (Next::After(pause), Some(delay)) => Next::After(pause.min(delay)),
+            (_, Some(delay)) => Next::After(delay),
+            (next, None) => next,
+        })
+    }
+
+    /// Returns true if commits are arriving, and neither a reader nor the application would notice
+    /// that several are read at once (docs/design/capture.md#reading-in-batches).
+    fn may_batch(&self) -> bool {
+        self.events.has_changed()
+            && self.events.idle_time() < IDLE_TIMEOUT
+            && !self.has_seen_reader_within(READER_TIMEOUT)
+            && !self.events.has_database_changed_within(CHECKPOINT_TIMEOUT)
+            && self.session.as_ref().is_some_and(Session::can_wait)
+    }
+
+    /// Returns the time of the next poll of a capture that is current, and that each event wakes.
+    fn next_poll(&self) -> Next {
         let idle_time = self.events.idle_time();
         let interval = (idle_time / IDLE_TIME_PER_INTERVAL).max(MIN_POLL_INTERVAL);
-        let next = match poll {
-            _ if poll != Poll::Current || backlog > 0 || request != reporter.answered => {
-                Next::After(Duration::ZERO)
-            }
-            _ if self.events.is_polled() => Next::After(interval.min(MAX_POLL_INTERVAL)),
-            _ if idle_time >= IDLE_TIMEOUT || !self.events.has_changed() => Next::Idle,
-            _ if self.session.as_ref().is_some_and(Session::is_wal) => Next::After(interval),
-            _ => Next::After(CHECK_INTERVAL),
-        };
-        Ok(
-            match (
-                next,
-                self.session.as_ref().and_then(Session::verification_delay),
-            ) {
-                (Next::After(pause), Some(delay)) => Next::After(pause.min(delay)),
-                (_, Some(delay)) => Next::After(delay),
-                (next, None) => next,
-            },
-        )
+        if self.events.is_polled() {
+            Next::After(interval.min(MAX_POLL_INTERVAL))
+        } else if idle_time >= IDLE_TIMEOUT || !self.events.has_changed() {
+            Next::Idle
+        } else if self.session.as_ref().is_some_and(Session::is_wal) {
+            Next::After(interval)
+        } else {
+            Next::After(CHECK_INTERVAL)
+        }
     }
 
     /// Reports an error, unless it is likely to pass.
     fn report(&mut self, error: &FollowError, request: u64) -> Result<Next> {
+        self.events.end_batching();
         let (is_busy, reporter) = (
             matches!(error, FollowError::Busy { .. }),
             &mut self.reporter,

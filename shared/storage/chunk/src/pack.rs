@@ -188,7 +188,7 @@ impl Pack {
             ));
         }
         let map = file
-            .map(length as usize)
+            .map_for_lookups(length as usize)
             .map_err(ChunkError::io(&path, "map"))?;
         let read = |offset: u64, length: usize| {
             map.read(offset as usize, length)

@@ -548,6 +548,12 @@ impl Head {
         }
     }
 
+    /// Returns true if a thread of any process is in [`Head::wait`], which then returns early. The
+    /// kernel is asked, because a process that is killed while it waits stays in `waiters`.
+    pub fn has_waiter(&self) -> bool {
+        self.disk.wake(&self.words().wakeups, 1)
+    }
+
     /// Sleeps until notified or until `timeout`, unless `done` is already true. May return early.
     pub fn wait(&self, timeout: Duration, done: impl Fn() -> bool) {
         let words = self.words();

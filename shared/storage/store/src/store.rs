@@ -364,6 +364,12 @@ impl Store {
         wait_until(&self.state.log, timeout, done)
     }
 
+    /// Returns true if a thread of any process sleeps in [`Store::wait_until`] at this moment. On a
+    /// system without futexes, it always returns false.
+    pub fn has_waiter(&self) -> bool {
+        self.state.log.head().has_waiter()
+    }
+
     /// Wakes the waiters of all processes, so that they check their conditions again.
     pub fn interrupt(&self) {
         self.state.log.head().notify();

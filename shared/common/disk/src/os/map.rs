@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 
-use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
+use super::read_ahead::{self, REGION_BYTES};
 use crate::{HEAD_BYTES, HeadWords, Map, Words};
 
 /// A read-only shared mapping that may reach beyond the file's end, so that it need not move while
@@ -54,6 +56,55 @@ impl Map for FileMap {
         // SAFETY: the mapping is shared, so the next access reads the same bytes from the file. A
         // failure only leaves the pages resident.
         let _ = unsafe { self.0.unchecked_advise(UncheckedAdvice::DontNeed) };
+    }
+}
+
+/// A mapping without the kernel's read-ahead, which reads the whole neighbourhood of each page
+/// that is not cached. This mapping asks for further pages itself, and only during a scan.
+pub(super) struct LookupMap(FileMap);
+
+impl LookupMap {
+    pub fn new(file: &File, length: usize) -> io::Result<LookupMap> {
+        let map = FileMap::new(file, length)?;
+        // Advice affects only the speed, so its failure is ignored.
+        let _ = map.0.advise(Advice::Random);
+        Ok(LookupMap(map))
+    }
+
+    /// Starts to load a range of the file into the page cache. Linux shortens a request that
+    /// exceeds the device's limit, so each one has a single region at most.
+    fn prefetch(&self, range: Range<usize>) {
+        let end = range.end.min(self.length());
+        for start in (range.start..end).step_by(REGION_BYTES) {
+            let length = REGION_BYTES.min(end - start);
+            let _ = self.0.0.advise_range(Advice::WillNeed, start, length);
+        }
+    }
+}
+
+impl Map for LookupMap {
+    fn length(&self) -> usize {
+        self.0.length()
+    }
+
+    fn slice(&self, offset: usize, length: usize) -> &[u8] {
+        self.0.slice(offset, length)
+    }
+
+    fn read(&self, offset: usize, length: usize) -> io::Result<&[u8]> {
+        let bytes = self.slice(offset, length);
+        if length > REGION_BYTES {
+            self.prefetch(offset..offset + length);
+        }
+        let mapping = self.0.0.as_ptr().addr();
+        if let Some(ahead) = read_ahead::record(mapping, offset..offset + length) {
+            self.prefetch(ahead);
+        }
+        Ok(bytes)
+    }
+
+    fn release(&self) {
+        self.0.release();
     }
 }
 

@@ -31,6 +31,7 @@ mod permissions;
 mod probe;
 mod process;
 mod process_local;
+mod read_ahead;
 mod reopen_guard;
 mod signal;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
@@ -49,7 +50,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use self::process::avoid_standard_streams;
 use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
-pub use facilities::{ChangeQueue, end_with_parent, prefer_for_oom_kill, shorten_time_slice};
+pub use facilities::{
+    ChangeQueue, end_with_parent, prefer_for_oom_kill, release_free_memory, shorten_time_slice,
+};
 pub use foreign::ForeignFile;
 pub use fork::at_fork;
 pub use local_socket::{LocalListener, LocalStream, connect_local};
@@ -197,8 +200,8 @@ impl Disk for Os {
         facilities::wait(word, value, timeout);
     }
 
-    fn wake(&self, word: &AtomicU32, count: u32) {
-        facilities::wake(word, count);
+    fn wake(&self, word: &AtomicU32, count: u32) -> bool {
+        facilities::wake(word, count)
     }
 
     fn random(&self) -> io::Result<u128> {
@@ -296,6 +299,10 @@ impl File for fs::File {
 
     fn map(&self, length: usize) -> io::Result<Box<dyn Map>> {
         Ok(Box::new(map::FileMap::new(self, length)?))
+    }
+
+    fn map_for_lookups(&self, length: usize) -> io::Result<Box<dyn Map>> {
+        Ok(Box::new(map::LookupMap::new(self, length)?))
     }
 
     fn words(&self, writable: bool) -> io::Result<Box<dyn Words>> {

@@ -13,6 +13,8 @@ pub enum Interest {
     Creations,
     /// [`Change::Closed`] for one file.
     Closes,
+    /// The next [`Change::Written`] of one file, after which the watch ends.
+    NextWrite,
 }
 
 /// A change to a file. It is queued after it has taken effect, and before its system call returns.

@@ -157,8 +157,9 @@ impl Disk for Sim {
         self.world.wait(self.process, word, value, timeout);
     }
 
-    fn wake(&self, word: &AtomicU32, count: u32) {
+    fn wake(&self, word: &AtomicU32, count: u32) -> bool {
         self.world.wake(self.process, word, count);
+        false
     }
 
     fn random(&self) -> io::Result<u128> {

@@ -50,6 +50,8 @@ pub struct FileEvents {
     is_reported: Option<bool>,
     ends_with_write: bool,
     last_change: Instant,
+    /// The time of the last event of the database itself, which is usually a checkpoint.
+    last_database_change: Option<Instant>,
 }
 
 impl FileEvents {
@@ -66,6 +68,7 @@ impl FileEvents {
             is_reported: None,
             ends_with_write: false,
             last_change: Instant::now(),
+            last_database_change: None,
         }
     }
 
@@ -146,11 +149,34 @@ impl FileEvents {
 
     /// Discards all events until the next restart.
     pub fn stop(&mut self) {
+        self.end_batching();
         self.subscription
             .iter()
             .for_each(|(subscription, _)| subscription.stop());
         self.receive();
         self.queue.clear();
+    }
+
+    /// Keeps commits to the WAL from waking the capture. Returns false if a checkpoint could then go
+    /// unnoticed, in which case the capture must poll as usual.
+    pub fn begin_batching(&self) -> bool {
+        match &self.subscription {
+            Some((subscription, _)) if !self.is_polled() => subscription.begin_batching(),
+            _ => false,
+        }
+    }
+
+    /// Lets commits wake the capture again.
+    pub fn end_batching(&self) {
+        if let Some((subscription, _)) = &self.subscription {
+            subscription.end_batching();
+        }
+    }
+
+    /// Returns true if the database file itself has changed within `period`.
+    pub fn has_database_changed_within(&self, period: Duration) -> bool {
+        self.last_database_change
+            .is_some_and(|time| time.elapsed() < period)
     }
 
     /// Returns true if changes do not wake the capture.
@@ -256,6 +282,9 @@ impl FileEvents {
         if let Some(ends_with_write) = inbox.ends_with_write {
             (self.ends_with_write, self.is_reported, self.last_change) =
                 (ends_with_write, Some(true), Instant::now());
+        }
+        if inbox.touched[Role::Database as usize] {
+            self.last_database_change = Some(Instant::now());
         }
         self.touched = std::array::from_fn(|index| self.touched[index] || inbox.touched[index]);
         self.queue.extend(inbox.events);

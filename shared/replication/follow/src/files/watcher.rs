@@ -2,8 +2,8 @@
 //!
 //! A WAL or a journal may exist for less than a millisecond, so this thread opens it at once, and
 //! does little else. It has two queues. `ordered` has all changes, and is not waited for during a
-//! burst, because each wakeup would slow the writer. `urgent` wakes the thread for new files and
-//! for requests.
+//! burst, because each wakeup would slow the writer. `urgent` wakes the thread for new files, for
+//! requests, and for the checkpoint of a file whose capture reads commits in batches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -23,6 +23,9 @@ use crate::scheduler::Waker;
 
 /// The time for which writes do not wake the thread again.
 const BURST_INTERVAL: Duration = Duration::from_millis(5);
+/// The time between two polls of a capture that reads commits in batches. A version gets the time
+/// of its poll, which must be right to a tenth of a second.
+pub const BATCH_INTERVAL: Duration = Duration::from_millis(90);
 /// A capture that lags by more open files or events loses the later ones.
 const MAX_OPEN_FILES: usize = 128;
 const MAX_EVENTS: usize = 1 << 16;
@@ -67,6 +70,8 @@ struct Subscriber {
     waker: Waker,
     inbox: Inbox,
     is_queuing: bool,
+    /// The database in `urgent`, while writes to the WAL do not wake the capture.
+    batching: Option<WatchId>,
 }
 
 impl Subscriber {
@@ -128,7 +133,10 @@ impl Routes {
                         .push(Event::of(role, change))
                         .map(|index| (id, role, index)),
                 );
-                due.entry(id).or_default();
+                let is_commit = (role, change) == (Role::Wal, Change::Written);
+                if subscriber.batching.is_none() || !is_commit {
+                    due.entry(id).or_default();
+                }
             }
         });
         if !is_complete {
@@ -208,25 +216,38 @@ impl Watcher {
         shorten_time_slice();
         loop {
             ChangeQueue::wait([&self.urgent, &self.ordered], None);
-            let is_urgent = self.with_routes(|routes| {
-                let mut is_urgent = false;
-                // After an overflow, the periodic check finds a request.
-                self.urgent.read(|watch, _, change| {
-                    is_urgent = true;
-                    if change == Change::Closed {
-                        let requested = routes
-                            .subscribers
-                            .iter()
-                            .filter(|(_, each)| each.watches[2] == watch);
-                        routes.due.extend(requested.map(|(id, _)| (*id, true)));
-                    }
-                });
-                is_urgent
-            });
-            // A creation may reach `ordered` slightly later than `urgent`.
-            if !is_urgent {
-                ChangeQueue::wait([&self.urgent], Some(BURST_INTERVAL));
+            // A creation may reach `ordered` slightly later than `urgent`, so no pause follows it.
+            if let Some(pause) = self.with_routes(|routes| self.receive_urgent(routes)) {
+                ChangeQueue::wait([&self.urgent], Some(pause));
             }
+        }
+    }
+
+    /// Schedules the subscribers of the urgent events. If there were none, returns the time for
+    /// which the other events may accumulate.
+    fn receive_urgent(&self, routes: &mut Routes) -> Option<Duration> {
+        let mut is_urgent = false;
+        // After an overflow, the periodic check finds a request.
+        self.urgent.read(|watch, _, change| {
+            is_urgent = true;
+            if change == Change::Created {
+                return;
+            }
+            for (id, subscriber) in &mut routes.subscribers {
+                let is_checkpoint = subscriber.batching.take_if(|own| *own == watch).is_some();
+                if is_checkpoint || subscriber.watches[2] == watch {
+                    routes.due.insert(*id, true);
+                }
+            }
+        });
+        if is_urgent {
+            return None;
+        }
+        let mut subscribers = routes.subscribers.values();
+        if subscribers.all(|subscriber| subscriber.batching.is_some()) {
+            Some(BATCH_INTERVAL)
+        } else {
+            Some(BURST_INTERVAL)
         }
     }
 
@@ -291,6 +312,7 @@ impl Subscription {
                     waker,
                     inbox,
                     is_queuing: false,
+                    batching: None,
                 },
             );
             Ok::<_, io::Error>(id)
@@ -320,6 +342,39 @@ impl Subscription {
         self.watcher.routes.lock().subscriber(self.id).is_queuing = false;
     }
 
+    /// Keeps writes to the WAL from waking the capture, until the database is written or
+    /// [`Subscription::end_batching`] is called. Returns false if the database cannot be watched.
+    pub fn begin_batching(&self) -> bool {
+        let mut routes = self.watcher.routes.lock();
+        let subscriber = routes.subscriber(self.id);
+        if subscriber.batching.is_none() {
+            // An earlier write to the database is in `ordered`, and wakes the capture from there.
+            let urgent = &self.watcher.urgent;
+            subscriber.batching = urgent.watch(&subscriber.database, Interest::NextWrite).ok();
+        }
+        subscriber.batching.is_some()
+    }
+
+    /// Lets each event wake the capture again, including those that it has not taken yet.
+    pub fn end_batching(&self) {
+        let mut routes = self.watcher.routes.lock();
+        let subscriber = routes.subscriber(self.id);
+        let Some(watch) = subscriber.batching.take() else {
+            return;
+        };
+        let has_events = !subscriber.inbox.events.is_empty();
+        let waker = subscriber.waker.clone();
+        // Two captures of one file share the watch.
+        let mut subscribers = routes.subscribers.values();
+        if subscribers.all(|other| other.batching != Some(watch)) {
+            self.watcher.urgent.unwatch(watch);
+        }
+        drop(routes);
+        if has_events {
+            waker(false);
+        }
+    }
+
     /// Returns the events of all system calls that have ended since the last call.
     pub fn take(&self) -> Inbox {
         self.watcher
@@ -329,6 +384,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        self.end_batching();
         let Watcher {
             ordered,
             urgent,

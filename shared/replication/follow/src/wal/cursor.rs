@@ -112,6 +112,17 @@ impl WalCursor {
         }
     }
 
+    /// Returns true if new frames may stay unread until the next checkpoint begins. None can be lost
+    /// meanwhile, and the cursor's lock does not hinder the application.
+    pub fn can_wait(&self) -> bool {
+        let (Some(index), Some(header)) = (&self.files.index, &self.last_header) else {
+            return false;
+        };
+        // A checkpoint that has no frames to copy would wait for the lock without writing a file.
+        let has_frames_to_copy = header.backfilled.max(header.attempted) < header.frames;
+        has_frames_to_copy && index.holds_unused_lock(header) && !self.files.is_index_final
+    }
+
     /// Returns the pages up to `last` in which the database file has the state that was read.
     /// Returns `None` while a write to the file is unexplained.
     pub fn common_pages(&self, last: u32) -> Option<CommonPages> {

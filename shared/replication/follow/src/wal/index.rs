@@ -34,6 +34,8 @@ const FIRST_READ_LOCK: u64 = 123;
 /// Every process that uses the file shares this lock. The first one resets the file, so the
 /// capture must not take it.
 const IN_USE_LOCK: Range<u64> = 128..129;
+/// The mark of a read lock that no reader has used since the last checkpoint.
+const UNUSED_MARK: u32 = u32::MAX;
 /// A read is repeated this often if a writer has torn both copies of the header.
 const READ_ATTEMPTS: usize = 10;
 
@@ -153,6 +155,11 @@ impl WalIndex {
             self.keep(Hold::Checkpoints)?;
         }
         Ok(())
+    }
+
+    /// Returns true if the capture's lock prevents a restart, and lets checkpoints copy all frames.
+    pub fn holds_unused_lock(&self, header: &IndexHeader) -> bool {
+        matches!(self.hold, Hold::Restart(slot) if header.marks[slot] == UNUSED_MARK)
     }
 
     /// Takes a second lock, which the caller must then keep or release.

@@ -91,6 +91,11 @@ impl WalReader {
         self.cursor.has_work()
     }
 
+    /// See [`WalCursor::can_wait`].
+    pub fn can_wait(&self) -> bool {
+        self.cursor.can_wait()
+    }
+
     /// Queues new frames, and then compares or records one chunk.
     pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
         let poll = self.cursor.poll(events, &mut self.queue);

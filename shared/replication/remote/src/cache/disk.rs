@@ -229,8 +229,8 @@ impl Disk for PartialDisk {
         self.local().wait(word, value, timeout);
     }
 
-    fn wake(&self, word: &AtomicU32, count: u32) {
-        self.local().wake(word, count);
+    fn wake(&self, word: &AtomicU32, count: u32) -> bool {
+        self.local().wake(word, count)
     }
 
     fn random(&self) -> io::Result<u128> {

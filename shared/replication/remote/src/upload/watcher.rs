@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 
 /// The interval at which an idle upload is checked for new commits.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of uploads whose files are also read in each interval, in rotation.
-const FULL_CHECKS: usize = 8;
+/// Files are read only in every so many intervals, because that costs far more than the wake-up.
+const INTERVALS_PER_FULL_CHECK: u32 = 5;
+/// The number of uploads whose files are then read, in rotation.
+const FULL_CHECKS: usize = 40;
 
 /// A task that has a thread only while it has work.
 pub trait Watched: Send + Sync {
@@ -68,19 +70,24 @@ pub fn wake(task: Arc<dyn Watched>) {
 
 /// Returns when no task is parked.
 fn watch() {
-    loop {
+    for interval in (1..=INTERVALS_PER_FULL_CHECK).cycle() {
         Os.sleep(POLL_INTERVAL);
+        let full_checks = if interval == INTERVALS_PER_FULL_CHECK {
+            FULL_CHECKS
+        } else {
+            0
+        };
         let mut parked = PARKED.lock();
         let tasks = parked.tasks.clone();
         if tasks.is_empty() {
             parked.has_watcher = false;
             return;
         }
-        parked.tasks.rotate_left(FULL_CHECKS.min(tasks.len()));
+        parked.tasks.rotate_left(full_checks.min(tasks.len()));
         drop(parked);
         for (index, task) in tasks.into_iter().enumerate() {
             if task.has_urgent_work()
-                || index < FULL_CHECKS && threads::catch(|| task.has_work()).unwrap_or(true)
+                || (index < full_checks && threads::catch(|| task.has_work()).unwrap_or(true))
             {
                 wake(task);
             }

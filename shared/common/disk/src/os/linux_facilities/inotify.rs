@@ -42,6 +42,7 @@ impl ChangeQueue {
             }
             Interest::Creations => WatchFlags::CREATE,
             Interest::Closes => WatchFlags::CLOSE_WRITE,
+            Interest::NextWrite => WatchFlags::MODIFY | WatchFlags::ONESHOT,
         };
         // Replacing the mask of an existing watch would clear it briefly, and lose changes.
         Ok(WatchId(inotify::add_watch(

@@ -32,9 +32,9 @@ pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let _ = futex::wait(word, futex::Flags::empty(), value, Some(&timeout));
 }
 
-pub fn wake(word: &AtomicU32, count: u32) {
+pub fn wake(word: &AtomicU32, count: u32) -> bool {
     // If this fails, the waiters wake up at their timeouts.
-    let _ = futex::wake(word, futex::Flags::empty(), count);
+    futex::wake(word, futex::Flags::empty(), count).is_ok_and(|woken| woken > 0)
 }
 
 /// If the `written` bytes complete a window, waits for the previous window and starts this one.
@@ -100,4 +100,14 @@ pub fn end_with_parent(command: &mut Command) -> &mut Command {
 /// Makes a process the kernel's first choice when memory runs out. Failures are ignored.
 pub fn prefer_for_oom_kill(process: u32) {
     let _ = fs::write(format!("/proc/{process}/oom_score_adj"), "1000");
+}
+
+/// Returns the memory that glibc's allocator has kept after `free` to the system. Other C libraries
+/// do so by themselves.
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointers, and affects no memory that is in use.
+    unsafe {
+        libc::malloc_trim(0);
+    }
 }

@@ -66,3 +66,6 @@ pub fn end_with_parent(command: &mut Command) -> &mut Command {
 
 /// Leaves the choice of a victim to the kernel.
 pub fn prefer_for_oom_kill(_: u32) {}
+
+/// Leaves freed memory to the allocator.
+pub fn release_free_memory() {}

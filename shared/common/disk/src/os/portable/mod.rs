@@ -30,4 +30,6 @@ pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
 }
 
 /// The waiters see the change at their next poll.
-pub fn wake(_word: &AtomicU32, _count: u32) {}
+pub fn wake(_word: &AtomicU32, _count: u32) -> bool {
+    false
+}

@@ -1,0 +1,74 @@
+"""Reads of a store that is not in the page cache.
+
+Arguments: the SQLite extension, and the name of a case.
+"""
+
+import contextlib
+import multiprocessing
+import os
+import random
+import resource
+import tempfile
+
+from following import DIST, connect, run_case, value
+from page_cache import bytes_read_from_disk, evict
+
+STORE = "shop.maniac?vfs=maniac"
+ROWS = 100_000
+PAGE_BYTES = 4096
+ROWS_IN_A_PAGE = 8
+LOOKUPS = 100
+
+
+def create():
+    with contextlib.closing(connect(STORE)) as db:
+        db.executescript(f"""CREATE TABLE t(id INTEGER PRIMARY KEY, body);
+            WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {ROWS})
+            INSERT INTO t SELECT i, randomblob(480) FROM s;
+            SELECT maniac_checkpoint()""")
+
+
+def bytes_of_a_lookup():
+    with contextlib.closing(connect(STORE)) as db:
+        value(db, "SELECT max(id) FROM t")
+        before = bytes_read_from_disk()
+        for key in random.Random(1).sample(range(1, ROWS), LOOKUPS):
+            assert value(db, "SELECT length(body) FROM t WHERE id = ?", key) == 480
+        return (bytes_read_from_disk() - before) // LOOKUPS
+
+
+def faults_of_a_scan():
+    """Returns the number of page faults that had to start a read of their own."""
+    with contextlib.closing(connect(STORE)) as db:
+        before = resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+        assert value(db, "SELECT sum(length(body)) FROM t") == 480 * ROWS
+        return resource.getrusage(resource.RUSAGE_SELF).ru_majflt - before
+
+
+def on_a_cold_store(read):
+    """Returns the result of `read` on a new store of which no page is cached."""
+    # The usual directory for temporary files may be in memory. Each step has its own process,
+    # because the kernel does not evict a page that is mapped.
+    with (
+        tempfile.TemporaryDirectory(dir=DIST) as directory,
+        multiprocessing.get_context("fork").Pool(1, os.chdir, [directory], 1) as pool,
+    ):
+        pool.apply(create)
+        evict(directory)
+        return pool.apply(read)
+
+
+def a_lookup_reads_few_pages():
+    read = on_a_cold_store(bytes_of_a_lookup)
+
+    # A lookup reads a leaf, perhaps its parent, and their addresses. Each can span two blocks.
+    assert 0 < read <= 8 * PAGE_BYTES, read
+
+
+def a_scan_reads_ahead():
+    faults = on_a_cold_store(faults_of_a_scan)
+
+    assert 0 < faults < ROWS / ROWS_IN_A_PAGE / 10, faults
+
+
+run_case(globals())
