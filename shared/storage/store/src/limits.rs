@@ -20,7 +20,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
-            entries: 4096,
+            entries: 32_768,
             bytes: 64 << 20,
             age_ms: 60_000,
             segment_bytes: 1 << 20,

@@ -49,9 +49,10 @@ const CLOSING_COMPRESSION_TIME: Duration = Duration::from_secs(2);
 /// The interval between attempts to take the checkpoint lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// If opening the store has read this fraction of the automatic limits, closing it writes a
+/// If opening the store has read one of these fractions of the automatic limits, closing it writes a
 /// checkpoint, so that the next process opens it faster.
-const OPENING_DIVISOR: u64 = 8;
+const OPENING_ENTRIES_DIVISOR: u64 = 64;
+const OPENING_BYTES_DIVISOR: u64 = 8;
 /// With a long retention, automatic checkpoints let segments grow to this multiple of the usual size.
 const LONG_RETENTION_FACTOR: u64 = 16;
 
@@ -195,7 +196,9 @@ impl<'a> Checkpointer<'a> {
         let (limits, epoch) = (self.store.limits(), self.epochs.current());
         let index = epoch.index.read();
         let (entries, bytes) = index.length();
-        if entries >= limits.entries / OPENING_DIVISOR || bytes >= limits.bytes / OPENING_DIVISOR {
+        if entries >= limits.entries.div_ceil(OPENING_ENTRIES_DIVISOR)
+            || bytes >= limits.bytes / OPENING_BYTES_DIVISOR
+        {
             self.store
                 .checkpoint_scheduler()
                 .set_due_at_close(index.last());
