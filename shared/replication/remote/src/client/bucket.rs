@@ -31,8 +31,9 @@ use crate::format::{DecodeError, Encoding};
 
 /// Before an object of this size is uploaded, a HEAD request checks whether it exists.
 const MIN_BYTES_FOR_HEAD: u64 = 1 << 20;
-/// Larger objects use a multipart upload, with parts of at least this many bytes.
-const PART: u64 = 8 << 20;
+/// Larger objects use a multipart upload, with parts of at least this many bytes. It is the
+/// smallest size that S3 accepts, because several parts are in memory at once.
+const PART: u64 = 5 << 20;
 /// Stays below S3's limit of 10,000 parts per object.
 const MAX_PARTS: u64 = 9_000;
 const CONCURRENT_COPIES: usize = 32;
