@@ -2,17 +2,24 @@
 
 Usage: large_file.py EXTENSION DIRECTORY
 
-MANIAC_LITESTREAM names the peer. Both have a folder as their bucket, and default settings.
+MANIAC_LITESTREAM names the peer. Both have default settings, and a folder or moto's S3 server as their
+bucket.
 """
 
 import collections
 import contextlib
 import os
 import pathlib
+import socket
 import sqlite3
 import subprocess
 import sys
 import time
+import urllib.request
+
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(ROOT / "sql-tests/support"))
+from polling import eventually
 
 MANIAC, LITESTREAM = (
     pathlib.Path(sys.argv[1]).resolve().parent / "bin/maniac",
@@ -88,6 +95,46 @@ def figures(db, local, backup, restore, log=None):
     return result
 
 
+@contextlib.contextmanager
+def s3_bucket():
+    """Yields the endpoint of a server that has the bucket `backups`, and exports its credentials."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    endpoint = f"http://127.0.0.1:{port}"
+    os.environ.update(
+        AWS_ACCESS_KEY_ID="test",
+        AWS_SECRET_ACCESS_KEY="test",
+        AWS_REGION="us-east-1",
+        AWS_ENDPOINT_URL=endpoint,
+        AWS_ALLOW_HTTP="true",
+    )
+    # See findings/litestream-rejects-aws-ca-bundle.sh.
+    os.environ.pop("AWS_CA_BUNDLE", None)
+    command = [sys.executable, ROOT / "sql-tests/support/s3_server.py", str(port)]
+    environment = os.environ | {"PYTHONPATH": str(ROOT / ".venv/hosts/s3")}
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(command, env=environment, stdout=quiet, stderr=quiet) as server:
+        try:
+            create = urllib.request.Request(f"{endpoint}/backups", method="PUT")
+            eventually(lambda: urllib.request.urlopen(create), retried=OSError)
+            yield endpoint
+        finally:
+            server.kill()
+
+
+def memory_of_backups_to_s3():
+    """Returns the megabytes of Maniac's first backup, and of Litestream's."""
+    with s3_bucket() as endpoint:
+        our_url = "s3://backups/ours"
+        ours = measure("app.db.maniac", MANIAC, "follow", "app.db", "--once", "--remote", our_url)
+        their_url = f"s3://backups/theirs?endpoint={endpoint}&region=us-east-1"
+        theirs = measure(
+            ".app.db-litestream", LITESTREAM, "replicate", "-once", "app.db", their_url
+        )
+    subprocess.run(["rm", "-rf", "app.db.maniac", ".app.db-litestream"], check=True)
+    return ours.memory, theirs.memory
+
+
 def report(name, expression, rows):
     url = f"file://{os.getcwd()}/bucket"
     with contextlib.closing(sqlite3.connect("app.db", isolation_level=None)) as db:
@@ -105,6 +152,8 @@ def report(name, expression, rows):
             [LITESTREAM, "restore", "-o", "restored.db", url],
         )
         theirs = figures(db, ".app.db-litestream", backup, restore)
+        label = "memory of a first upload to S3, MB"
+        ours[label], theirs[label] = memory_of_backups_to_s3()
     print(
         f"\n| {megabytes('app.db'):,.0f} MB of {name} | Maniac | Litestream | ratio |\n|---|--:|--:|--:|"
     )
