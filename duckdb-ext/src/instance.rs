@@ -186,7 +186,8 @@ impl Instance {
 
     /// Registers a set of tenants. Fails if its name is in use.
     pub fn add_tenant_set(&self, set: &Arc<TenantSet>) -> Result<()> {
-        let (mirrors, mut sets) = (self.mirrors.lock(), self.tenant_sets.lock());
+        let mirrors = self.mirrors.lock();
+        let mut sets = self.tenant_sets.lock();
         check_name(&mirrors, &sets, set.name())?;
         sets.insert(set.name().to_lowercase(), set.clone());
         Ok(())
@@ -226,9 +227,9 @@ impl Instance {
         // The threads of a set may be waiting for a lease, so they stop before the pool does.
         self.workers.release();
         self.route_servers.stop_all();
-        self.tenant_sets()
-            .iter()
-            .for_each(|set| self.detach_tenant_set(set));
+        for set in self.tenant_sets().iter() {
+            self.detach_tenant_set(set);
+        }
         // Refuse new leases.
         self.sessions.suspend();
         self.workers.release();
@@ -237,9 +238,10 @@ impl Instance {
             self.remove(&mirror);
         }
         let alone = is_alone();
-        match alone {
-            true => self.sessions.close(),
-            false => self.sessions.resume(),
+        if alone {
+            self.sessions.close()
+        } else {
+            self.sessions.resume()
         }
         alone
     }
@@ -325,7 +327,7 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
         drop(quiet);
         instance.workers.release_overdue();
         drop(working);
-        if is_held && connections.is_ok() || !is_alone(&connections, own) {
+        if (is_held && connections.is_ok()) || !is_alone(&connections, own) {
             alone = 0;
             continue;
         }

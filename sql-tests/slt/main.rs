@@ -51,10 +51,8 @@ fn main() -> ExitCode {
     );
     let tools = Tools::find();
     let mut trials = Vec::new();
-    let (stride, seed) = (
-        number("MANIAC_STRIDE", 12) as usize,
-        number("MANIAC_SEED", 0) as usize,
-    );
+    let stride = number("MANIAC_STRIDE", 12) as usize;
+    let seed = number("MANIAC_SEED", 0) as usize;
     for (turn, (config, only)) in CONFIGS.iter().enumerate() {
         let wanted = |file: &&PathBuf| {
             only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)))
@@ -86,7 +84,8 @@ fn trial(config: &'static Config, folder: &Path, file: &Path, tools: &Tools) -> 
     } else {
         format!("{}/{name}", config.name)
     };
-    let (file, tools) = (file.to_path_buf(), tools.clone());
+    let file = file.to_path_buf();
+    let tools = tools.clone();
     Trial::test(name, move || {
         run_file(&file, &tools, config).map_err(Into::into)
     })

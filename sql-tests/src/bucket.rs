@@ -30,10 +30,8 @@ impl Bucket {
     /// Tests of one program need prefixes of their own.
     pub fn new(prefix: &str) -> Bucket {
         let (server, bucket) = lakes::s3().unwrap();
-        let (proxy, home) = (
-            Proxy::before(server, 1).unwrap(),
-            tempfile::tempdir().unwrap(),
-        );
+        let proxy = Proxy::before(server, 1).unwrap();
+        let home = tempfile::tempdir().unwrap();
         write_profile(home.path(), &proxy.address).unwrap();
         Bucket {
             url: format!("s3://{bucket}/{prefix}"),

@@ -216,7 +216,8 @@ pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
         .map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
     let head = heads.max().expect("there are nodes");
     let everything = "SELECT group_concat(k || x, ',') FROM (SELECT * FROM t ORDER BY k)";
-    let (mut all, mut pause) = (Vec::new(), pauses("agreement"));
+    let mut all = Vec::new();
+    let mut pause = pauses("agreement");
     for node in nodes {
         while number(&mut node.session, "SELECT maniac_head()").unwrap() < head {
             pause();

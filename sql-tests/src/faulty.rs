@@ -131,11 +131,11 @@ impl Proxy {
     pub fn before(server: &str, seed: u64) -> io::Result<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?.to_string();
-        let (percent, ended) = (
-            Arc::new(AtomicU64::new(0)),
-            Arc::new(AtomicBool::new(false)),
-        );
-        let (failing, over, server) = (percent.clone(), ended.clone(), server.to_owned());
+        let percent = Arc::new(AtomicU64::new(0));
+        let ended = Arc::new(AtomicBool::new(false));
+        let failing = percent.clone();
+        let over = ended.clone();
+        let server = server.to_owned();
         let trap = Arc::<Trap>::default();
         let set = trap.clone();
         thread::spawn(move || {
@@ -156,8 +156,9 @@ impl Proxy {
                 };
                 // Among the headers, or far into an object.
                 let within = *dice.pick(&[2000, 2000, 4 << 20]);
-                let (server, trap, cut) =
-                    (server.clone(), set.clone(), dice.below(within) as usize);
+                let server = server.clone();
+                let trap = set.clone();
+                let cut = dice.below(within) as usize;
                 thread::spawn(move || pass(client, &server, fault, cut, &trap));
             }
         });
@@ -258,11 +259,10 @@ fn pass(
     }
     let server = TcpStream::connect(address)?;
     let most = |cuts: bool| if cuts { cut } else { usize::MAX };
-    let (request, answer) = (
-        most(matches!(fault, Fault::RequestCut)),
-        most(matches!(fault, Fault::AnswerCut)),
-    );
-    let (from, to) = (client.try_clone()?, server.try_clone()?);
+    let request = most(matches!(fault, Fault::RequestCut));
+    let answer = most(matches!(fault, Fault::AnswerCut));
+    let from = client.try_clone()?;
+    let to = server.try_clone()?;
     let set = trap.clone();
     let there = thread::spawn(move || {
         let mut heard = Vec::new();
@@ -293,7 +293,8 @@ fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> 
     client.write_all(answer.as_bytes())?;
     client.shutdown(Shutdown::Write)?;
     // A connection that is closed with something unread is reset, and the answer lost.
-    io::copy(&mut client, &mut io::sink()).map(drop)
+    io::copy(&mut client, &mut io::sink())?;
+    Ok(())
 }
 
 /// Copies at most so many bytes, also to `kept`, and closes both.
@@ -331,8 +332,9 @@ fn copy(
         {
             thread::sleep(Duration::from_micros(micros));
         }
-        kept.iter_mut()
-            .for_each(|kept| kept.extend_from_slice(&buffer[..passed]));
+        for kept in kept.iter_mut() {
+            kept.extend_from_slice(&buffer[..passed]);
+        }
         if read == 0 || trap.springs() || to.write_all(&buffer[..passed]).is_err() || passed < read
         {
             break;

@@ -48,10 +48,8 @@ impl Lake {
     /// again.
     pub fn attach(self, tools: &Tools, name: u32) -> Result<String, String> {
         let load = |extension: &str| format!("LOAD '{}'", tools.duckdb_tool(extension).display());
-        let (ducklake, data) = (
-            format!("LOAD '{}'", tools.ducklake.display()),
-            "DATA_PATH 'lake_files'",
-        );
+        let ducklake = format!("LOAD '{}'", tools.ducklake.display());
+        let data = "DATA_PATH 'lake_files'";
         Ok(match self {
             Lake::File => format!("{ducklake}; ATTACH 'ducklake:lake.ducklake' AS lake ({data})"),
             Lake::Sqlite => format!(
@@ -191,9 +189,10 @@ fn psql(directory: &str, sql: &str) -> Result<String, String> {
         ])
         .output()
         .map_err(|error| error.to_string())?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

@@ -111,7 +111,8 @@ impl Process {
     /// Writes `input` without waiting for what it does. For a statement that is to be running when
     /// the next step comes.
     pub fn send(&mut self, input: &str, limit: Duration) -> Result<(), Lost> {
-        self.pump(input.as_bytes(), None, limit).map(|_| ())
+        self.pump(input.as_bytes(), None, limit)?;
+        Ok(())
     }
 
     /// Writes `input`, then reads until `marker` stands in standard output, and returns what came

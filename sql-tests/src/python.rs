@@ -118,10 +118,8 @@ impl Host {
 #[track_caller]
 /// Asserts that a script ended well and printed that.
 pub fn prints(output: &Output, expected: &str) {
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
         "{}: {stdout}{stderr}",

@@ -131,7 +131,8 @@ impl Script {
     fn run(mut self, records: Vec<Record<Column>>) -> Result<(), String> {
         // sqllogictest asks for a connection without saying which: the name goes through here.
         let naming = Arc::new(Mutex::new(String::new()));
-        let (asked, sessions) = (naming.clone(), self.sessions.clone());
+        let asked = naming.clone();
+        let sessions = self.sessions.clone();
         let mut runner = Runner::new(move || {
             let handle = Handle {
                 name: lock(&asked).clone(),
@@ -148,11 +149,9 @@ impl Script {
                         .zip(expected)
                         .all(|(actual, expected)| actual.satisfies(expected)))
         });
-        self.config
-            .labels
-            .iter()
-            .chain([&self.config.name])
-            .for_each(|label| runner.add_label(label));
+        for label in self.config.labels.iter().chain([&self.config.name]) {
+            runner.add_label(label);
+        }
 
         for record in records {
             if matches!(record, Record::Halt { .. }) {
@@ -193,11 +192,11 @@ impl Script {
         } = &mut record
         {
             // What is no variable is left as it stands: it may be what the query gives.
-            results.iter_mut().for_each(|line| {
+            for line in results.iter_mut() {
                 *line = self
                     .substitute(line)
                     .unwrap_or_else(|_| std::mem::take(line))
-            });
+            }
         }
         let (text, connection, conditions) = match &mut record {
             Record::Statement {

@@ -70,9 +70,9 @@ impl Sessions {
             ("kill", "") => {
                 session.kill()?;
                 self.has_killed = true;
-                self.by_name
-                    .values_mut()
-                    .for_each(|session| session.set_variable(COMPARE_AT_ATTACH, "off"));
+                for session in self.by_name.values_mut() {
+                    session.set_variable(COMPARE_AT_ATTACH, "off");
+                }
             }
             ("exit", "") => session.exit()?,
             ("send", sql) if !sql.is_empty() => session.send(sql)?,

@@ -96,7 +96,9 @@ impl fmt::Display for Value {
             Self::Text(text) => f.write_str(&text.replace('\n', "\\n")),
             Self::Blob(bytes) => {
                 f.write_str("x'")?;
-                bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+                for byte in bytes.iter() {
+                    write!(f, "{byte:02x}")?;
+                }
                 f.write_str("'")
             }
         }

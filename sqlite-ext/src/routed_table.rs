@@ -225,7 +225,8 @@ impl<'t> Cursor<'t> {
         mut statement: Statement<'t>,
         arguments: &Filters<'_>,
     ) -> VfsResult<Execution<'t>> {
-        let (start, text) = (Instant::now(), StatementText::new(&sql));
+        let start = Instant::now();
+        let text = StatementText::new(&sql);
         if signature(&statement) != arguments.get::<i64>(1)?
             || statement.column_count() != self.columns
         {
@@ -273,19 +274,21 @@ fn not_rewritten() -> VfsError {
 // SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
 unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, _: c_int, _: Option<&str>, arguments: &Filters<'_>) -> Result<()> {
-        let failure = |error: VfsError| match error.kind == Kind::Interrupted {
-            true => Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None),
-            false => Error::SqliteFailure(ffi::Error::new(error.code), Some(error.labelled())),
+        let failure = |error: VfsError| {
+            if error.kind == Kind::Interrupted {
+                Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None)
+            } else {
+                Error::SqliteFailure(ffi::Error::new(error.code), Some(error.labelled()))
+            }
         };
         let sql: String = arguments.get(0)?;
         StatementText::new(&sql)
             .store_rule()
             .map_or(Ok(()), |_| Err(failure(not_rewritten())))?;
         let statement = self.db.prepare(&sql)?;
-        (self.execution, self.row) = (
-            catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?,
-            0,
-        );
+        self.execution =
+            catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?;
+        self.row = 0;
         self.next()
     }
 

@@ -38,18 +38,19 @@ fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
                 if is_undo { "main" } else { "b" },
                 &format!("PRAGMA foreign_keys = ON; {second}"),
             );
-            let run = |words: &str| match is_undo {
-                true => Undo::parse(
-                    &main,
-                    &serde_json::json!({"revert": range, "on_conflict": words}).to_string(),
-                )?
-                .apply_to_branch(&db, &main),
-                false => maniac_merge::merge(&db, &main, "b", &options(words)),
+            let run = |words: &str| {
+                if is_undo {
+                    Undo::parse(
+                        &main,
+                        &serde_json::json!({"revert": range, "on_conflict": words}).to_string(),
+                    )?
+                    .apply_to_branch(&db, &main)
+                } else {
+                    maniac_merge::merge(&db, &main, "b", &options(words))
+                }
             };
-            let (head, writer) = (
-                main.head().unwrap().version(),
-                open(&folder, "s", "main", "").0,
-            );
+            let head = main.head().unwrap().version();
+            let writer = open(&folder, "s", "main", "").0;
             writer.execute_batch("BEGIN IMMEDIATE").unwrap();
             let previewed = describe(run(&format!("{words}, dry run")));
             drop(writer);
@@ -85,7 +86,8 @@ fn describe(merged: Result<Merged, MergeError>) -> Result<String, String> {
 #[test]
 #[rustfmt::skip]
 fn diff_finds_later_writes_by_column() {
-    let (both, replace) = ("UPDATE t SET name = id, qty = qty - 1", "DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'x', 0)");
+    let both = "UPDATE t SET name = id, qty = qty - 1";
+let replace = "DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'x', 0)";
     check(true, "", &[
         ("DELETE FROM t WHERE id = 1", "INSERT INTO t VALUES (NULL, 'c', 0)", T, &[("abort", "1,a,10 2,b,20 3,c,0")]),
         ("DROP TABLE c", "UPDATE t SET qty = 0", OWNERS, &[("abort", "nut,b")]),
@@ -109,7 +111,9 @@ fn match_pairs_columns_by_name_or_by_recorded_renames() {
     let rebuild = |columns: &str| format!("BEGIN; CREATE TABLE n(id INTEGER PRIMARY KEY, {columns}); INSERT INTO n SELECT * FROM u;
         DROP TABLE u; ALTER TABLE n RENAME TO u; COMMIT");
     let setup = "CREATE TABLE u(id INTEGER PRIMARY KEY, x, y); INSERT INTO u VALUES (1, 'p', 'q'), (2, 'r', 's')";
-    let (edit, rename, query) = ("UPDATE u SET y = 'new' WHERE id = 2", "ALTER TABLE u RENAME y TO z", "SELECT * FROM u");
+    let edit = "UPDATE u SET y = 'new' WHERE id = 2";
+let rename = "ALTER TABLE u RENAME y TO z";
+let query = "SELECT * FROM u";
     check(false, setup, &[
         (edit, rename, query, &[("abort", "1,p,q 2,r,new")]),
         (edit, &rebuild("x, z"), query, &[("abort", "!if it was renamed")]),
@@ -129,8 +133,10 @@ fn match_takes_from_an_upgrade_only_what_one_side_has_edited() {
         let [ours, theirs] = [ours, theirs].map(|edit| format!("{edit}; BEGIN; {upgrade}; PRAGMA user_version = 2; COMMIT"));
         check(false, "", &[(&ours, &theirs, query, outcomes)]);
     };
-    let (add, name) = ("UPDATE t SET qty = qty + 1 WHERE id = 1", "UPDATE t SET name = 'x' WHERE id = 1");
-    let (convert, derive) = ("UPDATE t SET qty = qty * 100", "ALTER TABLE t ADD d; UPDATE t SET d = name || qty");
+    let add = "UPDATE t SET qty = qty + 1 WHERE id = 1";
+let name = "UPDATE t SET name = 'x' WHERE id = 1";
+    let convert = "UPDATE t SET qty = qty * 100";
+let derive = "ALTER TABLE t ADD d; UPDATE t SET d = name || qty";
     case(add, name, convert, T, &[("abort", "1,x,1100 2,b,2000")]);
     case(add, add, convert, T, &[("t.qty=sum", "!different results"), ("ours, t.qty=sum", "1,a,1100 2,b,2000")]);
     case(add, add, "ALTER TABLE t ADD d DEFAULT 0", T, &[("t.qty=sum", "1,a,12,0 2,b,20,0")]);
@@ -165,11 +171,13 @@ fn sale(name: &str, item: &str) -> String {
 #[test]
 #[rustfmt::skip]
 fn rows_with_reused_ids_keep_their_children_and_their_index_entries() {
-    let (delete, later) = ("DELETE FROM t WHERE id = 2", &sale("c", "saw"));
+    let delete = "DELETE FROM t WHERE id = 2";
+let later = &sale("c", "saw");
     check(true, "", &[
         (delete, later, OWNERS, &[("abort", "!t=renumber"), ("renumber", "nut,b saw,c"), ("ours", "!restore nothing"), ("theirs", "nut,b")]),
     ]);
-    let (close_gap, ids) = ("DELETE FROM t WHERE id = 1; DELETE FROM c; UPDATE t SET id = 1", "SELECT * FROM p");
+    let close_gap = "DELETE FROM t WHERE id = 1; DELETE FROM c; UPDATE t SET id = 1";
+let ids = "SELECT * FROM p";
     check(true, "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'), ('b'); CREATE TABLE k AS SELECT v FROM p", &[
         ("DELETE FROM p", "INSERT INTO p(v) VALUES ('c'), ('d'), ('a')", ids, &[
             ("renumber", "!made such changes"), ("renumber, force", "1,c 2,d 3,a 4,a 5,b"),
@@ -251,7 +259,8 @@ fn identity_follows_a_row_that_returns() {
         ("SELECT maniac_reset('old')", "UPDATE p SET w = 'of second'", "SELECT * FROM p", &[("abort", "!reused its id")]),
     ]);
     let deleted = "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'); SELECT maniac_tag('old'); DELETE FROM p";
-    let (reset, insert) = ("SELECT maniac_reset('old')", "INSERT INTO p(v) VALUES ('a')");
+    let reset = "SELECT maniac_reset('old')";
+let insert = "INSERT INTO p(v) VALUES ('a')";
     check(false, deleted, &[
         (reset, reset, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a")]),
         (insert, insert, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a 2,a")]),
@@ -316,7 +325,8 @@ fn check_reports_each_kind_of_conflict() {
 #[test]
 #[rustfmt::skip]
 fn schema_changes_are_omitted_only_without_their_rows() {
-    let (write, drop) = ("UPDATE t SET qty = 0", "ALTER TABLE t DROP qty");
+    let write = "UPDATE t SET qty = 0";
+let drop = "ALTER TABLE t DROP qty";
     let refusal = "!would omit one side's schema change";
     check(false, "", &[
         (write, drop, T, &[("abort", "!migrate main first"), ("ours", "1,a,0 2,b,0"), ("theirs", "1,a 2,b")]),
@@ -363,7 +373,8 @@ fn check_never_undoes_half_of_a_replaced_row() {
 fn match_suspects_a_migration_that_has_found_no_rows_or_inserts_its_own() {
     let setup = "CREATE TABLE alembic_version(version_num); INSERT INTO alembic_version VALUES (1); CREATE TABLE e(id INTEGER PRIMARY KEY, v)";
     let migrate = |steps: &str| format!("BEGIN; {steps}; UPDATE alembic_version SET version_num = 2; COMMIT");
-    let (insert, query) = ("INSERT INTO e(v) VALUES ('main')", "SELECT * FROM e");
+    let insert = "INSERT INTO e(v) VALUES ('main')";
+let query = "SELECT * FROM e";
     // Some tools record a migration in a transaction of its own.
     let seed = "INSERT INTO e(v) VALUES ('seed'); UPDATE alembic_version SET version_num = 2";
     let seeded_later = format!("{insert}; {seed}");
@@ -381,7 +392,8 @@ fn match_suspects_a_migration_that_has_found_no_rows_or_inserts_its_own() {
 fn each_edit_is_in_the_result_or_in_the_conflicts() {
     let number =
         |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (first, mut listed) = (number("MANIAC_SEED", 1).wrapping_mul(1000), 0);
+    let first = number("MANIAC_SEED", 1).wrapping_mul(1000);
+    let mut listed = 0;
     for seed in first..first + number("MANIAC_CASES", 60) {
         listed += random_merge(seed);
     }
@@ -402,25 +414,23 @@ fn random_merge(seed: u64) -> usize {
          INSERT INTO c(label, p, owner) SELECT '<c' || id || '>', id, trim(label, '<>') FROM p; SELECT maniac_branch_create('b')",
 ["CASCADE", "SET NULL", "NO ACTION"][below(3) as usize]);
     let folder = TempDir::new().unwrap();
-    let ((db, main), (other, _)) = (
-        open(&folder, "s", "main", &setup),
-        open(&folder, "s", "b", ""),
-    );
+    let (db, main) = open(&folder, "s", "main", &setup);
+    let (other, _) = open(&folder, "s", "b", "");
     let values = |db: &Connection| {
         rows(
             db,
             "SELECT label, x, y FROM p UNION ALL SELECT label, x, y FROM c",
         )
     };
-    let (base, upgrades, mut script) = (values(&db), below(2) == 0, String::new());
+    let base = values(&db);
+    let upgrades = below(2) == 0;
+    let mut script = String::new();
     for (side, db) in [&db, &other].into_iter().enumerate() {
         let upgrade_at = below(8);
         for step in 0..8 {
-            let (new, table, id) = (
-                format!("'<{side}v{step}>'"),
-                ["p", "c"][below(2) as usize],
-                1 + below(4),
-            );
+            let new = format!("'<{side}v{step}>'");
+            let table = ["p", "c"][below(2) as usize];
+            let id = 1 + below(4);
             let sql = match below(6) {
                 _ if upgrades && step == upgrade_at => {
                     "BEGIN; UPDATE p SET x = x || '!'; PRAGMA user_version = 1; COMMIT".into()
@@ -443,14 +453,13 @@ fn random_merge(seed: u64) -> usize {
             );
         }
     }
-    let (sides, words) = (
-        [values(&db), values(&other)],
-        ["ours", "theirs", "ours, renumber", "theirs, renumber"][below(4) as usize],
-    );
+    let sides = [values(&db), values(&other)];
+    let words = ["ours", "theirs", "ours, renumber", "theirs, renumber"][below(4) as usize];
     let applied = maniac_merge::merge(&db, &main, "b", &options(words))
         .unwrap()
         .applied;
-    let (result, conflicts) = (values(&db), format!("{:?}", applied.conflicts));
+    let result = values(&db);
+    let conflicts = format!("{:?}", applied.conflicts);
     let context = format!("seed {seed}, {words}\n{script}{result}\n{conflicts}");
     assert!(!applied.rolled_back, "{context}");
     assert_eq!(
@@ -471,14 +480,12 @@ fn random_merge(seed: u64) -> usize {
         .iter()
         .filter(|mark| result.contains(*mark) && !sides.iter().all(|side| side.contains(*mark)))
     {
-        let (table, id) = (
-            &deleted[1..2],
-            rows(
-                &db,
-                &format!(
-                    "SELECT id FROM {} WHERE label = '{deleted}'",
-                    &deleted[1..2]
-                ),
+        let table = &deleted[1..2];
+        let id = rows(
+            &db,
+            &format!(
+                "SELECT id FROM {} WHERE label = '{deleted}'",
+                &deleted[1..2]
             ),
         );
         let is_listed = |conflict: &Conflict| {

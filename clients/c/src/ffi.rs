@@ -121,10 +121,9 @@ thread_local! {
 fn c_text(text: impl Into<Vec<u8>>) -> CString {
     let mut bytes: Vec<u8> = text.into();
     // A C string cannot contain NUL, so it is replaced by a space. JSON never contains one.
-    bytes
-        .iter_mut()
-        .filter(|byte| **byte == 0)
-        .for_each(|byte| *byte = b' ');
+    for byte in bytes.iter_mut().filter(|byte| **byte == 0) {
+        *byte = b' ';
+    }
     CString::new(bytes).unwrap_or_default()
 }
 

@@ -192,9 +192,10 @@ impl Context {
         Selection { branch, at }: &Selection,
     ) -> Result<Session> {
         let database = self.locate_current(path)?;
-        Ok(Session::new(match at.is_some() || is_url(utf8(path)?) {
-            true => database.read(branch.as_deref(), at.as_deref())?,
-            false => database.branch(branch.as_deref().unwrap_or("main"))?,
+        Ok(Session::new(if at.is_some() || is_url(utf8(path)?) {
+            database.read(branch.as_deref(), at.as_deref())?
+        } else {
+            database.branch(branch.as_deref().unwrap_or("main"))?
         }))
     }
 }
@@ -377,7 +378,8 @@ impl Session {
         const MAX_FAILED_WAITS: u32 = 3;
         const FAILURES: &str =
             "SELECT CASE WHEN last_error IS NOT NULL THEN failures END FROM maniac_remote";
-        let (mut failed_waits, mut failures) = (0, Value::Null);
+        let mut failed_waits = 0;
+        let mut failures = Value::Null;
         loop {
             match self.value("SELECT maniac_wait_remote(NULL, '10 seconds')", []) {
                 Err(failure) if failure.is(Kind::Busy) => {

@@ -80,7 +80,8 @@ impl Link {
         answer: impl Fn(Call) -> Result<Value> + Send + Sync + 'static,
         on_close: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Link>> {
-        let (input, answer) = (BufReader::new(stream.try_clone()?), Arc::new(answer));
+        let input = BufReader::new(stream.try_clone()?);
+        let answer = Arc::new(answer);
         let link = Arc::new(Link {
             output: stream.into(),
             callers: Some(HashMap::new()).into(),
@@ -94,7 +95,8 @@ impl Link {
             {
                 match message {
                     Message::Call(id, call) => {
-                        let (replier, answer) = (link.clone(), answer.clone());
+                        let replier = link.clone();
+                        let answer = answer.clone();
                         if let Err(error) =
                             threads::spawn("maniac-call", move || replier.reply(id, answer(call)))
                         {
@@ -121,13 +123,10 @@ impl Link {
 
     /// Waits for the reply, the timeout or this thread's stop. A failed call may still take effect.
     pub fn call<T: DeserializeOwned>(&self, call: impl Serialize, timeout: Duration) -> Result<T> {
-        let (id, (sender, replies)) = (
-            self.next_id.fetch_add(1, Ordering::Relaxed),
-            mpsc::channel(),
-        );
-        let (start, silence) = (Instant::now(), || {
-            Failure::new(Kind::Unavailable, "the worker does not answer")
-        });
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, replies) = mpsc::channel();
+        let start = Instant::now();
+        let silence = || Failure::new(Kind::Unavailable, "the worker does not answer");
         self.callers()
             .as_mut()
             .ok_or_else(silence)?

@@ -126,5 +126,6 @@ fn run(context: &Context, command: Command) -> Result<ExitCode> {
             Ok(std::io::stdout().write_all(&script)?)
         }
     };
-    outcome.map(|()| ExitCode::SUCCESS)
+    outcome?;
+    Ok(ExitCode::SUCCESS)
 }

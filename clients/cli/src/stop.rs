@@ -93,8 +93,8 @@ impl Stop {
 
     /// Makes a request interrupt the connection's statements, until the result is dropped.
     pub fn watch(&self, connection: &Connection) -> Arc<InterruptHandle> {
-        let (handle, mut connections) =
-            (Arc::new(connection.get_interrupt_handle()), connections());
+        let handle = Arc::new(connection.get_interrupt_handle());
+        let mut connections = connections();
         connections.retain(|(handle, _)| handle.strong_count() > 0);
         connections.push((Arc::downgrade(&handle), self.clone()));
         if self.is_requested() {

@@ -35,7 +35,8 @@ impl DatabaseManager {
     /// As for [`Database::create`].
     pub fn create_database(&self, name: &str) -> Result<Database> {
         let database = self.database(name);
-        database.create().map(|_| database)
+        database.create()?;
+        Ok(database)
     }
 }
 

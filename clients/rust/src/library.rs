@@ -21,16 +21,10 @@ fn find(name: &str) -> Result<PathBuf> {
     };
     directories.iter().find_map(|directory| directory.join(name).canonicalize().ok()).ok_or_else(|| {
         let searched: Vec<_> = directories.iter().map(|directory| directory.display().to_string()).collect();
-        let searched = match searched.is_empty() {
-            true => "a known directory, because the program's own path is unknown".to_owned(),
-            false => searched.join(", "),
-        };
-        let advice = match cfg!(target_env = "musl") && name.ends_with(".duckdb_extension") {
-            true => {
+        let searched = if searched.is_empty() { "a known directory, because the program's own path is unknown".to_owned() } else { searched.join(", ") };
+        let advice = if cfg!(target_env = "musl") && name.ends_with(".duckdb_extension") {
                 "mirrors load it into DuckDB, and only the packages for glibc have it. Install one of those, or set"
-            }
-            false => "set",
-        };
+            } else { "set" };
         Error::Open(format!(
             "maniac: unavailable: {name} is not in {searched}: {advice} MANIAC_LIB_DIR to its directory"
         ))
@@ -51,7 +45,8 @@ pub fn duckdb_extension() -> Result<PathBuf> {
 /// # Errors
 /// Fails if `maniac.so`, or `maniac.dylib` on macOS, cannot be found or loaded.
 pub fn load() -> Result<()> {
-    loader().map(drop)
+    loader()?;
+    Ok(())
 }
 
 /// Returns the connection that has loaded the extension.
@@ -67,10 +62,8 @@ fn loader() -> Result<&'static Mutex<Connection>> {
 #[cfg(not(feature = "static"))]
 #[allow(unsafe_code)]
 fn connect_with_extension() -> Result<Connection> {
-    let (connection, path) = (
-        Connection::open_in_memory()?,
-        find(&format!("maniac{}", env::consts::DLL_SUFFIX))?,
-    );
+    let connection = Connection::open_in_memory()?;
+    let path = find(&format!("maniac{}", env::consts::DLL_SUFFIX))?;
     // SAFETY: the library is Maniac's, and the connection runs no SQL while it may load one.
     unsafe {
         let _guard = rusqlite::LoadExtensionGuard::new(&connection)?;

@@ -80,12 +80,11 @@ impl DucklakeReplica {
             config.database.as_deref().unwrap_or(":memory:".as_ref()),
             flags,
         )?;
-        let (extension, mirror) = (
-            literal(&duckdb_extension()?.to_string_lossy()),
-            literal(&config.schema),
-        );
+        let extension = literal(&duckdb_extension()?.to_string_lossy());
+        let mirror = literal(&config.schema);
         connection.execute_batch(&format!("LOAD {extension}; {}", config.setup))?;
-        let (source, options) = (literal(source), further(&config.options));
+        let source = literal(source);
+        let options = further(&config.options);
         connection.execute_batch(&format!(
             "CALL maniac_attach({source}, schema := {mirror}{options})"
         ))?;

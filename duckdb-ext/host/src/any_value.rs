@@ -92,10 +92,10 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => {
                 let blob = ffi::duckdb_get_blob(value);
-                let bytes = match blob.data.is_null() {
-                    true => Vec::new(),
-                    false => std::slice::from_raw_parts(blob.data.cast::<u8>(), blob.size as usize)
-                        .to_vec(),
+                let bytes = if blob.data.is_null() {
+                    Vec::new()
+                } else {
+                    std::slice::from_raw_parts(blob.data.cast::<u8>(), blob.size as usize).to_vec()
                 };
                 ffi::duckdb_free(blob.data);
                 Value::Blob(bytes.into())

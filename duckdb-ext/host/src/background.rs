@@ -34,8 +34,10 @@ impl BackgroundStatement {
         cleanup: Sql,
     ) -> Result<BackgroundStatement> {
         let (in_use, released): (Sender<()>, Receiver<()>) = mpsc::channel();
-        let (outcome, is_cancelled) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
-        let (result, flag) = (outcome.clone(), is_cancelled.clone());
+        let outcome = Arc::new(OnceLock::new());
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let result = outcome.clone();
+        let flag = is_cancelled.clone();
         let work = move || {
             if let Some(_busy) = busy() {
                 let must_stop = || flag.load(Ordering::Acquire) || busy().is_none();

@@ -40,8 +40,9 @@ impl TableWriter {
         let name = format!("append to {catalog}.{schema}.{table}");
         let fail = |message: &str| database_error(message, &name);
         let c_string = |text: &str| CString::new(text).map_err(|_| fail("a name holds a NUL byte"));
-        let (c_catalog, c_schema, c_table) =
-            (c_string(catalog)?, c_string(schema)?, c_string(table)?);
+        let c_catalog = c_string(catalog)?;
+        let c_schema = c_string(schema)?;
+        let c_table = c_string(table)?;
         let mut writer = TableWriter {
             appender: Appender(ptr::null_mut()),
             chunk: DataChunk(ptr::null_mut()),
@@ -107,9 +108,10 @@ impl TableWriter {
             return Err(self.arity(column));
         }
         self.filled += 1;
-        match self.filled == self.capacity {
-            true => self.append(),
-            false => Ok(()),
+        if self.filled == self.capacity {
+            self.append()
+        } else {
+            Ok(())
         }
     }
 
@@ -171,9 +173,10 @@ impl TableWriter {
     fn error(&self) -> Error {
         // SAFETY: a failed appender still returns its error message, which is copied at once.
         let message = unsafe {
-            let text = match self.appender.0.is_null() {
-                true => ptr::null(),
-                false => ffi::duckdb_appender_error(self.appender.0),
+            let text = if self.appender.0.is_null() {
+                ptr::null()
+            } else {
+                ffi::duckdb_appender_error(self.appender.0)
             };
             reason(text)
         };

@@ -21,8 +21,12 @@ pub fn columns(
     table: &str,
 ) -> Option<Vec<(String, Option<ColumnType>)>> {
     let [catalog, schema, table] = [catalog, schema, table].map(|name| CString::new(name).ok());
-    let (catalog, schema, table) = (catalog?, schema?, table?);
-    let (catalog, schema, table) = (catalog.as_ptr(), schema.as_ptr(), table.as_ptr());
+    let catalog = catalog?;
+    let schema = schema?;
+    let table = table?;
+    let catalog = catalog.as_ptr();
+    let schema = schema.as_ptr();
+    let table = table.as_ptr();
     let mut description = Description(ptr::null_mut());
     // The appender only supplies the column types, which the stable API's table description lacks.
     let mut appender = Appender(ptr::null_mut());

@@ -107,7 +107,8 @@ mod tests {
             (true, false, "014"),
             (false, true, "04"),
         ] {
-            let (slot, mut executed) = (GuardSlot::new(), String::new());
+            let slot = GuardSlot::new();
+            let mut executed = String::new();
             slot.replace(Some(Box::new(Verdicts(before, after))))
                 .unwrap();
             for (sql, digit) in statements.into_iter().zip('0'..) {

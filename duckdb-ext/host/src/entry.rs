@@ -109,9 +109,9 @@ unsafe fn try_load(
         });
         let mut sessions =
             sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
-        sessions
-            .iter_mut()
-            .for_each(|session| session.references = references);
+        for session in sessions.iter_mut() {
+            session.references = references;
+        }
         exit::watch();
         python::watch();
         start(sessions, handles).map_err(|error| format!("maniac: {error}"))

@@ -118,10 +118,8 @@ impl Scalar for Registered<dyn RowFilter> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are a BIGINT, a BLOB and a BIGINT. A NULL BLOB is not read.
         unsafe {
-            let (filter, blobs) = (
-                self.resolve(arguments.integers(2)[0])?,
-                arguments.strings(1),
-            );
+            let filter = self.resolve(arguments.integers(2)[0])?;
+            let blobs = arguments.strings(1);
             let key = |row: usize| {
                 if arguments.is_valid(1, row) {
                     bytes_of(blobs.add(row))

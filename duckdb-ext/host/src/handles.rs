@@ -69,10 +69,8 @@ mod tests {
 
     #[test]
     fn handle_is_valid_in_its_registry_until_dropped() {
-        let (here, elsewhere) = (
-            Arc::new(HandleRegistry::default()),
-            Arc::new(HandleRegistry::default()),
-        );
+        let here = Arc::new(HandleRegistry::default());
+        let elsewhere = Arc::new(HandleRegistry::default());
         let handle = Handle::new(&here, Arc::new(7_i32));
         let other = Handle::new(&elsewhere, Arc::new("seven"));
         assert_eq!(here.get::<i32>(handle.number).as_deref(), Some(&7));
@@ -90,9 +88,11 @@ mod tests {
 
     #[test]
     fn numbers_are_reused_only_by_their_owner() {
-        let (handles, mut numbers) = (Arc::new(HandleRegistry::default()), Vec::new());
+        let handles = Arc::new(HandleRegistry::default());
+        let mut numbers = Vec::new();
         let mut register = |value: i32| Handle::reusing(&handles, &mut numbers, Arc::new(value));
-        let (first, second) = (register(1), register(2));
+        let first = register(1);
+        let second = register(2);
         let number = first.number;
         assert_ne!(number, second.number);
         drop(first);

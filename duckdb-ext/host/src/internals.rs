@@ -68,7 +68,9 @@ impl References {
             .map(|block| block.wrapping_add(WORD))
             .filter(|address| address % WORD == 0);
         let count = || peek(address?).map(|bytes| u32::from_ne_bytes(bytes) as usize);
-        let (before, connected, after) = (count(), connect(), count());
+        let before = count();
+        let connected = connect();
+        let after = count();
         let is_confirmed = before.is_some_and(|before| after == Some(before + connections));
         (address.filter(|_| is_confirmed).map(References), connected)
     }

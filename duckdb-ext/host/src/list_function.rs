@@ -44,7 +44,8 @@ impl Scalar for ListFunction {
                 ffi::duckdb_vector_get_data(arguments.vector(0)).cast::<ffi::duckdb_list_entry>();
             let child = ffi::duckdb_list_vector_get_child(arguments.vector(0));
             let slots = ffi::duckdb_vector_get_data(child).cast::<ffi::duckdb_hugeint>();
-            let (mask, mut items) = (ffi::duckdb_vector_get_validity(child), Vec::new());
+            let mask = ffi::duckdb_vector_get_validity(child);
+            let mut items = Vec::new();
             for row in 0..arguments.rows {
                 let result = arguments.is_valid(0, row).then(|| {
                     let ffi::duckdb_list_entry { offset, length } = *entries.add(row);

@@ -83,9 +83,9 @@ impl QueryResult {
 
     /// Replaces a substring in the column names, which DuckDB may derive from expressions.
     pub fn rename(&mut self, from: &str, to: &str) {
-        self.columns
-            .iter_mut()
-            .for_each(|(name, _)| *name = name.replace(from, to));
+        for (name, _) in self.columns.iter_mut() {
+            *name = name.replace(from, to);
+        }
     }
 }
 

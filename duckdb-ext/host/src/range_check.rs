@@ -26,10 +26,8 @@ impl Scalar for RangeCheck {
         // SAFETY: all three vectors have a DOUBLE for each row, and a mask has a bit for each.
         unsafe {
             let data = |vector| ffi::duckdb_vector_get_data(vector).cast::<f64>();
-            let (values, limit) = (
-                std::slice::from_raw_parts(data(arguments.vector(0)), rows),
-                *data(arguments.vector(1)),
-            );
+            let values = std::slice::from_raw_parts(data(arguments.vector(0)), rows);
+            let limit = *data(arguments.vector(1));
             if !values
                 .iter()
                 .enumerate()

@@ -18,7 +18,9 @@ use maniac_model::sql::Sql;
 /// Returns DuckDB's error, `Input` if the values take more than `max_bytes` of memory, and an
 /// internal error unless all of them are NULL, BIGINT, DOUBLE, VARCHAR or BLOB.
 pub fn query_values(session: &Session, sql: &Sql, max_bytes: usize) -> Result<Vec<Value>> {
-    let (mut result, mut values, mut bytes) = (session.start(sql)?.finish(sql)?, Vec::new(), 0);
+    let mut result = session.start(sql)?.finish(sql)?;
+    let mut values = Vec::new();
+    let mut bytes = 0;
     while bytes <= max_bytes {
         let start = values.len();
         // SAFETY: the result is valid, and each chunk is read before it is destroyed.
@@ -49,21 +51,15 @@ unsafe fn read_chunk(
 ) -> Result<()> {
     // SAFETY: only the valid rows of each vector are read, as its column's type.
     unsafe {
-        let (rows, columns) = (
-            ffi::duckdb_data_chunk_get_size(chunk) as usize,
-            ffi::duckdb_column_count(result) as usize,
-        );
+        let rows = ffi::duckdb_data_chunk_get_size(chunk) as usize;
+        let columns = ffi::duckdb_column_count(result) as usize;
         let start = values.len();
         values.resize(start + rows * columns, Value::Null);
         for column in 0..columns {
-            let (vector, kind) = (
-                ffi::duckdb_data_chunk_get_vector(chunk, column as u64),
-                ffi::duckdb_column_type(result, column as u64),
-            );
-            let (data, mask) = (
-                ffi::duckdb_vector_get_data(vector),
-                ffi::duckdb_vector_get_validity(vector),
-            );
+            let vector = ffi::duckdb_data_chunk_get_vector(chunk, column as u64);
+            let kind = ffi::duckdb_column_type(result, column as u64);
+            let data = ffi::duckdb_vector_get_data(vector);
+            let mask = ffi::duckdb_vector_get_validity(vector);
             for row in (0..rows).filter(|row| {
                 mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, *row as u64)
             }) {

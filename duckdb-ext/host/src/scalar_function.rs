@@ -108,9 +108,9 @@ pub(super) unsafe fn create<T: Scalar>(
     unsafe {
         let scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
-        parameters
-            .iter()
-            .for_each(|parameter| ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0));
+        for parameter in parameters.iter() {
+            ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0);
+        }
         ffi::duckdb_scalar_function_set_return_type(scalar, result.0);
         ffi::duckdb_scalar_function_set_extra_info(
             scalar,

@@ -163,13 +163,14 @@ impl Columns {
             return Err(invalid_cell(index, *limit, "a text"));
         }
         // SAFETY: the column is of a live chunk, and the rows are below its capacity.
-        match unsafe { column.write_joined(rows, joined) } {
-            true => Ok(()),
-            false => Err(invalid_cell(
+        if unsafe { column.write_joined(rows, joined) } {
+            Ok(())
+        } else {
+            Err(invalid_cell(
                 index,
                 0,
                 "texts that are short, or not what their lengths say",
-            )),
+            ))
         }
     }
 

@@ -111,13 +111,10 @@ impl Session {
     /// Fails if `lock_configuration` forbids the change. The message says how to allow it.
     pub fn set(&self, name: &'static str, value: impl SqlPart) -> Result<()> {
         self.run(&sql!("SET SESSION {name} = {value}")).map(drop).map_err(|error| {
-            match error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) {
-                true => Error::input(format!(
+            if error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) { Error::input(format!(
                     "the mirror must change {name} on its own connection: before you set lock_configuration, run \
                  SET allowed_configs = ['ducklake_max_retry_count', 'default_order']"
-                )),
-                false => error,
-            }
+                )) } else { error }
         })
     }
 
@@ -331,7 +328,8 @@ impl Session {
     /// Returns DuckDB's parser or binder error.
     pub fn bind(&self, sql: impl AsSql) -> Result<()> {
         let sql = sql.as_sql();
-        self.prepare(sql).map(drop)
+        self.prepare(sql)?;
+        Ok(())
     }
 
     fn execute(&self, sql: impl AsSql) -> Result<ResultGuard> {

@@ -421,7 +421,8 @@ unsafe extern "C" fn produce<C: Context>(
             let mut filled = 0;
             while filled < limit {
                 let Some(row) = rows.next() else { break };
-                let (row, columns) = (row?, registered.function.columns);
+                let row = row?;
+                let columns = registered.function.columns;
                 assert_eq!(row.len(), columns.len(), "a field for each column");
                 for (column, (field, (_, kind))) in row.iter().zip(columns).enumerate() {
                     put(

@@ -174,10 +174,8 @@ impl ColumnVector {
         const { assert!(cfg!(target_endian = "little")) };
         // SAFETY: guaranteed by the caller. The child's buffer is looked up after it has grown.
         unsafe {
-            let (offset, length) = (
-                ffi::duckdb_list_vector_get_size(self.vector),
-                (bytes.len() / element.size()) as u64,
-            );
+            let offset = ffi::duckdb_list_vector_get_size(self.vector);
+            let length = (bytes.len() / element.size()) as u64;
             reserve_list(self.vector, offset + length);
             ffi::duckdb_list_vector_set_size(self.vector, offset + length);
             let child = ffi::duckdb_vector_get_data(ffi::duckdb_list_vector_get_child(self.vector))

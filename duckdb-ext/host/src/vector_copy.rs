@@ -49,10 +49,8 @@ pub(super) unsafe fn copy_vector(
                 rows.div_ceil(64),
             );
         }
-        let (source, index) = (
-            ffi::duckdb_vector_get_data(from),
-            ffi::duckdb_vector_get_data(to),
-        );
+        let source = ffi::duckdb_vector_get_data(from);
+        let index = ffi::duckdb_vector_get_data(to);
         match form {
             Form::Fixed(size) => {
                 ptr::copy_nonoverlapping(source.cast::<u8>(), index.cast::<u8>(), rows * size);

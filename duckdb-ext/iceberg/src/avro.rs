@@ -92,10 +92,9 @@ fn with_maps(mut schema: AvroSchema) -> AvroSchema {
             drop(array.attributes.insert("logicalType".into(), "map".into()))
         }
         AvroSchema::Record(record) => {
-            record
-                .fields
-                .iter_mut()
-                .for_each(|field| field.schema = with_maps(field.schema.clone()));
+            for field in record.fields.iter_mut() {
+                field.schema = with_maps(field.schema.clone());
+            }
         }
         AvroSchema::Union(union) => {
             let variants = union.variants().iter().cloned().map(with_maps).collect();

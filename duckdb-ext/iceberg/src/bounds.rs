@@ -133,10 +133,8 @@ mod tests {
         for last in ['a', '\u{d7ff}', char::MAX] {
             let text = format!("é{}", last.to_string().repeat(100));
             let bound = Bound::Text(text.clone());
-            let (lower, upper) = (
-                bound.lower(&Type::String),
-                bound.upper(&Type::String).unwrap(),
-            );
+            let lower = bound.lower(&Type::String);
+            let upper = bound.upper(&Type::String).unwrap();
             assert!(lower.as_slice() < text.as_bytes() && text.as_bytes() < upper.as_slice());
         }
         assert_eq!(

@@ -54,12 +54,12 @@ impl Commit {
     pub fn drop_table(&mut self) {
         let history = &mut self.state.history;
         if history.table.take().is_some() {
-            history
-                .snapshots
-                .last_mut()
-                .into_iter()
-                .for_each(|last| last.superseded_ms = Some(self.time_ms));
-            (history.metadata, self.state.manifests, self.is_changed) = (None, Vec::new(), true);
+            for last in history.snapshots.last_mut() {
+                last.superseded_ms = Some(self.time_ms);
+            }
+            history.metadata = None;
+            self.state.manifests = Vec::new();
+            self.is_changed = true;
         }
     }
 
@@ -86,7 +86,9 @@ impl Commit {
             .and_then(|table| table.evolved(lake_table, &fields))
             .unwrap_or_else(|| {
                 self.drop_table();
-                entries.iter_mut().for_each(|entry| entry.added = key);
+                for entry in entries.iter_mut() {
+                    entry.added = key;
+                }
                 Table::new(storage.location(), lake_table, fields, key.sequence)
             });
         let (kept, added): (Vec<Entry>, _) =
@@ -129,13 +131,13 @@ impl Commit {
         )?;
         let mut summary = summary(&added, &removed, &self.state);
         summary.insert("maniac.version".to_string(), version.to_string());
-        let (time_ms, schema, manifest_list) = (self.time_ms, table.schema.id, storage.uri(&list));
+        let time_ms = self.time_ms;
+        let schema = table.schema.id;
+        let manifest_list = storage.uri(&list);
         let history = &mut self.state.history;
-        history
-            .snapshots
-            .last_mut()
-            .into_iter()
-            .for_each(|last| _ = last.superseded_ms.get_or_insert(time_ms));
+        for last in history.snapshots.last_mut() {
+            _ = last.superseded_ms.get_or_insert(time_ms);
+        }
         history.snapshots.push(Snapshot {
             key,
             parent,
@@ -145,7 +147,9 @@ impl Commit {
             manifest_list,
             summary,
         });
-        (history.table, history.last_sequence, self.is_changed) = (Some(table), key.sequence, true);
+        history.table = Some(table);
+        history.last_sequence = key.sequence;
+        self.is_changed = true;
         self.snapshot_files.push(list);
         Ok(())
     }
@@ -218,7 +222,8 @@ impl Commit {
             // Java's readers count up from the hint, so no file of an earlier table may follow.
             let previous = history.metadata_number.max(storage.last_metadata_number()?);
             let number = previous.map_or(history.last_sequence, |previous| previous + 1);
-            (history.metadata, history.metadata_number) = (Some(file.clone()), Some(number));
+            history.metadata = Some(file.clone());
+            history.metadata_number = Some(number);
             self.snapshot_files
                 .extend([file, storage.numbered_metadata(number)]);
         }

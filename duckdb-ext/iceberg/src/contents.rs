@@ -183,7 +183,8 @@ impl Builder<'_> {
             Rows::Lake(version) => (target.table(&of.name), *version),
             Rows::Hot(hot) => (hot.table(&of.name), state::read(session, hot)?.version),
         };
-        let (mut fields, mut last_id) = (Vec::new(), 0);
+        let mut fields = Vec::new();
+        let mut last_id = 0;
         for mut row in query(session, &sql!("DESCRIBE {name}"))? {
             fields.push(sql_type::field(
                 &row.get::<String>()?,

@@ -82,18 +82,17 @@ pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>
         let Some(values) = row.optional()? else {
             continue;
         };
-        let (nulls, bytes, range) = (
-            row.optional()?,
-            row.get()?,
-            [row.optional()?, row.optional()?],
-        );
+        let nulls = row.optional()?;
+        let bytes = row.get()?;
+        let range = [row.optional()?, row.optional()?];
         field.chunks.push(Chunk {
             values,
             nulls,
             bytes,
             range,
         });
-        let (encodings, codec): (String, String) = (row.get()?, row.get()?);
+        let encodings: String = row.get()?;
+        let codec: String = row.get()?;
         footer.is_exotic |= !encodings
             .split(", ")
             .all(|encoding| ENCODINGS.contains(&encoding));

@@ -61,7 +61,8 @@ pub fn prepare_lake(
     }: &Connection,
 ) -> Result<()> {
     let schema = literal(&Lake::find(session, target)?.schema);
-    let (options, set) = (target.function("options"), target.function("set_option"));
+    let options = target.function("options");
+    let set = target.function("set_option");
     let chosen = sql!(
         "SELECT value FROM {options}() WHERE option_name = 'parquet_version' AND scope_entry = {schema}"
     );
@@ -88,7 +89,9 @@ impl Lake {
         let row = query(session, &statement)?.pop();
         let mut row = row
             .ok_or_else(|| Error::not_found(format!("{} does not exist", target.display_name())))?;
-        let (schema, schema_id, tag) = (row.get()?, row.get()?, row.get()?);
+        let schema = row.get()?;
+        let schema_id = row.get()?;
+        let tag = row.get()?;
         let data_path = absolute(&row.get::<String>()?)?;
         let schema_path = resolve(&data_path, &row.get::<String>()?, row.get()?)?;
         if row.get()? {
@@ -127,8 +130,10 @@ impl Lake {
         for mut row in query(session, &columns)? {
             let table = tables.entry(row.get()?).or_default();
             table.id = row.get()?;
-            let (id, parent, name, data_type) =
-                (row.get()?, row.optional()?, row.get()?, row.get()?);
+            let id = row.get()?;
+            let parent = row.optional()?;
+            let name = row.get()?;
+            let data_type = row.get()?;
             table.columns.push(LakeColumn {
                 id,
                 parent,
@@ -149,7 +154,8 @@ impl Lake {
             let table = tables.entry(row.get()?).or_default();
             let directory = resolve(&self.schema_path, &row.get::<String>()?, row.get()?)?;
             let path = resolve(&directory, &row.get::<String>()?, row.get()?)?;
-            let (rows, bytes) = (row.get()?, row.get()?);
+            let rows = row.get()?;
+            let bytes = row.get()?;
             table.has_foreign_files |= row.get::<bool>()?;
             let deletes = row
                 .optional::<String>()?

@@ -222,13 +222,13 @@ impl Published {
                 .iter()
                 .map(|relation| (&*relation.name, Some(relation))),
         );
-        let (mut commits, mut failures, mut garbage, empty) =
-            (Vec::new(), Vec::new(), Vec::new(), TableState::default());
+        let mut commits = Vec::new();
+        let mut failures = Vec::new();
+        let mut garbage = Vec::new();
+        let empty = TableState::default();
         for (name, relation) in relations {
-            let (storage, before) = (
-                Storage::new(session, &self.lake, name),
-                self.tables.get(name).unwrap_or(&empty),
-            );
+            let storage = Storage::new(session, &self.lake, name);
+            let before = self.tables.get(name).unwrap_or(&empty);
             match run.table(&storage, before, relation) {
                 Ok(commit) => commits.extend(
                     commit.map(|commit| (name.to_string(), storage.version_hint(), commit)),
@@ -252,13 +252,11 @@ impl Published {
         }
         // The files that were read have the mirror's version only if nobody else has written yet.
         state::check_owner(connection)?;
-        let (records, head) = (
-            Records {
-                session,
-                lake: &self.lake,
-            },
-            Head { version, time_ms },
-        );
+        let records = Records {
+            session,
+            lake: &self.lake,
+        };
+        let head = Head { version, time_ms };
         in_transaction(connection, || {
             records.advance(self.head, head)?;
             for (name, hint, commit) in &commits {
@@ -306,8 +304,9 @@ impl Published {
         };
         let tables = Arc::new(self.tables.iter().filter_map(published).collect());
         listing.update(|status| {
-            (status.tables, status.version, status.published_ms) =
-                (tables, self.head.version, self.head.time_ms);
+            status.tables = tables;
+            status.version = self.head.version;
+            status.published_ms = self.head.time_ms;
         });
     }
 
@@ -363,7 +362,8 @@ impl Run<'_> {
         before: &TableState,
         relation: Option<&Relation>,
     ) -> Result<Option<Commit>> {
-        let (mut commit, snapshot) = (Commit::new(before, self.time_ms), before.history.next_key());
+        let mut commit = Commit::new(before, self.time_ms);
+        let snapshot = before.history.next_key();
         let table = before
             .history
             .table

@@ -83,8 +83,8 @@ impl Records<'_> {
         }
         self.run(sql!(
             "INSERT INTO {catalog}.{SCHEMAS} VALUES ({schema_id}, {FORMAT}, NULL, 0)"
-        ))
-        .map(drop)
+        ))?;
+        Ok(())
     }
 
     /// Ends the publishing of the schema, and releases its files.
@@ -186,15 +186,15 @@ impl Records<'_> {
         before: &TableState,
         commit: &Commit,
     ) -> Result<()> {
-        let (
-            Lake {
-                catalog, schema_id, ..
-            },
-            after,
-        ) = (self.lake, &commit.state);
-        let (name, pins) = (literal(name), sql!("{catalog}.{}", Pins::TABLE));
+        let Lake {
+            catalog, schema_id, ..
+        } = self.lake;
+        let after = &commit.state;
+        let name = literal(name);
+        let pins = sql!("{catalog}.{}", Pins::TABLE);
         let own = sql!("schema_id = {schema_id} AND table_name = {name}");
-        let (old, new) = (current_files(before, hint), current_files(after, hint));
+        let old = current_files(before, hint);
+        let new = current_files(after, hint);
         let retired: Vec<&str> = old
             .keys()
             .filter(|pin| !new.contains_key(pin))

@@ -62,7 +62,8 @@ pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
                     format!("no attached mirror {namespace} has published a table {table}");
                 return not_found("NoSuchTableException", message);
             };
-            let (location, metadata) = (Value::from(&*table.metadata_location), &table.metadata);
+            let location = Value::from(&*table.metadata_location);
+            let metadata = &table.metadata;
             Response::json(
                 200,
                 &format!(

@@ -59,7 +59,8 @@ impl Parser<'_> {
 
 /// Splits at the separators that are outside quotes and parentheses.
 fn split(text: &str, separator: char) -> Vec<&str> {
-    let (mut depth, mut quote) = (0, None);
+    let mut depth = 0;
+    let mut quote = None;
     let is_separator = |character| {
         match (quote, character) {
             (Some(open), _) => quote = (open != character).then_some(open),

@@ -143,7 +143,8 @@ impl<'s> Storage<'s> {
     /// Writes a new metadata file.
     pub fn write_metadata(&self, prefix: &str, suffix: &str, bytes: &[u8]) -> Result<Location> {
         let file = self.new_file(&format!("metadata/{prefix}"), suffix);
-        self.write(&file, bytes).map(|()| file)
+        self.write(&file, bytes)?;
+        Ok(file)
     }
 
     /// Creates or replaces a file. No reader sees a part of it.
@@ -157,7 +158,8 @@ impl<'s> Storage<'s> {
             literal(&hex),
             self.prepare(file)?
         );
-        self.session.run(&statement).map(drop)
+        self.session.run(&statement)?;
+        Ok(())
     }
 
     /// Writes the rows of a query to a new Parquet file. Returns it with its rows and bytes.
@@ -168,7 +170,8 @@ impl<'s> Storage<'s> {
         fields: &[Field],
     ) -> Result<(Location, i64, i64)> {
         let file = self.new_file(&format!("data/{prefix}"), "parq");
-        let (path, ids) = (self.prepare(&file)?, field_ids(fields));
+        let path = self.prepare(&file)?;
+        let ids = field_ids(fields);
         let options = sql!("FORMAT parquet, PARQUET_VERSION V1, COMPRESSION zstd, FIELD_IDS {ids}");
         let count = self
             .session

@@ -69,8 +69,9 @@ impl Table {
         fields: Vec<Field>,
         first_sequence: i64,
     ) -> Table {
-        let (uuid, last_column, schema) =
-            (Uuid::new_v4(), last_id(&fields), Schema { id: 0, fields });
+        let uuid = Uuid::new_v4();
+        let last_column = last_id(&fields);
+        let schema = Schema { id: 0, fields };
         let format = Some(FORMAT);
         Table {
             uuid,
@@ -157,7 +158,8 @@ impl History {
 
     /// Returns the text of the metadata file, or `None` if the table was dropped.
     pub fn metadata_json(&self) -> Option<String> {
-        let (table, current) = (self.table.as_ref()?, self.snapshots.last()?);
+        let table = self.table.as_ref()?;
+        let current = self.snapshots.last()?;
         let own = || {
             self.snapshots
                 .iter()

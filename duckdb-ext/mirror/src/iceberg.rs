@@ -80,12 +80,10 @@ impl IcebergExport {
 
     /// Lists the tables, the histories and the materialized views.
     fn relations(&self, applier: &Applier) -> Result<Vec<Relation>> {
-        let (
-            Connection {
-                session, target, ..
-            },
-            state,
-        ) = (applier.connection(), applier.state());
+        let Connection {
+            session, target, ..
+        } = applier.connection();
+        let state = applier.state();
         let in_lake = |name: String, version: Version| Relation {
             name,
             rows: Rows::Lake(version),
@@ -113,15 +111,16 @@ impl IcebergExport {
         let views = stored_view_names(session, hot)?.into_iter();
         let own = applier.materialized_views();
         relations.extend(views.map(|name| {
-            match own
+            if own
                 .iter()
                 .any(|view| view.name == name && view.is_live && !view.partition_by.is_empty())
             {
-                true => in_lake(name, state.version),
-                false => Relation {
+                in_lake(name, state.version)
+            } else {
+                Relation {
                     name,
                     rows: Rows::Hot(hot.clone()),
-                },
+                }
             }
         }));
         Ok(relations)

@@ -39,8 +39,8 @@ pub fn create(
         let schema = applier.connection().target.display_name();
         let is_reserved = name.starts_with(SHADOW) || name.starts_with(OLD);
         if is_reserved
-            || !applier.state().views.contains(name)
-                && !applier.context().state.tables.names().is_free(name)
+            || (!applier.state().views.contains(name)
+                && !applier.context().state.tables.names().is_free(name))
         {
             return Err(Error::input(format!(
                 "{schema} has a table {name} already: choose another name for the view"
@@ -91,9 +91,10 @@ pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
     let found = applier.change_views(&format!("view {name} dropped"), name, |cx| {
         cx.state.views.remove(&mut *cx.sink, name)
     })?;
-    match found {
-        true => applier.context().state.tables.names().release(name),
-        false => return Err(not_found(applier, name)),
+    if found {
+        applier.context().state.tables.names().release(name)
+    } else {
+        return Err(not_found(applier, name));
     }
     Ok(())
 }

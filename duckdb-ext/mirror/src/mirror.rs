@@ -154,13 +154,12 @@ impl Mirror {
     /// Returns a copy of the current status.
     pub fn report(&self) -> Report {
         let mut report = self.inner.lock().report.clone();
-        self.listing
-            .status()
-            .into_iter()
-            .for_each(|iceberg| report.include_iceberg(iceberg));
-        self.stall()
-            .into_iter()
-            .for_each(|message| report.include_stall(message));
+        for iceberg in self.listing.status() {
+            report.include_iceberg(iceberg);
+        }
+        for message in self.stall() {
+            report.include_stall(message);
+        }
         report
     }
 
@@ -297,7 +296,7 @@ impl Mirror {
             || self
                 .source
                 .known_heads()
-                .is_none_or(|heads| heads.branch > seen || heads.store > seen && self.is_urgent())
+                .is_none_or(|heads| heads.branch > seen || (heads.store > seen && self.is_urgent()))
     }
 
     /// Returns the state for a worker that starts or resumes at the version `complete`.
@@ -410,7 +409,9 @@ impl Mirror {
                 }
             }
         }
-        self.tiers().into_iter().for_each(|(_, lake)| lake.stop());
+        for (_, lake) in self.tiers() {
+            lake.stop();
+        }
     }
 
     /// Reports that a mirror whose worker never started has detached.
@@ -448,7 +449,8 @@ impl Mirror {
                 return error.map_or(Ok(()), Err);
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() {
-                let (name, lake) = (&self.name, &self.target.catalog);
+                let name = &self.name;
+                let lake = &self.target.catalog;
                 let advice = self
                     .stall()
                     .or_else(|| self.starvation())
@@ -475,7 +477,8 @@ impl Mirror {
             }
         };
         self.confirm_report(deadline).or_else(retry)?;
-        let (since, timeline) = (self.expedite(version), self.source.timeline());
+        let since = self.expedite(version);
+        let timeline = self.source.timeline();
         let is_reached =
             |report: &Report| report.complete >= version && report.timeline >= timeline;
         let mut inner = self.inner.lock();

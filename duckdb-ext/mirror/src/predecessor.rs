@@ -89,13 +89,14 @@ impl Predecessor {
             }
             _ => true,
         };
-        match session.with_lakes_paused(|session| {
+        if session.with_lakes_paused(|session| {
             session
                 .catalog_query(&others)
                 .map(|rows| rows.iter().any(may_have_mirror))
         })? {
-            true => session.with_writers_paused(|session| Predecessor::search(session, target, of)),
-            false => Ok(None),
+            session.with_writers_paused(|session| Predecessor::search(session, target, of))
+        } else {
+            Ok(None)
         }
     }
 

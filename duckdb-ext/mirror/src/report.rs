@@ -186,8 +186,9 @@ impl Report {
 
     /// Adds an overdue statement, which the blocked worker cannot report itself.
     pub(crate) fn include_stall(&mut self, message: String) {
-        (self.is_stalled, self.last_error_kind, self.last_error) =
-            (true, Some(Kind::Busy), Some(message));
+        self.is_stalled = true;
+        self.last_error_kind = Some(Kind::Busy);
+        self.last_error = Some(message);
     }
 
     /// Adds the errors of publishing. An error that stops the mirror takes precedence.
@@ -321,10 +322,8 @@ pub(crate) static TABLE_CHANGES: AtomicU64 = AtomicU64::new(0);
 pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
     let stopped = mapper.stopped().clone();
-    let (mappings, lineage) = (
-        mapper.mappings().clone(),
-        Arc::new(mapper.lineage().clone()),
-    );
+    let mappings = mapper.mappings().clone();
+    let lineage = Arc::new(mapper.lineage().clone());
     let warnings = warnings::collect(applier);
     move |report| {
         report.warnings = warnings;

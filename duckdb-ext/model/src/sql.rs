@@ -240,7 +240,8 @@ mod tests {
     #[test]
     fn macro_takes_the_arguments_of_format() {
         const KEYWORD: &str = "FROM";
-        let (table, count) = (ident("t"), 7);
+        let table = ident("t");
+        let count = 7;
         assert_eq!(
             sql!("{KEYWORD} {table}, {table} LIMIT {count:02}"),
             r#"FROM "t", "t" LIMIT 07"#

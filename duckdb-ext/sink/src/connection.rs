@@ -95,9 +95,8 @@ impl Connection {
     pub fn begin(&self) -> Result<()> {
         self.with_continuity(|continuity| continuity.begin(&self.session))
             .transpose()?;
-        self.session
-            .run_recurring("BEGIN")
-            .map(|_| SchemaPin::install(&self.session, &self.target))
+        self.session.run_recurring("BEGIN")?;
+        Ok(SchemaPin::install(&self.session, &self.target))
     }
 
     /// Commits or rolls back the transaction.

@@ -49,7 +49,8 @@ impl Discontinuity {
             Discontinuity::SetBack | Discontinuity::Spliced => "has gone back to an earlier state",
             Discontinuity::MissingFiles => "lists files that are missing",
         };
-        let (lake, mirror) = (&target.catalog, target.display_name());
+        let lake = &target.catalog;
+        let mirror = target.display_name();
         Error::with_kind(
             Kind::Unavailable,
             format!("the catalog of {lake} {event}: {mirror} repairs itself"),
@@ -150,9 +151,12 @@ impl Continuity {
             if self.has_lost_ids || self.newest(session)?.id < self.anchor.id {
                 self.outdate_caches(session)?;
             }
-            (self.anchor, self.has_lost_ids) = (self.newest(session)?, false);
+            self.anchor = self.newest(session)?;
+            self.has_lost_ids = false;
         }
-        (self.unseen_mark, self.is_in_doubt, self.discontinuity) = (None, false, None);
+        self.unseen_mark = None;
+        self.is_in_doubt = false;
+        self.discontinuity = None;
         Ok(())
     }
 
@@ -174,7 +178,8 @@ impl Continuity {
         if self.anchor.id < next.id {
             added?;
         }
-        self.check_files(session).map(|()| self.is_in_doubt = false)
+        self.check_files(session)?;
+        Ok(self.is_in_doubt = false)
     }
 
     /// Fails if files are missing that the loss of an answer to a commit may have cost.
@@ -215,8 +220,9 @@ impl Continuity {
         if self.is_in_doubt {
             self.verify(session)?;
         }
-        (self.transactions, self.began_ms, self.is_marked) =
-            (self.transactions + 1, now_ms(), false);
+        self.transactions = self.transactions + 1;
+        self.began_ms = now_ms();
+        self.is_marked = false;
         self.files.begin();
         self.outcome()
     }
@@ -319,8 +325,8 @@ impl Continuity {
     }
 
     fn advance_anchor(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
-        let (anchor, (snapshots, has_mark)) =
-            (self.anchor, self.snapshots_from(session, self.anchor.id)?);
+        let anchor = self.anchor;
+        let (snapshots, has_mark) = self.snapshots_from(session, self.anchor.id)?;
         let found = snapshots.first().filter(|first| first.id == anchor.id);
         let Some(newest) = snapshots
             .last()
@@ -336,8 +342,9 @@ impl Continuity {
                 Discontinuity::SetBack
             }));
         };
-        if has_mark || found.is_some() && self.unseen_mark.is_none() {
-            (self.anchor, self.unseen_mark) = (*newest, None);
+        if has_mark || (found.is_some() && self.unseen_mark.is_none()) {
+            self.anchor = *newest;
+            self.unseen_mark = None;
             return Ok(None);
         }
         let has_gaps = newest.id - anchor.id >= snapshots.len() as i64;
@@ -350,12 +357,11 @@ impl Continuity {
 
     /// Returns the snapshots from `first` on in order, and whether one has the unseen mark.
     fn snapshots_from(&self, session: &Session, first: i64) -> Result<(Vec<Snapshot>, bool)> {
-        let (catalog, mark) = (
-            &self.files.catalog,
-            self.unseen_mark
-                .as_deref()
-                .map_or(Sql::new("NULL"), literal),
-        );
+        let catalog = &self.files.catalog;
+        let mark = self
+            .unseen_mark
+            .as_deref()
+            .map_or(Sql::new("NULL"), literal);
         let rows = session.query(&sql!(
             "SELECT snapshot_id::VARCHAR, epoch_us(snapshot_time)::VARCHAR, schema_version::VARCHAR, \
              next_catalog_id::VARCHAR, next_file_id::VARCHAR FROM {catalog}.ducklake_snapshot WHERE snapshot_id >= {first} \

@@ -45,7 +45,7 @@ pub const RESIZE_PERCENT: u64 = 25;
 /// than from its changesets. Both arguments are in bytes. Reading a changeset byte takes ten times
 /// as long as comparing a page byte.
 pub fn is_worth_joining(changesets: u64, pages: u64) -> bool {
-    cfg!(feature = "copy-all") || changesets > 1 << 20 && changesets.saturating_mul(10) > pages
+    cfg!(feature = "copy-all") || (changesets > 1 << 20 && changesets.saturating_mul(10) > pages)
 }
 
 /// The cost accounting since the mirror was last up to date.
@@ -121,8 +121,8 @@ impl Costs {
     /// The incremental cost includes the nanoseconds already `spent` on this backlog.
     pub fn prefer_copy(&self, spent: u64, rows: u64, size: Size) -> bool {
         cfg!(feature = "copy-all")
-            || written(rows, size) >= MIN_ROWS_FOR_COPY
-                && spent.saturating_add(self.follow(rows, size)) > self.copy(size)
+            || (written(rows, size) >= MIN_ROWS_FOR_COPY
+                && spent.saturating_add(self.follow(rows, size)) > self.copy(size))
     }
 }
 
@@ -148,7 +148,8 @@ impl CopyCosts {
             table.spent = table
                 .spent
                 .saturating_add(costs.follow(table.rows, table.size.unwrap_or(any)));
-            (table.rows, table.size) = (0, None);
+            table.rows = 0;
+            table.size = None;
         }
     }
 }
@@ -204,7 +205,8 @@ mod tests {
         let batches = (0..).take_while(|_| {
             costs.begin(true, &NATIVE);
             let table = costs.tables.entry("t".to_string()).or_default();
-            (table.rows, table.size) = (50_000, Some(size));
+            table.rows = 50_000;
+            table.size = Some(size);
             !NATIVE.prefer_copy(table.spent, table.rows, size)
         });
         assert_eq!(batches.count(), 4, "one twentieth of a table at a time");

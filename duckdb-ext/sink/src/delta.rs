@@ -44,13 +44,12 @@ pub(crate) fn create_with(
         .iter()
         .map(|(name, kind)| sql!("{} {kind}", ident(name)))
         .collect();
-    session
-        .run(&sql!(
-            "CREATE TABLE {} ({GONE} {gone}, {})",
-            target.table(name),
-            typed.iter().joined(", ")
-        ))
-        .map(drop)
+    session.run(&sql!(
+        "CREATE TABLE {} ({GONE} {gone}, {})",
+        target.table(name),
+        typed.iter().joined(", ")
+    ))?;
+    Ok(())
 }
 
 /// Inserts a tombstone for each key.
@@ -121,8 +120,8 @@ pub(crate) fn add_keys(
         session.run(&insert)
     } else {
         session.run_recurring(&insert)
-    }
-    .map(drop)
+    }?;
+    Ok(())
 }
 
 /// Describes a keyless table that consists of `GONE` and `columns`.
@@ -137,10 +136,8 @@ fn delta_table<'t>(
         column_type,
         ..MirrorColumn::default()
     };
-    let (source, columns) = (
-        table.source.clone(),
-        once(gone).chain(columns.cloned()).collect(),
-    );
+    let source = table.source.clone();
+    let columns = once(gone).chain(columns.cloned()).collect();
     MirrorTable {
         source,
         name: name.to_string(),

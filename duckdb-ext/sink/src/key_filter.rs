@@ -54,7 +54,8 @@ impl KeyFilter {
     }
 
     fn of_set(session: &Session, set: KeySet) -> Option<KeyFilter> {
-        let (min, max) = (*set.sorted.first()?, *set.sorted.last()?);
+        let min = *set.sorted.first()?;
+        let max = *set.sorted.last()?;
         Some(KeyFilter {
             set: session.register_reusable(Arc::new(set)),
             min,
@@ -159,7 +160,7 @@ impl NumberSet for KeySet {
         for (number, mark) in numbers.iter().zip(marks) {
             let index = hash(*number) >> self.shift;
             let may_be = self.bits[(index / 64) as usize] >> (index % 64) & 1 == 1;
-            *mark = may_be && self.sorted.binary_search(number).is_ok()
+            *mark = (may_be && self.sorted.binary_search(number).is_ok())
                 || self.tail.is_some_and(|tail| *number >= tail);
         }
     }

@@ -138,7 +138,8 @@ impl LakeFiles {
             directories.extend(texts(session, &known)?);
         }
         directories.extend(self.written.iter().map(|table| format!("{schema}{table}/")));
-        let (first, last) = (name_at(since_ms), name_at(now_ms()));
+        let first = name_at(since_ms);
+        let last = name_at(now_ms());
         let common = first
             .bytes()
             .zip(last.bytes())

@@ -100,10 +100,9 @@ impl NetTable {
 /// Returns the net changes of the commits, by source table name.
 pub fn net(commits: &[Commit]) -> Vec<(String, NetTable)> {
     let mut nets = Nets::default();
-    commits
-        .iter()
-        .flat_map(|commit| &commit.tables)
-        .for_each(|changes| nets.add(changes));
+    for changes in commits.iter().flat_map(|commit| &commit.tables) {
+        nets.add(changes);
+    }
     nets.finish()
 }
 
@@ -175,7 +174,8 @@ impl Netting {
     }
 
     fn finish(self) -> NetTable {
-        let (mut changes, mut transient) = (Vec::with_capacity(self.changes.len()), Vec::new());
+        let mut changes = Vec::with_capacity(self.changes.len());
+        let mut transient = Vec::new();
         for (key, net) in self.changes {
             match net {
                 Some(net) => changes.push((key, net)),
@@ -259,9 +259,10 @@ fn overlay(row: Row, new: &[Option<Value>]) -> Row {
 }
 
 fn whole_or_patch(values: Vec<Option<Value>>) -> Net {
-    match values.iter().all(Option::is_some) {
-        true => Net::Replace(values.into_iter().flatten().collect()),
-        false => Net::Patch(values),
+    if values.iter().all(Option::is_some) {
+        Net::Replace(values.into_iter().flatten().collect())
+    } else {
+        Net::Patch(values)
     }
 }
 

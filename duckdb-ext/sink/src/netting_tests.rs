@@ -173,14 +173,10 @@ fn a_column_is_unchanged_if_no_row_that_stays_is_given_a_value_for_it() {
         new: vec![None, a, b, None],
     };
     let unchanged = |rows| net(&[commit(rows)]).remove(0).1.unchanged;
-    let (first, second) = (
-        || update(1, Some(Value::Null), None),
-        || update(2, None, Some(int(8))),
-    );
-    let (inserted, deleted) = (
-        || RowChange::Insert(vec![int(3); 4]),
-        || RowChange::Delete(vec![Some(int(3)); 4]),
-    );
+    let first = || update(1, Some(Value::Null), None);
+    let second = || update(2, None, Some(int(8)));
+    let inserted = || RowChange::Insert(vec![int(3); 4]);
+    let deleted = || RowChange::Delete(vec![Some(int(3)); 4]);
     assert_eq!(unchanged(vec![first(), inserted()]), [0, 2, 3]);
     assert_eq!(unchanged(vec![first(), second(), deleted()]), [0, 3]);
     assert!(unchanged(vec![first(), deleted(), inserted()]).is_empty());

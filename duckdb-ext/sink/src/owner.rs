@@ -30,7 +30,9 @@ impl Owner {
     pub fn parse(token: &str) -> Option<Owner> {
         let mut parts = token.splitn(4, '/');
         let mut number = || parts.next()?.parse::<u64>().ok();
-        let (process, started, number) = (number()?, number()?, number()?);
+        let process = number()?;
+        let started = number()?;
+        let number = number()?;
         let host = parts.next()?.to_string();
         Some(Owner {
             host,

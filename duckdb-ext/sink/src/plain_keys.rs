@@ -13,7 +13,8 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
     if !table.keys_may_clash() {
         return Ok(true);
     }
-    let (mut reader, mut are_plain) = (source.scan(at, &table.source)?.reader(&table.key), true);
+    let mut reader = source.scan(at, &table.source)?.reader(&table.key);
+    let mut are_plain = true;
     reader.read_while(&mut |rows| {
         for (part, column) in table.key_columns().enumerate() {
             are_plain &=

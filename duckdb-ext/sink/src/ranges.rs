@@ -76,7 +76,8 @@ impl Ranges {
 
     /// Returns a prefix of the set that has at most `keys` keys within `min..=max`.
     pub(crate) fn prefix(&self, keys: u64, (min, max): (i64, i64)) -> Ranges {
-        let (mut left, mut taken) = (i128::from(keys), Vec::new());
+        let mut left = i128::from(keys);
+        let mut taken = Vec::new();
         for (first, last) in self.0.iter().copied() {
             let from = i128::from(first.max(min));
             let counted = (i128::from(last.min(max)) - from + 1).max(0);

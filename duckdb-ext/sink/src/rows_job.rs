@@ -49,8 +49,9 @@ pub fn register_rows(
     rows: Vec<Row>,
 ) -> Result<(Handle, Sql)> {
     let types = table.types();
-    rows.iter()
-        .try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
+    for row in rows.iter() {
+        fitted(&table, row.iter().map(Some), &types).map(drop)?;
+    }
     Ok(Arc::new(RowsJob { table, rows }).register(session))
 }
 

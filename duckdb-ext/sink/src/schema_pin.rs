@@ -43,7 +43,8 @@ impl SchemaPin {
 
     /// One schema is enough, because DuckLake loads all schemas together.
     fn cached_id(&self, session: &Session) -> Result<Option<String>> {
-        let (lake, schema) = (literal(&self.target.catalog), literal(&self.target.schema));
+        let lake = literal(&self.target.catalog);
+        let schema = literal(&self.target.schema);
         session.value(&sql!(
             "SELECT oid::VARCHAR FROM duckdb_schemas() WHERE database_name = {lake} \
              AND lower(schema_name) IN ('main', lower({schema})) ORDER BY schema_name <> 'main'"
@@ -72,10 +73,8 @@ impl DdlGuard<Session> for SchemaPin {
             "SELECT id::VARCHAR FROM {}()",
             self.target.function("current_snapshot")
         ))?;
-        let (table, snapshot) = (
-            self.target.table(STATE_TABLE),
-            Sql::unchecked(snapshot.unwrap_or_default()),
-        );
+        let table = self.target.table(STATE_TABLE);
+        let snapshot = Sql::unchecked(snapshot.unwrap_or_default());
         // The schema is pinned even if it lacks the table. The snapshot itself may have expired.
         let bound = holder.bind(&sql!("DESCRIBE FROM {table} AT (VERSION => {snapshot})"));
         let is_pinned = bound
@@ -92,8 +91,8 @@ impl DdlGuard<Session> for SchemaPin {
 
 impl Drop for SchemaPin {
     fn drop(&mut self) {
-        self.holder
-            .iter()
-            .for_each(|holder| drop(holder.run("SELECT 1")));
+        for holder in self.holder.iter() {
+            drop(holder.run("SELECT 1"));
+        }
     }
 }

@@ -198,7 +198,8 @@ pub fn write_config(session: &Session, target: &Target, config: &str, stopped: &
     session.run(&sql!(
         "CREATE TABLE IF NOT EXISTS {name} (number BIGINT, config VARCHAR, stopped VARCHAR)"
     ))?;
-    let (config, stopped) = (literal(config), literal(stopped));
+    let config = literal(config);
+    let stopped = literal(stopped);
     session.run(&sql!(
         "INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {config}, {stopped} FROM {name}"
     ))?;
@@ -231,15 +232,15 @@ pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String,
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn write_evolutions(session: &Session, target: &Target, evolutions: &str) -> Result<()> {
-    let (name, evolutions) = (target.table(EVOLUTIONS_TABLE), literal(evolutions));
+    let name = target.table(EVOLUTIONS_TABLE);
+    let evolutions = literal(evolutions);
     session.run(&sql!(
         "CREATE TABLE IF NOT EXISTS {name} (number BIGINT, evolutions VARCHAR)"
     ))?;
-    session
-        .run(&sql!(
-            "INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {evolutions} FROM {name}"
-        ))
-        .map(drop)
+    session.run(&sql!(
+        "INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {evolutions} FROM {name}"
+    ))?;
+    Ok(())
 }
 
 /// Returns the value of the last [`write_evolutions`], if any.
@@ -267,17 +268,14 @@ pub fn write_document(
     table: &str,
     document: &impl serde::Serialize,
 ) -> Result<()> {
-    let (table, document) = (
-        target.table(table),
-        literal(&serde_json::to_string(document).map_err(Error::source)?),
-    );
+    let table = target.table(table);
+    let document = literal(&serde_json::to_string(document).map_err(Error::source)?);
     session.run(&sql!(
         "CREATE TABLE IF NOT EXISTS {table} (document VARCHAR)"
     ))?;
     session.run(&sql!("DELETE FROM {table}"))?;
-    session
-        .run(&sql!("INSERT INTO {table} VALUES ({document})"))
-        .map(drop)
+    session.run(&sql!("INSERT INTO {table} VALUES ({document})"))?;
+    Ok(())
 }
 
 /// Returns the document that [`write_document`] stored, if any.
@@ -306,7 +304,8 @@ pub fn read_document<T: serde::de::DeserializeOwned>(
 /// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
 /// statement.
 pub fn rebase(connection: &Connection, version: Version, selection: &Selection) -> Result<()> {
-    let (identity, committed) = (&connection.branch, committed(connection, version));
+    let identity = &connection.branch;
+    let committed = committed(connection, version);
     let [location, store, branch, selection] = [
         &identity.location,
         &identity.store,
@@ -536,7 +535,8 @@ fn update_row(
     set: &Sql,
     condition: &Sql,
 ) -> Result<()> {
-    let (table, owner) = (target.table(STATE_TABLE), literal(&owner.token()));
+    let table = target.table(STATE_TABLE);
+    let owner = literal(&owner.token());
     let update =
         sql!("UPDATE {table} SET {set}, open_since = NULL WHERE {condition} AND owner = {owner}");
     if target.change(session, &update)? == 1 {
@@ -588,7 +588,8 @@ pub fn claim(
     read: &State,
     options: &StoredOptions,
 ) -> Result<()> {
-    let (table, mut thinning) = (target.table(STATE_TABLE), Sql::default());
+    let table = target.table(STATE_TABLE);
+    let mut thinning = Sql::default();
     if options.maintenance.thin_after != read.maintenance.thin_after {
         session.run(&sql!(
             "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS thin_after_s BIGINT"
@@ -754,7 +755,8 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
                 ))
             })?;
         if tables.last().is_none_or(|table| table.source != *source) {
-            let (source, name) = (source.clone(), name.clone());
+            let source = source.clone();
+            let name = name.clone();
             let key_is_rowid = rowid == "true";
             tables.push(MirrorTable {
                 source,

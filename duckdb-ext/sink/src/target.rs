@@ -189,7 +189,8 @@ impl Target {
     /// Returns a FROM item with the schema's rows of `duckdb_tables()` or a similar function, which
     /// reads the catalogs of all attached databases.
     pub fn listing(&self, objects: &'static str) -> Sql {
-        let (catalog, schema) = (literal(&self.catalog), literal(&self.schema));
+        let catalog = literal(&self.catalog);
+        let schema = literal(&self.schema);
         let is_own = sql!(
             "lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})"
         );
@@ -236,9 +237,10 @@ impl Target {
     /// it has the same name as the schema. The schema is included so that a temporary table cannot
     /// shadow the table.
     pub fn table_in_view(&self, name: &str) -> Sql {
-        match self.schema.eq_ignore_ascii_case(&self.catalog) {
-            true => self.table(name),
-            false => sql!("{}.{}", ident(&self.schema), ident(name)),
+        if self.schema.eq_ignore_ascii_case(&self.catalog) {
+            self.table(name)
+        } else {
+            sql!("{}.{}", ident(&self.schema), ident(name))
         }
     }
 
@@ -269,7 +271,8 @@ impl Target {
 
     /// Returns a subquery for the id of the schema in the lake's catalog.
     pub(crate) fn schema_id(&self) -> Sql {
-        let (catalog, schema) = (self.metadata(), literal(&self.schema));
+        let catalog = self.metadata();
+        let schema = literal(&self.schema);
         // DuckDB ignores the case of ASCII letters only.
         let lower = |name| {
             sql!("translate({name}, 'ABCDEFGHIJKLMNOPQRSTUVWXYZ', 'abcdefghijklmnopqrstuvwxyz')")
@@ -405,7 +408,8 @@ impl Target {
                 default,
             } => {
                 let value = typed_literal(default, column.column_type).ok_or_else(|| {
-                    let (name, default) = (&column.name, maniac_model::schema::show(default));
+                    let name = &column.name;
+                    let default = maniac_model::schema::show(default);
                     Error::source(format!(
                         "column {name} of table {table} cannot have the default {default}"
                     ))

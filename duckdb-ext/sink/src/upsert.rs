@@ -119,13 +119,15 @@ impl Search {
             Some((filter.condition(&sql!("t.{column}")), Some(filter)))
         };
         let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
-        let scans = match target.lake {
-            true => keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers),
-            false => self == Search::Scan && keys.len() > 1,
+        let scans = if target.lake {
+            keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers)
+        } else {
+            self == Search::Scan && keys.len() > 1
         };
-        match scans {
-            true => by_filter().or_else(by_list),
-            false => by_list().or_else(by_filter),
+        if scans {
+            by_filter().or_else(by_list)
+        } else {
+            by_list().or_else(by_filter)
         }
     }
 }
@@ -172,7 +174,7 @@ pub(crate) fn apply_with(
     let found = delete(&gone)?;
     // A mapping's row filter may have omitted some of the deleted rows from the mirror.
     let all_there = !has_row_filter(table);
-    if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
+    if found > gone.len() as u64 || (all_there && found < gone.len() as u64) {
         return Ok(Outcome::of_count(table, found, gone.len()));
     }
     if let Some(rows) = &changes.mapped {

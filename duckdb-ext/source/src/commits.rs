@@ -74,7 +74,8 @@ impl LocalCommits {
         ) {
             Ok(difference) => {
                 (entry.schema, entry.changeset) = difference;
-                (entry.since, entry.left_out) = (gap, Vec::new());
+                entry.since = gap;
+                entry.left_out = Vec::new();
                 Ok(None)
             }
             Err(HistoryError::Diff { source, .. }) if source.is_invalid_content() => {
@@ -142,7 +143,8 @@ impl Backlog for LocalBacklog {
             backlog,
             wanted,
         } = *self;
-        let (first, transactions) = (backlog.first, backlog.transactions);
+        let first = backlog.first;
+        let transactions = backlog.transactions;
         let mut decodes = |version, table: &Table, extent| {
             filtered_name(table, extent, &*wanted).map_or(ControlFlow::Continue(false), |name| {
                 filter(version, name, extent)
@@ -315,12 +317,11 @@ fn decode(changeset: &[u8], commit: &mut Commit) -> std::result::Result<(), Chan
         match item? {
             Item::Table(header) => {
                 let target = Target::of(&header);
-                into = match target.null_key {
-                    true => {
-                        commit.unkeyed.push(target.table.to_string());
-                        None
-                    }
-                    false => Some(table_index(&mut commit.tables, target.table, &header)),
+                into = if target.null_key {
+                    commit.unkeyed.push(target.table.to_string());
+                    None
+                } else {
+                    Some(table_index(&mut commit.tables, target.table, &header))
                 };
             }
             Item::Change(change) => {
@@ -413,7 +414,8 @@ fn row_change(change: &Change<'_>, key: &[usize]) -> RowChange {
         Op::Delete => RowChange::Delete(all(change.old)),
         Op::Update => {
             // A changeset has the key of an update in its old record alone.
-            let (old, mut new) = (all(change.old), all(change.new));
+            let old = all(change.old);
+            let mut new = all(change.new);
             for index in key {
                 if let (Some(new), Some(old)) = (new.get_mut(*index), old.get(*index)) {
                     new.clone_from(old);

@@ -105,7 +105,8 @@ impl Source for LocalSource {
             .as_ref()
             .map_or(Ok(()), |capture| capture.check())
             .map_err(of_capture)?;
-        let (store, location) = (self.store(), &self.identity.location);
+        let store = self.store();
+        let location = &self.identity.location;
         match (self.identity.kind() == SourceKind::Bucket)
             .then(|| maniac_remote::replica_failure(&store))
             .flatten()
@@ -128,7 +129,8 @@ impl Source for LocalSource {
             .wait_until(Some(timeout), || self.store().head() > after || done())
             .map_err(of_store)?;
         let head = self.store().head();
-        self.head().map(|_| head)
+        self.head()?;
+        Ok(head)
     }
 
     fn interrupt(&self) {
@@ -246,13 +248,13 @@ impl Source for LocalSource {
 
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let schema = self.schema(at)?;
-        let tables = schema
-            .tables
-            .iter()
-            .filter_map(|table| match is_mirrored(table) {
-                true => Some(source_table(table)),
-                false => Some(virtual_table(&schema, table)?.source.clone()),
-            });
+        let tables = schema.tables.iter().filter_map(|table| {
+            if is_mirrored(table) {
+                Some(source_table(table))
+            } else {
+                Some(virtual_table(&schema, table)?.source.clone())
+            }
+        });
         Ok(tables.collect())
     }
 
@@ -329,10 +331,8 @@ impl Source for LocalSource {
         let row = database
             .seek_row(&schema, keyed, &key)
             .map_err(unreadable)?;
-        let (layout, row) = (
-            layout_of(&database, stored),
-            row.map(|(page, index)| (page.no(), index)),
-        );
+        let layout = layout_of(&database, stored);
+        let row = row.map(|(page, index)| (page.no(), index));
         let description = format!(
             "{} at version {at} of branch {}",
             self.identity.location, self.identity.branch
@@ -401,7 +401,8 @@ impl Source for LocalSource {
         let Some(at) = self.version_for_age(time_ms)? else {
             return Ok(None);
         };
-        let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
+        let snapshot = self.snapshot(at)?;
+        let schema = self.schema(at)?;
         let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
         // A renamed table keeps its root page.
         let renamed = || {

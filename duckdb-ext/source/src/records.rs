@@ -69,12 +69,14 @@ impl Records {
             };
             return Ok(None);
         }
-        let (before, after) = (snapshot(entry.since)?, snapshot(entry.version)?);
-        let pages = match entry.since == entry.base {
-            true => entry.pages.clone(),
-            false => before
+        let before = snapshot(entry.since)?;
+        let after = snapshot(entry.version)?;
+        let pages = if entry.since == entry.base {
+            entry.pages.clone()
+        } else {
+            before
                 .differing_pages(&after)
-                .map_err(|error| failed(&error))?,
+                .map_err(|error| failed(&error))?
         };
         let cached_tracker = std::mem::take(&mut *cache)
             .tracker
@@ -84,11 +86,12 @@ impl Records {
                 Some((_, tracker)) => tracker,
                 None => Tracker::with_selection(&before, Selection::Stored)?,
             };
-            let captured = match entry.left_out.is_empty() {
-                true => tracker.capture(&before, &after, &pages)?,
-                false => tracker.capture_filtered(&before, &after, &pages, &mut |table, _| {
+            let captured = if entry.left_out.is_empty() {
+                tracker.capture(&before, &after, &pages)?
+            } else {
+                tracker.capture_filtered(&before, &after, &pages, &mut |table, _| {
                     !entry.left_out.contains(&table.name)
-                })?,
+                })?
             };
             tracker.advance(captured.update);
             cache.tracker = Some((entry.version, tracker));

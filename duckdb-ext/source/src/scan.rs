@@ -72,10 +72,8 @@ impl PageScan {
         row: Option<(PageNo, usize)>,
         description: String,
     ) -> PageScan {
-        let (pages, only) = (
-            row.iter().map(|(page, _)| *page).collect(),
-            row.map(|(_, index)| index),
-        );
+        let pages = row.iter().map(|(page, _)| *page).collect();
+        let only = row.map(|(_, index)| index);
         PageScan {
             snapshot,
             layout,
@@ -115,9 +113,10 @@ fn run_of(left: usize) -> usize {
 
 /// Returns the page ranges of a sample. A small table is read entirely.
 fn sample_ranges(pages: usize) -> impl Iterator<Item = Range<usize>> {
-    let (ranges, length) = match pages > SAMPLE_RANGES * SAMPLE_PAGES {
-        true => (SAMPLE_RANGES, SAMPLE_PAGES),
-        false => (1, pages),
+    let (ranges, length) = if pages > SAMPLE_RANGES * SAMPLE_PAGES {
+        (SAMPLE_RANGES, SAMPLE_PAGES)
+    } else {
+        (1, pages)
     };
     (0..ranges).map(move |n| {
         let start = (pages - length) * n / (SAMPLE_RANGES - 1);
@@ -142,11 +141,9 @@ impl TableScan for PageScan {
     fn sample(&self) -> Arc<dyn TableScan> {
         let pages = &self.pages;
         let ranges = sample_ranges(pages.len()).flat_map(|range| pages[range].iter().copied());
-        let (snapshot, layout, description) = (
-            self.snapshot.clone(),
-            self.layout.clone(),
-            self.description.clone(),
-        );
+        let snapshot = self.snapshot.clone();
+        let layout = self.layout.clone();
+        let description = self.description.clone();
         Arc::new(PageScan {
             snapshot,
             layout,
@@ -258,7 +255,9 @@ impl Reader for PageReader {
         while rows < limit {
             if self.page >= self.end {
                 let Some(pages) = scan.take() else { break };
-                (self.page, self.end, self.cell) = (pages.start, pages.end, scan.only.unwrap_or(0));
+                self.page = pages.start;
+                self.end = pages.end;
+                self.cell = scan.only.unwrap_or(0);
             }
             let no = scan.pages[self.page];
             let page = database
@@ -309,7 +308,8 @@ mod tests {
     #[test]
     fn runs_shrink_towards_the_end_and_cover_all_pages() {
         for pages in [0, 1, 31, 32, 33, 500, 100_000] {
-            let (mut left, mut runs) = (pages, Vec::new());
+            let mut left = pages;
+            let mut runs = Vec::new();
             while left > 0 {
                 runs.push(run_of(left));
                 left -= run_of(left);

@@ -66,13 +66,11 @@ impl LocalSource {
         let stream = Stream::new(&store, branch.id);
         let path = identity.directory.and(std::path::absolute(location).ok());
         let link = path.filter(|path| path != store.path()).map(Arc::from);
-        let (opened, keyfile) = (
-            Arc::new(RwLock::new(Opened {
-                stream,
-                timeline: 0,
-            })),
-            keyfile.map(Arc::from),
-        );
+        let opened = Arc::new(RwLock::new(Opened {
+            stream,
+            timeline: 0,
+        }));
+        let keyfile = keyfile.map(Arc::from);
         Ok(LocalSource {
             opened,
             keyfile,
@@ -111,9 +109,8 @@ impl LocalSource {
 
     /// Returns true if the location still leads to the store that is open.
     pub(super) fn is_in_place(&self) -> bool {
-        let (store, identity) = (self.store(), |path: &Path| {
-            Os.stat(path).ok().map(|directory| directory.identity)
-        });
+        let store = self.store();
+        let identity = |path: &Path| Os.stat(path).ok().map(|directory| directory.identity);
         store.is_in_place()
             && self
                 .link
@@ -142,7 +139,8 @@ impl LocalSource {
 
     /// Switches to a new replica, unless that lacks the head of the old one.
     pub(super) fn reopen(&self, with_history: bool) -> Result<()> {
-        let (store, location) = (self.store(), &self.identity.location);
+        let store = self.store();
+        let location = &self.identity.location;
         let bookmark =
             Bookmark::at_head(&store, self.branch).map_err(|error| self.of_history(error))?;
         let again = open_store(location, self.keyfile.as_deref(), with_history)?;

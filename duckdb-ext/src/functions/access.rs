@@ -57,10 +57,11 @@ pub fn check(instance: &Instance, path: &str) -> Result<()> {
             .run(&sql!("FROM system.main.glob({})", literal(path)))
             .is_ok()
     };
-    match probe.as_deref().and_then(Path::to_str).is_some_and(glob) {
-        true => Ok(()),
-        false => Err(Error::input(format!(
+    if probe.as_deref().and_then(Path::to_str).is_some_and(glob) {
+        Ok(())
+    } else {
+        Err(Error::input(format!(
             "{path} cannot be read: enable_external_access is false, so it must exist in one of the allowed_directories"
-        ))),
+        )))
     }
 }

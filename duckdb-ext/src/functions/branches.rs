@@ -56,7 +56,8 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
     };
     let chosen =
         chosen.ok_or_else(|| Error::input("no mirror is attached: CALL maniac_attach first"))?;
-    let (chosen, known) = (chosen.source.identity(), mirrors.len());
+    let chosen = chosen.source.identity();
+    let known = mirrors.len();
     mirrors.retain(|mirror| mirror.source.identity().is_same_store(&chosen));
     if mirrors.len() < known && args.text("mirror").is_none() {
         return Err(Error::input(

@@ -99,21 +99,21 @@ static LOOKUPS: &[&LookupFunction<Instance>] = &[&time_travel::AT, &time_travel:
 
 /// Registers every function of the extension.
 pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
-    TABLES
-        .iter()
-        .try_for_each(|function| register(session, function, instance))?;
-    SCANS
-        .iter()
-        .try_for_each(|function| register_scan(session, function, instance))?;
-    QUERIES
-        .iter()
-        .try_for_each(|function| register_query(session, function, instance))?;
+    for function in TABLES.iter() {
+        register(session, function, instance)?;
+    }
+    for function in SCANS.iter() {
+        register_scan(session, function, instance)?;
+    }
+    for function in QUERIES.iter() {
+        register_query(session, function, instance)?;
+    }
     register_row_function(session, VERSION, [], |_| {
         Ok(Some(env!("CARGO_PKG_VERSION").to_string()))
     })?;
-    LOOKUPS
-        .iter()
-        .try_for_each(|function| register_lookup(session, function, instance))?;
+    for function in LOOKUPS.iter() {
+        register_lookup(session, function, instance)?;
+    }
     register_average(session)?;
     routing::register_all(session)?;
     register_texts(session)?;

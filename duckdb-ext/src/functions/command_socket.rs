@@ -49,10 +49,8 @@ pub static LISTEN: Function<Instance> = Function {
     is_long: |_, _| false,
     start: |instance, args| {
         access::check_listening(instance, LISTEN.name)?;
-        let (name, observer) = (
-            args.text_at(0, "the socket's name")?,
-            InstanceObserver::new(instance),
-        );
+        let name = args.text_at(0, "the socket's name")?;
+        let observer = InstanceObserver::new(instance);
         let server = Server {
             instance: Arc::downgrade(instance),
             observer,
@@ -163,10 +161,8 @@ fn query(
     format: Format,
     stream: &LocalStream,
 ) -> Result<Vec<String>> {
-    let (may_open_files, mut session) = (
-        access::is_unrestricted(instance)?,
-        instance.sessions.lease()?,
-    );
+    let may_open_files = access::is_unrestricted(instance)?;
+    let mut session = instance.sessions.lease()?;
     let enter = |catalog: &str| session.run(&sql!("USE {}.{}", ident(catalog), ident(name)));
     match instance.tenant_set(name) {
         // A set has a schema only if it combines its tenants.
@@ -201,7 +197,8 @@ fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
             .filter(|word| !word.is_empty());
         words.map(str::to_lowercase).collect::<BTreeSet<_>>()
     };
-    let (report, query) = (mirror.report(), words(query));
+    let report = mirror.report();
+    let query = words(query);
     let is_named = |name: &String| words(name).is_subset(&query);
     let mut views = report
         .views
@@ -223,7 +220,8 @@ struct Chunks<'a>(&'a LocalStream);
 impl Write for Chunks<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        send(self.0, &Reply::<CommandOutcome>::Output(chunk.to_vec())).map(|()| chunk.len())
+        send(self.0, &Reply::<CommandOutcome>::Output(chunk.to_vec()))?;
+        Ok(chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -237,10 +235,8 @@ fn cancellable<T>(
     stream: &LocalStream,
     work: impl FnOnce(&Session) -> Result<T>,
 ) -> Result<T> {
-    let (mut stream, activity) = (
-        stream.try_clone().map_err(Error::source)?,
-        Arc::<Activity>::default(),
-    );
+    let mut stream = stream.try_clone().map_err(Error::source)?;
+    let activity = Arc::<Activity>::default();
     session.set_activity(activity.clone());
     let _running = session.announce("");
     let watch = move || {
@@ -279,6 +275,6 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
             .name("maniac-command".into())
             .stack_size(STACK_BYTES),
         work,
-    )
-    .map(drop)
+    )?;
+    Ok(())
 }

@@ -44,10 +44,9 @@ pub static DETACH: Function<Instance> = Function {
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
-        instance
-            .tenant_sets()
-            .iter()
-            .try_for_each(|set| set.release(&mirror))?;
+        for set in instance.tenant_sets().iter() {
+            set.release(&mirror)?;
+        }
         Ok(state_rows(&[mirror]))
     },
 };

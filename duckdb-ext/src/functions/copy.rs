@@ -151,7 +151,8 @@ fn put_mismatch(
     to: usize,
     out: &mut Columns,
 ) -> Result<bool> {
-    let (value, shape) = (rows.value(row, column), &job.table.columns[column]);
+    let value = rows.value(row, column);
+    let shape = &job.table.columns[column];
     if fit(&value, shape.column_type).is_some() || !job.rejects(column, &value) {
         return Ok(false);
     }

@@ -79,7 +79,8 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         }
         Some(sql) if !has_table_options(args)? => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-            let (name, functions) = (args.text_at(1, "the view's name")?, functions(instance)?);
+            let name = args.text_at(1, "the view's name")?;
+            let functions = functions(instance)?;
             mirror.with_pipeline(
                 move |Pipeline {
                           applier, migration, ..

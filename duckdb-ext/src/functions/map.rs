@@ -134,9 +134,9 @@ pub fn configure(
         let (tables, views) = updates;
         tables(report);
         report.views = views.unwrap_or_default();
-        reloaded
-            .iter()
-            .for_each(|table| report.record_mismatches(table.copied));
+        for table in reloaded.iter() {
+            report.record_mismatches(table.copied);
+        }
     });
     mirror.back_up();
     Ok((reloaded, version))

@@ -107,7 +107,8 @@ pub fn functions(instance: &Instance) -> Result<Arc<Functions>> {
 
 fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
-    let (name, sql) = (args.text_at(1, VIEW_NAME)?, args.text_at(2, QUERY)?);
+    let name = args.text_at(1, VIEW_NAME)?;
+    let sql = args.text_at(2, QUERY)?;
     let is_new = !mirror
         .report()
         .materialized_views
@@ -129,17 +130,16 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         }
         return Err(Error::input(format!("view {}: {}", made.name, made.reason)));
     }
-    let rows = match made.is_awaiting_rows {
-        true => Field::Null,
-        false => {
-            let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
-            Field::Integer(
-                instance
-                    .sessions
-                    .lease()?
-                    .count(&mirror.target.table(&made.name))? as i64,
-            )
-        }
+    let rows = if made.is_awaiting_rows {
+        Field::Null
+    } else {
+        let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
+        Field::Integer(
+            instance
+                .sessions
+                .lease()?
+                .count(&mirror.target.table(&made.name))? as i64,
+        )
     };
     let class = Field::optional(made.class.map(|class| class.name()));
     let row = vec![
@@ -153,7 +153,8 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 fn refresh(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
-    let (name, requested_at) = (args.text_at(1, VIEW_NAME)?, Instant::now());
+    let name = args.text_at(1, VIEW_NAME)?;
+    let requested_at = Instant::now();
     let (view, is_due) = mirror.with_applier(move |applier| {
         maniac_mirror::materialized::request_refresh(applier, &name)
     })?;
@@ -207,13 +208,16 @@ pub fn make_view(
     name: &str,
     config: &ViewConfig,
 ) -> Result<MaterializedView> {
-    let (refresh, is_deferred) = (refresh_of(config.refresh.as_deref())?, config.deferred);
+    let refresh = refresh_of(config.refresh.as_deref())?;
+    let is_deferred = config.deferred;
     if is_deferred && refresh == Some(ALWAYS) {
         return Err(Error::input(format!(
             "view {name}: refresh := 'always' stores no rows, so leave out deferred"
         )));
     }
-    let (name, sql, functions) = (name.to_string(), config.query.clone(), functions(instance)?);
+    let name = name.to_string();
+    let sql = config.query.clone();
+    let functions = functions(instance)?;
     let partition_by = config.partition_by.clone();
     mirror
         .with_applier(move |applier| {

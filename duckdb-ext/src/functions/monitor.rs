@@ -94,7 +94,8 @@ impl InstanceObserver {
         let targets: BTreeMap<&str, &Target> = targets
             .map(|mirror| (mirror.target.catalog.as_str(), &mirror.target))
             .collect();
-        let (_busy, instance) = (busy()?, self.instance.upgrade()?);
+        let _busy = busy()?;
+        let instance = self.instance.upgrade()?;
         let session = instance.sessions.lease().ok()?;
         let rows = targets.into_iter().filter_map(|(name, target)| {
             let bytes = size(&session, target).ok()?;
@@ -110,9 +111,10 @@ impl Observer for InstanceObserver {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
         let stores = self.attached().into_iter().filter_map(|mirror| {
             let store = maniac_source::open_store_of(&*mirror.source)?;
-            Some(match mirror.source.identity().kind().is_remote() {
-                true => StoreTables::of_replica(store, &mirror.location),
-                false => StoreTables::new(store),
+            Some(if mirror.source.identity().kind().is_remote() {
+                StoreTables::of_replica(store, &mirror.location)
+            } else {
+                StoreTables::new(store)
             })
         });
         let distinct: BTreeMap<_, _> = stores.map(|tables| (tables.location(), tables)).collect();
@@ -146,14 +148,14 @@ impl Observer for InstanceObserver {
         {
             return cache.0.clone();
         }
-        let (observer, (pending, done)) = (self.clone(), mpsc::channel::<()>());
+        let observer = self.clone();
+        let (pending, done) = mpsc::channel::<()>();
         drop(cache);
         // After a failure or a timeout, the previous sizes remain.
         drop(threads::spawn("maniac sizes", move || {
-            observer
-                .measure_storage()
-                .into_iter()
-                .for_each(|sizes| *observer.storage.lock() = (sizes, Some(Instant::now())));
+            for sizes in observer.measure_storage() {
+                *observer.storage.lock() = (sizes, Some(Instant::now()));
+            }
             drop(pending);
         }));
         _ = done.recv_timeout(STORAGE_TIMEOUT);

@@ -128,10 +128,8 @@ fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -
     };
     let mut before = "";
     session.for_each_row(&sql!("SELECT concat({line}) {from}"), &mut |row| {
-        let (prefix, before) = (
-            std::mem::take(&mut prefix),
-            std::mem::replace(&mut before, separator),
-        );
+        let prefix = std::mem::take(&mut prefix);
+        let before = std::mem::replace(&mut before, separator);
         write!(
             out,
             "{prefix}{before}{}",
@@ -151,10 +149,8 @@ fn csv_field(text: &Sql) -> Sql {
 
 /// Returns a number or a boolean if that represents the value exactly, and otherwise a string.
 fn json_value(column: &Sql, type_name: &str) -> Sql {
-    let (text, is_integer) = (
-        sql!("{column}::VARCHAR"),
-        sql!("TRY_CAST({column} AS BIGINT)::VARCHAR = {column}::VARCHAR"),
-    );
+    let text = sql!("{column}::VARCHAR");
+    let is_integer = sql!("TRY_CAST({column} AS BIGINT)::VARCHAR = {column}::VARCHAR");
     let is_exact = match type_name {
         "BOOLEAN" | "BIGINT" => "true".into(),
         "FLOAT" | "DOUBLE" => sql!("isfinite({column})"),

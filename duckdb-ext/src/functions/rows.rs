@@ -16,7 +16,8 @@ pub static ROWS: ScanFunction<Instance> = ScanFunction {
 };
 
 fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let (number, handles) = (args.integer_at(0), instance.handles.clone());
+    let number = args.integer_at(0);
+    let handles = instance.handles.clone();
     let job = move || {
         let job = number.and_then(|number| handles.get::<RowsJob>(number));
         job.ok_or_else(|| Error::input("_maniac_rows is an internal function"))
@@ -25,7 +26,8 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let bound = columns.clone();
     // Look up the handle on each execution, because a cached plan is reused with other rows.
     let start = move |projection: &[usize]| {
-        let (job, projection) = (job()?, projection.to_vec());
+        let job = job()?;
+        let projection = projection.to_vec();
         match job.table.scanned() == bound {
             // A batch is too small for a parallel scan.
             true => Ok(Scan::new(1, move || {

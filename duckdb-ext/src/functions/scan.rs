@@ -79,7 +79,8 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         })
         .collect();
     let rows = {
-        let (source, name) = (source.clone(), table.name.clone());
+        let source = source.clone();
+        let name = table.name.clone();
         move |version| match &key {
             Some(key) => source.seek(version, &name, key),
             None => source.scan(version, &name),
@@ -94,10 +95,9 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             .map(|_| ValueProfile::of(ColumnType::Untyped, None))
             .collect();
         ValueProfile::count_all(&mut profiles, &mut *rows(version)?.reader(&untyped))?;
-        untyped
-            .iter()
-            .zip(profiles)
-            .for_each(|(index, profile)| columns[*index].1 = profile.inferred_type());
+        for (index, profile) in untyped.iter().zip(profiles) {
+            columns[*index].1 = profile.inferred_type();
+        }
     }
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
     let start = move |projection: &[usize]| {
@@ -116,7 +116,9 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             )));
         }
         let columns = Vec::from_iter(projection.iter().map(|index| described[*index].clone()));
-        let (scan, name, projection) = (rows(version)?, table.name.clone(), projection.to_vec());
+        let scan = rows(version)?;
+        let name = table.name.clone();
+        let projection = projection.to_vec();
         Ok(Scan::new(scan.parts(), move || {
             producer(
                 scan.clone().reader(&projection),

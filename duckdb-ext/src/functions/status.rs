@@ -155,11 +155,9 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) =
             (lake.visible_state(), state)
         {
-            (state, retry_ms, last_error) = (
-                State::Error,
-                at_ms,
-                lake.last_error_kind.zip(lake.last_error.clone()),
-            );
+            state = State::Error;
+            retry_ms = at_ms;
+            last_error = lake.last_error_kind.zip(lake.last_error.clone());
         }
     }
     let starvation = match &lake {

@@ -21,7 +21,8 @@ impl StoreArgs {
     /// A mirror also supplies the defaults for `branch` and `keyfile`.
     pub fn resolve(instance: &Instance, args: &Args) -> Result<StoreArgs> {
         let mut location = args.text_at(0, "the store to read")?;
-        let (mut branch, mut keyfile) = (args.text("branch"), args.text("keyfile"));
+        let mut branch = args.text("branch");
+        let mut keyfile = args.text("keyfile");
         if let Ok(mirror) = instance.mirror(&location)
             && !Store::is_at(Path::new(&location))
         {
@@ -41,10 +42,8 @@ impl StoreArgs {
 
     /// Like [`StoreArgs::resolve`], but first records the newest commits of a plain file.
     pub fn resolve_current(instance: &Instance, args: &Args) -> Result<StoreArgs> {
-        let (file, store) = (
-            args.text_at(0, "the store to read")?,
-            StoreArgs::resolve(instance, args)?,
-        );
+        let file = args.text_at(0, "the store to read")?;
+        let store = StoreArgs::resolve(instance, args)?;
         if file != store.location && maniac_source::store_of(file.clone()) == store.location {
             access::check(instance, &file)?;
             maniac_source::follow(&file, &store.location, store.keyfile.as_deref()).map_err(

@@ -133,7 +133,8 @@ impl Status {
             }
         };
         let report = mirror.report();
-        let (state, version) = (report.visible_state().0, Some(report.applied));
+        let state = report.visible_state().0;
+        let version = Some(report.applied);
         let error = match state {
             State::Error => report.last_error_kind.zip(report.last_error),
             State::Streaming | State::CatchingUp => {
@@ -259,7 +260,9 @@ pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
         .take(MAX_NAMED_TENANTS)
         .map(|(_, message)| message.as_str())
         .collect();
-    let (count, name, named) = (failures.len(), set.name(), named.join("\n"));
+    let count = failures.len();
+    let name = set.name();
+    let named = named.join("\n");
     Err(Error::with_kind(
         *kind,
         format!("{count} of the tenants of {name} did not catch up, and the others did:\n{named}"),

@@ -168,7 +168,9 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mut tables =
         mirror.with_applier(|applier| Ok(maniac_mirror::tiers::native_parts(applier)))?;
     tables.sort_by(|one, other| one.0.name.cmp(&other.0.name));
-    let (session, inventory, mut rows) = (instance.sessions.lease()?, link.inventory(), Vec::new());
+    let session = instance.sessions.lease()?;
+    let inventory = link.inventory();
+    let mut rows = Vec::new();
     for (table, parts) in tables {
         let age = link.rules.age_column.get(&table.name).filter(|age| {
             table
@@ -262,10 +264,8 @@ fn native_stats(
 fn file_stats(files: &[&DataFile], table: Option<&LakeTable>) -> TierStats {
     let sum =
         |of: fn(&DataFile) -> u64| Some(files.iter().map(|file| of(file)).sum::<u64>() as i64);
-    let (keys, times) = (
-        files.iter().filter_map(|file| file.keys),
-        files.iter().filter_map(|file| file.times),
-    );
+    let keys = files.iter().filter_map(|file| file.keys);
+    let times = files.iter().filter_map(|file| file.times);
     [
         sum(DataFile::live),
         sum(|file| file.bytes),

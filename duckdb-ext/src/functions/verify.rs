@@ -24,10 +24,8 @@ pub static VERIFY: Function<Instance> = Function {
 };
 
 fn verify(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, mut rows) = (
-        instance.mirror(&args.text_at(0, "the mirror's name")?)?,
-        Vec::new(),
-    );
+    let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
+    let mut rows = Vec::new();
     // The lake tier comes first, because the hot tier reads it.
     for tier in mirror
         .tiers()
@@ -42,10 +40,8 @@ fn verify(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                  rows,
                  result,
              }| {
-                let (version, rows) = (
-                    Field::Integer(version.0 as i64),
-                    rows.map_or(Field::Null, Field::Integer),
-                );
+                let version = Field::Integer(version.0 as i64);
+                let rows = rows.map_or(Field::Null, Field::Integer);
                 Ok(vec![
                     Field::text(tier.target.catalog.clone()),
                     Field::text(name),

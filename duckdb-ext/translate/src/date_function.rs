@@ -89,7 +89,8 @@ fn is_now(time: &Value) -> bool {
 /// Returns a DATE or a TIMESTAMP that agrees with SQLite's time in the fields of `format`.
 fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) -> Option<Sql> {
     let is_epoch = |modifier: &Value| modifier.constant_text() == Some("unixepoch");
-    let (sql, is_routed) = (&time.sql, time.is_routed);
+    let sql = &time.sql;
+    let is_routed = time.is_routed;
     let (mut parsed, has_fraction, steps) = match (time.class, modifiers) {
         (_, steps) if is_now(time) => (Sql::new(view_clock::NOW), false, steps),
         (Class::Ordered(ColumnType::Date | ColumnType::Timestamp) | Class::Instant, steps) => {
@@ -125,8 +126,8 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
             _ if truncates && !matches!(time.class, Class::Text | Class::Json) => Sql::default(),
             _ if steps.first().and_then(start_of).is_some() => ends_day,
             _ if format == "%s"
-                || !steps.is_empty()
-                    && (format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock)) =>
+                || (!steps.is_empty()
+                    && (format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock))) =>
             {
                 sql!("microsecond({parsed}) % 1000000 >= {limit}")
             }

@@ -227,10 +227,8 @@ impl Scope<'_> {
         };
         let compute = |sign| arithmetic(&self.value(left)?, sign, &self.value(right)?);
         let join = |class, convert: fn(&Value) -> Outcome<Sql>, sign: &'static str| {
-            let (left, right) = (
-                convert(&self.operand(left)?)?,
-                convert(&self.operand(right)?)?,
-            );
+            let left = convert(&self.operand(left)?)?;
+            let right = convert(&self.operand(right)?)?;
             Ok(Value::new(class, sql!("({left} {sign} {right})")))
         };
         match operator {
@@ -311,7 +309,8 @@ impl Scope<'_> {
             "like"
         })?;
         let pattern = self.value(pattern)?;
-        let (left, right) = (self.value(text)?.text()?, pattern.text()?);
+        let left = self.value(text)?.text()?;
+        let right = pattern.text()?;
         let like = sql!(
             "{} LIKE {}",
             ascii_lower(&left, self.is_routed()),
@@ -412,7 +411,8 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
     } else {
         left.class.union(right.class)?
     };
-    let (x, y) = (left.as_class(class), right.as_class(class));
+    let x = left.as_class(class);
+    let y = right.as_class(class);
     let are_integers = || sql!("({} AND {})", left.is_integer(), right.is_integer());
     let sql = match (sign, class) {
         ("%", _) => sql!("({} % nullif({}, 0))", left.integer()?, right.integer()?),
@@ -423,7 +423,8 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
             if !is_routed && (is_unknown(&left) || is_unknown(&right)) {
                 return Err(Untranslatable(refusal));
             }
-            let (real, flag) = (sql!("{x} / nullif({y}, 0)"), are_integers());
+            let real = sql!("{x} / nullif({y}, 0)");
+            let flag = are_integers();
             let unknown = guard::unless(&sql!("{real} IS NOT NULL"), &refusal, &"NULL".into());
             sql!(
                 "CASE {flag} WHEN false THEN {real} WHEN true THEN trunc({real}) ELSE {unknown} END"

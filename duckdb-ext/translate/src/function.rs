@@ -97,10 +97,8 @@ impl Scope<'_> {
             aggregates.any.set(true);
             if is_extreme {
                 let is_plain = filter.is_none() && distinct.is_none();
-                let (filter, key) = (
-                    filter.clone().unwrap_or(Sql::new("true")),
-                    values[0].sort_key()?,
-                );
+                let filter = filter.clone().unwrap_or(Sql::new("true"));
+                let key = values[0].sort_key()?;
                 let direction = if name == "max" { "DESC" } else { "ASC" };
                 let order =
                     sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
@@ -182,7 +180,8 @@ impl Scope<'_> {
         let window = window
             .filter(|window| window.base.is_none())
             .ok_or(UNSUPPORTED)?;
-        let (mut partition, mut rows) = (Sql::default(), Order::default());
+        let mut partition = Sql::default();
+        let mut rows = Order::default();
         for key in window.partition_by.unwrap_or_default() {
             let key = self.value(key)?.sort_key()?;
             partition.push(sql!(
@@ -258,9 +257,8 @@ fn row_count(value: &Value) -> Option<i32> {
 }
 
 fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option<Value>> {
-    let (is_distinct, call) = (rows.is_distinct, |name: &Sql, arguments: &Sql| {
-        rows.call(name, arguments)
-    });
+    let is_distinct = rows.is_distinct;
+    let call = |name: &Sql, arguments: &Sql| rows.call(name, arguments);
     let (class, sql) = match (name.as_str(), values) {
         ("count", []) => (Class::Integer, call(name, &Sql::new("*"))),
         ("count", [x]) => (
@@ -453,10 +451,11 @@ fn printf(format: &Value, values: &[Value]) -> Option<Value> {
         .constant_text()
         .filter(|format| !format.replace("%s", "").is_empty())?
         .split('%');
-    let (mut pieces, mut values) = (vec![literal(parts.next()?)], values.iter());
+    let mut pieces = vec![literal(parts.next()?)];
+    let mut values = values.iter();
     for part in parts {
-        let ((conversion, rest), value) =
-            (part.split_at(part.find(['d', 's'])? + 1), values.next()?);
+        let (conversion, rest) = part.split_at(part.find(['d', 's'])? + 1);
+        let value = values.next()?;
         let integer = || Some(sql!("coalesce({}, 0)", value.integer().ok()?));
         let piece = match conversion.as_bytes() {
             b"s" => value.text().ok()?,
@@ -487,11 +486,10 @@ fn substring(text: &Sql, start: &Sql, length: &Sql) -> Sql {
 fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
     /// With more digits, older versions may also parse that text incorrectly.
     const MAX_EXACT_DIGITS: u32 = 4;
-    let (real, factor) = (x.real()?, 10u64.pow(digits));
-    let (rounded, scaled) = (
-        sql!("round({real}, {digits})"),
-        sql!("abs({real} * {factor})"),
-    );
+    let real = x.real()?;
+    let factor = 10u64.pow(digits);
+    let rounded = sql!("round({real}, {digits})");
+    let scaled = sql!("abs({real} * {factor})");
     // All versions round away from zero if the binary value is exactly halfway.
     let is_near_tie = sql!(
         "abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0",

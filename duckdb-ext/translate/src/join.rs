@@ -76,7 +76,8 @@ impl Scope<'_> {
             SelectTable::TableCall(name, Some([first, last]), alias)
                 if name.name.0.eq_ignore_ascii_case("generate_series") =>
             {
-                let (first, last) = (self.value(first)?.integer()?, self.value(last)?.integer()?);
+                let first = self.value(first)?.integer()?;
+                let last = self.value(last)?.integer()?;
                 let columns = vec![Column::new("value", Value::new(Class::Integer, "c0"))];
                 (
                     Relation::new(
@@ -102,23 +103,20 @@ impl Scope<'_> {
                 return Err("it has no exact translation of a join with an alias".into());
             }
         };
-        let (name, unique) = (
-            alias.as_ref().map_or_else(|| unquote(name), alias_of),
-            self.budget.alias(),
-        );
+        let name = alias.as_ref().map_or_else(|| unquote(name), alias_of);
+        let unique = self.budget.alias();
         for Column { table, value, .. } in &mut relation.columns {
-            (*table, value.sql, value.has_collate_clause) =
-                (name.clone(), sql!("{unique}.{}", value.sql), false);
+            *table = name.clone();
+            value.sql = sql!("{unique}.{}", value.sql);
+            value.has_collate_clause = false;
             value.collation.get_or_insert(Collation::Binary);
             if let Storage::Flag(flag) = &mut value.storage {
                 *flag = sql!("{unique}.{}", *flag);
             }
         }
-        relation
-            .order
-            .keys
-            .iter_mut()
-            .for_each(|(key, _)| *key = sql!("{unique}.{}", *key));
+        for (key, _) in relation.order.keys.iter_mut() {
+            *key = sql!("{unique}.{}", *key);
+        }
         Ok(Relation {
             sql: sql!("{} AS {unique}", relation.sql),
             ..relation

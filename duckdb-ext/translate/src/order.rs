@@ -72,9 +72,9 @@ impl Order {
             _ => &[],
         };
         self.is_total = !directions.is_empty() || keys.iter().all(|key| self.has_key(key));
-        keys.into_iter()
-            .enumerate()
-            .for_each(|(index, key)| self.then_by(key, directions.get(index) == Some(&true)));
+        for (index, key) in keys.into_iter().enumerate() {
+            self.then_by(key, directions.get(index) == Some(&true));
+        }
     }
 
     /// Breaks ties as a scan of the table does, if its rowid is mirrored.
@@ -105,11 +105,9 @@ impl Order {
 
     /// Applies a limit to a query. The result fails if the limit would separate rows that tie.
     pub fn limit_exactly(&self, query: &Sql, rows: u64, offset: u64) -> Sql {
-        let (all, known, end) = (
-            self.clause(),
-            clause(&self.keys[..self.known]),
-            offset + rows,
-        );
+        let all = self.clause();
+        let known = clause(&self.keys[..self.known]);
+        let end = offset + rows;
         if self.is_total {
             return sql!("SELECT * FROM ({query}){all} LIMIT {rows} OFFSET {offset}");
         }

@@ -59,7 +59,7 @@ pub fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<Option<
     let time = local(&time.sql, zones, query)
         .ok_or("it converts times from another time zone than UTC, or to an unknown one")?;
     let is_of_calendar = ["year", "quarter", "month", "week", "day"].contains(&unit);
-    let is_field = is_of_calendar || has_clock && FIELDS.contains(&unit);
+    let is_field = is_of_calendar || (has_clock && FIELDS.contains(&unit));
     let truncated = |format, to: &'static str| {
         Value::new(
             Class::Time(format),

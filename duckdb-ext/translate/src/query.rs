@@ -67,17 +67,14 @@ impl Scope<'_> {
                 let mut first = scoped(&known, &|scope| {
                     scope.select(&table.select.body.select, None, Role::Table)
                 })?;
-                first
-                    .columns
-                    .iter_mut()
-                    .for_each(|column| column.value.storage = Storage::Unknown);
+                for column in first.columns.iter_mut() {
+                    column.value.storage = Storage::Unknown;
+                }
                 known[index].1 = named(first);
             }
             let rows = scoped(&known, &|scope| scope.query(table.select, Role::Table))?;
-            let (is_recursive, whole) = (
-                rows.sql.contains(&format!("{alias} AS")),
-                named(rows.clone()),
-            );
+            let is_recursive = rows.sql.contains(&format!("{alias} AS"));
+            let whole = named(rows.clone());
             self.refuse_if(is_recursive, "it is recursive")?;
             if is_recursive
                 && (classes(&whole) != classes(&known[index].1)
@@ -237,13 +234,11 @@ impl Scope<'_> {
         let rowid = from
             .rowid()
             .filter(|_| !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid));
-        let (aliases, aggregates) = (
-            aliases.collect::<Vec<_>>(),
-            Aggregates {
-                rowid: rowid.cloned(),
-                ..Aggregates::default()
-            },
-        );
+        let aliases = aliases.collect::<Vec<_>>();
+        let aggregates = Aggregates {
+            rowid: rowid.cloned(),
+            ..Aggregates::default()
+        };
         let windows = window_clause.unwrap_or_default();
         let rows = Scope {
             aliases: &aliases,
@@ -342,15 +337,13 @@ impl Scope<'_> {
         }
         order.is_total |= self.is_routed() && sorts_by_all(&order, &results);
         if role != Role::Outermost {
-            results
-                .iter_mut()
-                .for_each(|result| result.value.allow_materialization());
+            for result in results.iter_mut() {
+                result.value.allow_materialization();
+            }
         }
-        let (selected, keys, filter) = (
-            number(&mut results),
-            order.project(),
-            rows.clause("WHERE", *where_clause)?,
-        );
+        let selected = number(&mut results);
+        let keys = order.project();
+        let filter = rows.clause("WHERE", *where_clause)?;
         Ok(Relation {
             sql: sql!(
                 "SELECT {distinct}{selected}{keys} FROM {}{filter}{tail}",
@@ -459,7 +452,8 @@ fn is_extreme(column: &ResultColumn<'_>) -> bool {
 fn number(results: &mut [Column]) -> Sql {
     let mut selected = Vec::new();
     for index in 0..results.len() {
-        let (stem, mut count) = (results[index].name.clone(), 0);
+        let stem = results[index].name.clone();
+        let mut count = 0;
         while results[..index]
             .iter()
             .any(|earlier| earlier.is_named(&results[index].name))
@@ -532,13 +526,13 @@ fn combine(
                 part.order.clause()
             ));
         }
-        ["part", "part_row"]
-            .into_iter()
-            .for_each(|key| order.then_by(key.into(), false));
+        for key in ["part", "part_row"] {
+            order.then_by(key.into(), false);
+        }
     } else if keeps_order {
-        left.columns
-            .iter()
-            .for_each(|column| order.then_by(column.value.sql.clone(), false));
+        for column in left.columns.iter() {
+            order.then_by(column.value.sql.clone(), false);
+        }
     }
     let [one, other] = lists.map(|list| list.iter().joined(", "));
     let operator = Sql::unchecked(operator.to_string());
@@ -561,7 +555,7 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
     let converts = |part: &Value| {
         part.has_numeric_affinity()
             && (part.class.is_text()
-                || part.class == Class::Real && part.affinity != Some(Affinity::Real))
+                || (part.class == Class::Real && part.affinity != Some(Affinity::Real)))
     };
     if value.affinity != other.affinity {
         if converts(value) || converts(other) {
@@ -570,7 +564,8 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
         value.affinity = None;
     }
     let is_by_value = |part: &Value| {
-        part.class.is_integer() || part.class == Class::Numeric && part.storage == Storage::ByValue
+        part.class.is_integer()
+            || (part.class == Class::Numeric && part.storage == Storage::ByValue)
     };
     value.storage = if is_by_value(value) && is_by_value(other) {
         Storage::ByValue
@@ -637,8 +632,8 @@ pub fn name_of(expression: &Expr<'_>, statement: &str) -> String {
                     .filter(|(_, byte)| !byte.is_ascii_whitespace())
                     .unzip()
             };
-            let ((offsets, written), (_, wanted)): ((Vec<usize>, Vec<u8>), _) =
-                (letters(statement), letters(&printed));
+            let (offsets, written): (Vec<usize>, Vec<u8>) = letters(statement);
+            let (_, wanted) = letters(&printed);
             let start = written
                 .windows(wanted.len())
                 .position(|window| window.eq_ignore_ascii_case(&wanted));

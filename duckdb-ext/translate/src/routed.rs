@@ -66,10 +66,8 @@ impl RoutedQuery {
     /// # Errors
     /// Returns the reason if the result is too large, or the storage class of a number is unknown.
     pub fn convert(&self, values: Vec<maniac_model::source::Value>) -> Outcome<Vec<Cell>> {
-        let (mut cells, mut values) = (
-            Vec::with_capacity(values.len()),
-            values.into_iter().map(Cell::from),
-        );
+        let mut cells = Vec::with_capacity(values.len());
+        let mut values = values.into_iter().map(Cell::from);
         for class in self.classes.iter().cycle() {
             let Some(cell) = values.next() else { break };
             cells.push(match (cell, (*class == Class::Numeric).then(|| values.next()).flatten()) {

@@ -280,13 +280,11 @@ impl<'a> Scope<'a> {
     }
 
     pub fn read(&self, column: &Column) -> Outcome<Value> {
-        let (name, value) = (
-            &column.name,
-            &Value {
-                is_routed: self.is_routed(),
-                ..column.readable()?.clone()
-            },
-        );
+        let name = &column.name;
+        let value = &Value {
+            is_routed: self.is_routed(),
+            ..column.readable()?.clone()
+        };
         match self
             .grouping
             .filter(|grouping| !grouping.keys.contains(&value.sql))

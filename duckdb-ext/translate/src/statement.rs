@@ -10,7 +10,8 @@ use crate::scope::{Relation, Role, Scope};
 
 /// Translates the SELECT or CREATE VIEW statement of a new scope.
 pub fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
-    let (arena, statement) = (Bump::new(), &with_offsets(scope.statement)?);
+    let arena = Bump::new();
+    let statement = &with_offsets(scope.statement)?;
     let scope = Scope {
         statement,
         ..*scope
@@ -30,7 +31,8 @@ pub fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
 /// Rewrites `LIMIT 3, 90` as `LIMIT 90 OFFSET 3`, because sqlite3-parser 0.17 exchanges the two.
 /// Any other limit must be a single token, or a negative one that no comma follows.
 fn with_offsets(statement: &str) -> Outcome<String> {
-    let (mut scanner, mut tokens) = (Scanner::new(Tokenizer::new()), Vec::new());
+    let mut scanner = Scanner::new(Tokenizer::new());
+    let mut tokens = Vec::new();
     while let Ok((start, Some(_), end)) = scanner.scan(statement.as_bytes()) {
         tokens.push(start..end);
     }

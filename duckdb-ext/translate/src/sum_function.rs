@@ -80,32 +80,29 @@ impl Aggregation {
         if let Some(rowid) = &self.rowid {
             return sql!("{IN_ORDER}(list({RANKED}({rowid}, {x})){})", self.tail);
         }
-        let (term, rounded) = (
-            sql!("{FIXED_POINT}({x})"),
-            if self.is_compensated {
-                COMPENSATED
-            } else {
-                PLAIN
-            },
-        );
+        let term = sql!("{FIXED_POINT}({x})");
+        let rounded = if self.is_compensated {
+            COMPENSATED
+        } else {
+            PLAIN
+        };
         let (all, steps) = self
             .partition
             .as_ref()
             .map_or((&self.tail, 1), |partition| (partition, 2));
-        let (units, count) = (
-            self.call(&"sum".into(), &term),
-            sql!("{steps} * count({x}){all}"),
-        );
+        let units = self.call(&"sum".into(), &term);
+        let count = sql!("{steps} * count({x}){all}");
         let total = sql!(
             "{rounded}(coalesce({units}, 0), bit_or({term}){all}, sum(abs({x})){all}, {count})"
         );
-        match self.is_distinct {
-            true => guard::unless(
+        if self.is_distinct {
+            guard::unless(
                 &sql!("(bit_or({term}){all} & 1) = 1"),
                 "it adds distinct reals that are too small",
                 &total,
-            ),
-            false => total,
+            )
+        } else {
+            total
         }
     }
 }

@@ -47,7 +47,8 @@ pub fn relation_of(
     let first = table.columns.len().saturating_sub(stored.clone().count());
     let affinities =
         std::iter::repeat_n(Affinity::Integer, first).chain(stored.map(|column| column.affinity));
-    let (mut values, mut list) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut list = Vec::new();
     for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
         let declared = declared_value(column, affinity);
         let is_ambiguous = matches!(declared.class, Class::Unknown | Class::Ordered(_))

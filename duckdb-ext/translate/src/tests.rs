@@ -70,17 +70,19 @@ fn routed(sql: &str) -> Outcome<RoutedQuery> {
         .iter()
         .map(|column| ColumnProfile::new(column.column_type))
         .collect();
-    let (integer, real, text) = (&Value::Integer(1), &Value::Real(0.5), &Value::text("a"));
+    let integer = &Value::Integer(1);
+    let real = &Value::Real(0.5);
+    let text = &Value::text("a");
     for row in [
         [integer, integer, real, text, integer, integer],
         [integer, integer, real, text, real, text],
     ] {
-        profiles
-            .iter_mut()
-            .zip(row)
-            .for_each(|(profile, value)| profile.add(value));
+        for (profile, value) in profiles.iter_mut().zip(row) {
+            profile.add(value);
+        }
     }
-    let (parameters, custom_functions) = (vec![Value::text("it's").into()], vec!["upper".into()]);
+    let parameters = vec![Value::text("it's").into()];
+    let custom_functions = vec!["upper".into()];
     let query = Query {
         sql: sql.into(),
         parameters,

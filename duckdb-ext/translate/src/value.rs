@@ -382,7 +382,8 @@ impl Value {
 
     /// Returns the two operands of a comparison.
     fn operands(&self, right: &Value) -> Outcome<(Sql, Sql)> {
-        let (class, collation) = (self.class.union(right.class)?, self.collation_with(right));
+        let class = self.class.union(right.class)?;
+        let collation = self.collation_with(right);
         Ok((
             self.collated(class, collation)?,
             right.collated(class, collation)?,
@@ -406,9 +407,10 @@ impl Value {
 
     /// Returns a comparison with one of DuckDB's operators.
     pub fn compare(&self, sign: &'static str, right: &Value) -> Outcome<Sql> {
-        let (left, right) = (self.with_affinity_of(right)?, right.with_affinity_of(self)?);
+        let left = self.with_affinity_of(right)?;
+        let right = right.with_affinity_of(self)?;
         let may_become_number = |text: &Value, other: &Value| {
-            (text.class == Class::Text || text.class == Class::Json && !other.class.is_number())
+            (text.class == Class::Text || (text.class == Class::Json && !other.class.is_number()))
                 && text.constant.is_none()
                 && !text.has_numeric_affinity()
                 && other.has_numeric_affinity()
@@ -436,11 +438,10 @@ impl Value {
             (Class::Instant, None | Some(Collation::Binary)) => TimeFormat::MICROSECONDS,
             _ => return None,
         };
-        let (time, constant) = (&self.sql, right.constant_text()?);
-        let (start, end) = (
-            || format.earliest(|text| text >= constant),
-            || format.earliest(|text| text > constant),
-        );
+        let time = &self.sql;
+        let constant = right.constant_text()?;
+        let start = || format.earliest(|text| text >= constant);
+        let end = || format.earliest(|text| text > constant);
         let range = match sign {
             "<" | ">=" => sql!("{time} {sign} {}", start()),
             "<=" => sql!("{time} < {}", end()),

@@ -45,18 +45,18 @@ pub fn translate(
             _ => sql!("{} AS {}", column.value.sql, ident(&column.name)),
         });
     let query = sql!("SELECT {} FROM {}", list.joined(", "), relation.sql);
-    match is_portable && runtime::is_called_by(&query) {
-        true => {
-            Err("it needs functions of the extension, which the readers of a lake may lack".into())
-        }
-        false => Ok(query),
+    if is_portable && runtime::is_called_by(&query) {
+        Err("it needs functions of the extension, which the readers of a lake may lack".into())
+    } else {
+        Ok(query)
     }
 }
 
 /// Returns a query that has the columns of a view, and fails with `message` when it runs.
 pub fn placeholder(statement: &str, schema: &Schema, message: &str) -> Sql {
     let mut search = ColumnSearch { schema, queries: 0 };
-    let (mut columns, mut names) = (search.of_view(statement), Names::default());
+    let mut columns = search.of_view(statement);
+    let mut names = Names::default();
     columns.push(PLACEHOLDER_COLUMN.into());
     let error = sql!("error({})", literal(message));
     let list = columns

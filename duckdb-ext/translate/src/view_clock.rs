@@ -23,16 +23,12 @@ pub fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
         );
         return Some(within_years(&sql!("({time} + to_days({days}))")));
     }
-    let (count, unit) = (
-        i64::from(count.parse::<i32>().ok()?),
-        unit.strip_suffix('s').unwrap_or(unit),
-    );
+    let count = i64::from(count.parse::<i32>().ok()?);
+    let unit = unit.strip_suffix('s').unwrap_or(unit);
     if let "month" | "year" = unit {
         // SQLite carries the days that a shorter month lacks into the next one.
-        let (months, days) = (
-            if unit == "year" { 12 * count } else { count },
-            sql!("to_days(CAST(day({time}) - 1 AS INTEGER))"),
-        );
+        let months = if unit == "year" { 12 * count } else { count };
+        let days = sql!("to_days(CAST(day({time}) - 1 AS INTEGER))");
         return Some(within_years(&sql!(
             "({time} - {days} + to_months({months}) + {days})"
         )));

@@ -69,7 +69,8 @@ impl Fixture {
                 }
             });
         let functions = &Functions::query(self)?;
-        let (parser, target) = (&Parser::new(self)?, &target(false));
+        let parser = &Parser::new(self)?;
+        let target = &target(false);
         let planner = Planner {
             executor: self,
             parser,

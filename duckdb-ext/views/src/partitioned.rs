@@ -32,9 +32,9 @@ pub fn partitioned(
         ));
     }
     let mut columns = plan.definition.columns.clone();
-    columns.iter_mut().for_each(|column| {
+    for column in columns.iter_mut() {
         column.data_type = stored_type(planner.target, &column.data_type).clone()
-    });
+    }
     let typed: Vec<(&str, Sql)> = columns
         .iter()
         .map(|column| (column.name.as_str(), column.data_type.clone()))

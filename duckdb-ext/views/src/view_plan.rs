@@ -90,11 +90,11 @@ impl ViewPlan {
             || has_collation(&statement)
             || calls(&statement).any(is_macro);
         let replaces_all = is_ordered
-            || may_collate
+            || (may_collate
                 && whole
                     .columns
                     .iter()
-                    .any(|column| column.data_type.contains("VARCHAR"));
+                    .any(|column| column.data_type.contains("VARCHAR")));
         let single = |plan| ViewPlan {
             definition: Arc::new(plan),
             graph: None,

@@ -98,16 +98,17 @@ fn valid() -> Vec<u8> {
     };
     let row = |n: i64, text: &str| {
         let mut out = Vec::new();
-        [Value::Integer(n), Value::text(text), Value::Real(0.5)]
-            .iter()
-            .for_each(|value| push_value(&mut out, value));
+        for value in [Value::Integer(n), Value::text(text), Value::Real(0.5)].iter() {
+            push_value(&mut out, value);
+        }
         out
     };
     let mut writer = Writer::new();
     writer.table(&table);
     writer.whole_row(Op::Insert, &row(1, "inserted"));
     writer.whole_row(Op::Delete, &row(2, "deleted"));
-    let (old, new) = (row(3, "old"), row(3, "new"));
+    let old = row(3, "old");
+    let new = row(3, "new");
     let parsed = |row| Record::parse(row, 3).expect("a row that was just written");
     assert!(
         writer.update(&table, parsed(&old), parsed(&new)),

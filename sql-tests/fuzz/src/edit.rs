@@ -26,7 +26,8 @@ impl Input<'_> {
         let mut touched = Vec::new();
         while !self.0.is_empty() {
             let kind = self.byte() % 8;
-            let (offset, length) = (self.below(bytes.len()), usize::from(self.byte()) % 32 + 1);
+            let offset = self.below(bytes.len());
+            let length = usize::from(self.byte()) % 32 + 1;
             match kind {
                 0 => bytes.truncate(offset),
                 1 => bytes.extend(std::iter::repeat_n(0, length)),

@@ -37,7 +37,8 @@ impl PageSource for Pages {
 pub fn database(data: &[u8]) {
     let mut bytes = VALID.to_vec();
     let touched = Input(data).apply(&mut bytes);
-    let (valid, edited) = (Pages(VALID.to_vec()), Pages(bytes));
+    let valid = Pages(VALID.to_vec());
+    let edited = Pages(bytes);
     read(&edited);
     let mut dirty: Vec<PageNo> = touched
         .iter()

@@ -34,7 +34,8 @@ fn input(seed: u64) -> Vec<u8> {
 }
 
 fn try_many(name: &str, inputs: u64, target: impl Fn(&[u8])) {
-    let (first, inputs) = (number("MANIAC_SEED", 1), number("MANIAC_INPUTS", inputs));
+    let first = number("MANIAC_SEED", 1);
+    let inputs = number("MANIAC_INPUTS", inputs);
     println!("{name}: MANIAC_SEED={first} MANIAC_INPUTS={inputs}");
     for seed in first..first + inputs {
         let input = input(seed);

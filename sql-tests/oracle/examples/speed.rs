@@ -82,7 +82,8 @@ fn main() {
     println!("insert of {count} rows: {:?}", start.elapsed());
 
     let full = FilePages::read(&path);
-    let (sql, ours) = (median(|| select(&db)), median(|| decode(&full)));
+    let sql = median(|| select(&db));
+    let ours = median(|| decode(&full));
     println!(
         "read: SELECT * {sql:?}, from pages {ours:?}, {:.1}x",
         sql.as_secs_f64() / ours.as_secs_f64()

@@ -305,7 +305,8 @@ impl History {
                 .expect("a table of the older snapshot");
             !table.key.is_empty() || !many
         };
-        let (mut ours, mut theirs) = (session_entries(&captured.changeset), entries(recorded));
+        let mut ours = session_entries(&captured.changeset);
+        let mut theirs = entries(recorded);
         ours.retain(keyed);
         theirs.retain(keyed);
         assert!(
@@ -379,8 +380,8 @@ impl History {
         .concat();
         // A table's later pieces repeat its header.
         let is_same = listed == captured.changeset
-            || listed.len() >= RowList::PIECE_BYTES
-                && entries(&listed) == entries(&captured.changeset);
+            || (listed.len() >= RowList::PIECE_BYTES
+                && entries(&listed) == entries(&captured.changeset));
         assert!(
             schema == captured.schema && is_same,
             "the row list differs\n{}",
@@ -442,13 +443,11 @@ impl History {
         self.joined.push(captured.changeset.clone());
         if self.joined.len() == 4 {
             let mut group = Group::new();
-            self.joined
-                .iter()
-                .for_each(|changeset| group.add(changeset).unwrap());
-            let (ours, theirs) = (
-                entries(&group.finish()),
-                entries(&session::concat(&self.joined)),
-            );
+            for changeset in self.joined.iter() {
+                group.add(changeset).unwrap();
+            }
+            let ours = entries(&group.finish());
+            let theirs = entries(&session::concat(&self.joined));
             assert!(
                 ours == theirs,
                 "joined otherwise:\n{}",
@@ -524,7 +523,8 @@ type Keyed = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Rows by their key, and those whose declared key holds NULL by their rowid.
 fn split(table: &TableDump, key: &[u8]) -> (Keyed, Keyed) {
-    let (mut keyed, mut null) = (Keyed::new(), Keyed::new());
+    let mut keyed = Keyed::new();
+    let mut null = Keyed::new();
     for (rowid, values) in &table.rows {
         let record: Vec<u8> = values.concat();
         let with_rowid = || {

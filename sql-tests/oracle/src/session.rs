@@ -131,7 +131,8 @@ fn check(code: c_int) {
 
 /// Runs a function of SQLite that allocates its result.
 unsafe fn collect(call: impl FnOnce(*mut c_int, *mut *mut c_void) -> c_int) -> Vec<u8> {
-    let (mut len, mut out) = (0, ptr::null_mut());
+    let mut len = 0;
+    let mut out = ptr::null_mut();
     check(call(&mut len, &mut out));
     let bytes = if out.is_null() {
         Vec::new()
@@ -207,7 +208,10 @@ struct Handler {
 /// # Safety
 /// `change` is the iterator that a conflict handler was given, at such a change.
 unsafe fn identity(change: *mut c_void) -> Vec<Vec<u8>> {
-    let (mut table, mut columns, mut op, mut indirect) = (std::ptr::null(), 0, 0, 0);
+    let mut table = std::ptr::null();
+    let mut columns = 0;
+    let mut op = 0;
+    let mut indirect = 0;
     // SAFETY: by the caller's word. Values are read from copies, so that they keep their types.
     unsafe {
         check(sqlite3changeset_op(
@@ -223,14 +227,10 @@ unsafe fn identity(change: *mut c_void) -> Vec<Vec<u8>> {
             if value.is_null() {
                 return Vec::new();
             }
-            let (kind, copy) = (
-                ffi::sqlite3_value_type(value) as u8,
-                ffi::sqlite3_value_dup(value),
-            );
-            let (bytes, length) = (
-                ffi::sqlite3_value_blob(copy).cast::<u8>(),
-                ffi::sqlite3_value_bytes(copy),
-            );
+            let kind = ffi::sqlite3_value_type(value) as u8;
+            let copy = ffi::sqlite3_value_dup(value);
+            let bytes = ffi::sqlite3_value_blob(copy).cast::<u8>();
+            let length = ffi::sqlite3_value_bytes(copy);
             let reported = [kind]
                 .into_iter()
                 .chain((0..length as usize).map(|at| *bytes.add(at)))

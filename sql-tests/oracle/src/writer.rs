@@ -40,9 +40,10 @@ impl HintedWriter {
             .tracker
             .capture(old, new, dirty, &mut self.hints)
             .unwrap();
-        match self.rng.chance(50) {
-            true => self.tracker.advance(captured.update),
-            false => self.tracker.catch_up(old, new, dirty).unwrap(),
+        if self.rng.chance(50) {
+            self.tracker.advance(captured.update)
+        } else {
+            self.tracker.catch_up(old, new, dirty).unwrap()
         }
         assert!(
             self.tracker.agrees_with(new).unwrap(),

@@ -50,7 +50,9 @@ fn change(rng: &mut Rng, db: &Connection) {
         n => (n - 4).to_string(),
     };
     let table = rng.pick(&["a", "b", "c", "d", "e"]);
-    let (u, v, w) = (value(rng), value(rng), value(rng));
+    let u = value(rng);
+    let v = value(rng);
+    let w = value(rng);
     let at = if table == "d" { "_rowid_" } else { "k" };
     let or = rng.pick(&["IGNORE", "IGNORE", "REPLACE"]);
     let sql = match rng.below(7) {
@@ -94,10 +96,8 @@ struct Counts {
 
 fn run(seed: u64, counts: &mut Counts) {
     let directory = tempfile::tempdir().unwrap();
-    let (source, target) = (
-        directory.path().join("source.db"),
-        directory.path().join("target.db"),
-    );
+    let source = directory.path().join("source.db");
+    let target = directory.path().join("target.db");
     let mut rng = Rng::new(seed);
     let db = open(&source);
     db.execute_batch(SCHEMA).unwrap();
@@ -184,10 +184,8 @@ fn sqlite_and_maniac_apply_changesets_alike() {
             .ok()
             .map(|value| value.parse::<u64>().expect("a number"))
     };
-    let (first, cases) = (
-        number("MANIAC_SEED").unwrap_or(1),
-        number("MANIAC_CASES").unwrap_or(200),
-    );
+    let first = number("MANIAC_SEED").unwrap_or(1);
+    let cases = number("MANIAC_CASES").unwrap_or(200);
     println!("apply: MANIAC_SEED={first} MANIAC_CASES={cases}");
     load();
     let mut counts = Counts::default();
@@ -235,12 +233,12 @@ fn old_values_are_compared_as_sqlite_compares_them() {
             directory.path().display()
         ))
         .unwrap();
-        [&source, &stock, &ours]
-            .iter()
-            .for_each(|db| db.execute_batch(schema).unwrap());
-        [&stock, &ours]
-            .iter()
-            .for_each(|db| db.execute_batch(meanwhile).unwrap());
+        for db in [&source, &stock, &ours].iter() {
+            db.execute_batch(schema).unwrap();
+        }
+        for db in [&stock, &ours].iter() {
+            db.execute_batch(meanwhile).unwrap();
+        }
         let session = Session::start(&source);
         source.execute_batch(recorded).unwrap();
         let changeset = session.changeset();

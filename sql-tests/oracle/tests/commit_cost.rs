@@ -49,9 +49,11 @@ fn reads(sql: &str, other_rows: u32, has_hints: bool) -> usize {
         series(other_rows)
     ));
     case.advance(filled);
-    let (before, count) = (case.pages.clone(), AtomicUsize::new(0));
+    let before = case.pages.clone();
+    let count = AtomicUsize::new(0);
     let expected = case.run(sql).changeset;
-    let (old, new) = (Counting(&before, &count), Counting(&case.pages, &count));
+    let old = Counting(&before, &count);
+    let new = Counting(&case.pages, &count);
     let (captured, references) = CommitTracker::new(&old)
         .unwrap()
         .capture(&old, &new, &case.dirty, &mut hints)

@@ -141,7 +141,8 @@ fn corruption_causes_no_panic_or_hang() {
     let number = |name, default: u64| {
         std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
     };
-    let (first, cases) = (number("MANIAC_SEED", 0), number("MANIAC_CASES", 300));
+    let first = number("MANIAC_SEED", 0);
+    let cases = number("MANIAC_CASES", 300);
     for pragma in [
         "",
         "PRAGMA auto_vacuum = FULL;",
@@ -176,7 +177,9 @@ fn corruption_causes_no_panic_or_hang() {
                 .iter()
                 .all(|reported| *reported == (captured.schema.clone(), captured.changeset.clone()))
         );
-        let (mut errors, mut results, mut most) = (0, 0, 0);
+        let mut errors = 0;
+        let mut results = 0;
+        let mut most = 0;
         for seed in first..first + cases {
             let mut rng = Rng::new(seed);
             let mut corrupted = Corrupted::of(&case.pages);

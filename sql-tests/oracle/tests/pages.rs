@@ -130,7 +130,8 @@ fn a_small_change_reads_few_pages() {
     );
     let before = case.pages.clone();
     case.run("UPDATE t SET b = 'other' WHERE a = 50000");
-    let (old, new) = (Counting::new(&before), Counting::new(&case.pages));
+    let old = Counting::new(&before);
+    let new = Counting::new(&case.pages);
     let captured = case.tracker.capture(&old, &new, &case.dirty).unwrap();
     assert_eq!(counts(&captured.changeset), [("t", 0, 1, 0)]);
     let reads = old.reads() + new.reads();
@@ -153,7 +154,8 @@ fn a_change_of_the_schema_reads_few_pages() {
     ] {
         let before = case.pages.clone();
         let captured = case.run(sql);
-        let (old, new) = (Counting::new(&before), Counting::new(&case.pages));
+        let old = Counting::new(&before);
+        let new = Counting::new(&case.pages);
         case.tracker.capture(&old, &new, &case.dirty).unwrap();
         let reads = old.reads() + new.reads();
         assert!(reads < 50, "{sql}: {reads} reads");

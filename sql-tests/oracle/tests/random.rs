@@ -17,7 +17,9 @@ fn run(seed: u64, steps: u64) -> [usize; 3] {
     let directory = tempfile::tempdir().unwrap();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut history = History::new(seed, directory.path());
-        (0..steps).for_each(|_| history.step());
+        for _ in 0..steps {
+            history.step();
+        }
         [history.changes, history.spans.0, history.spans.1]
     }));
     outcome.unwrap_or_else(|_| {

@@ -231,10 +231,8 @@ impl ShownTable {
 pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Result<usize, String> {
     let names = |names: Vec<&String>| format!("{names:?}");
     if source.keys().ne(shown.tables.keys()) {
-        let (has, shows) = (
-            names(source.keys().collect()),
-            names(shown.tables.keys().collect()),
-        );
+        let has = names(source.keys().collect());
+        let shows = names(shown.tables.keys().collect());
         return Err(format!("SQLite has the tables {has}, the mirror {shows}"));
     }
     let mut compared = 0;
@@ -374,12 +372,12 @@ fn compare_rows(mut expected: Vec<Vec<String>>, mut shown: Vec<Vec<String>>) -> 
         return Ok(());
     }
     let mut balance: BTreeMap<&Vec<String>, i64> = BTreeMap::new();
-    expected
-        .iter()
-        .for_each(|row| *balance.entry(row).or_default() += 1);
-    shown
-        .iter()
-        .for_each(|row| *balance.entry(row).or_default() -= 1);
+    for row in expected.iter() {
+        *balance.entry(row).or_default() += 1;
+    }
+    for row in shown.iter() {
+        *balance.entry(row).or_default() -= 1;
+    }
     let side = |sign: i64| -> String {
         let rows = balance.iter().filter(|(_, count)| count.signum() == sign);
         rows.take(5)
@@ -410,18 +408,17 @@ fn is_name_of(mirror: &str, source: &str) -> bool {
         .get(source.len()..)
         .and_then(|rest| rest.strip_prefix('_'))
         .unwrap_or_default();
-    let name = match is_taken
-        && !number.is_empty()
-        && number.bytes().all(|digit| digit.is_ascii_digit())
-    {
-        true => &mirror[..source.len()],
-        false => mirror,
-    };
+    let name =
+        if is_taken && !number.is_empty() && number.bytes().all(|digit| digit.is_ascii_digit()) {
+            &mirror[..source.len()]
+        } else {
+            mirror
+        };
     name.eq_ignore_ascii_case(source)
-        || lower.starts_with("_ducklake_")
+        || (lower.starts_with("_ducklake_")
             && lower
                 .strip_prefix('_')
-                .is_some_and(|rest| rest.eq_ignore_ascii_case(mirror))
+                .is_some_and(|rest| rest.eq_ignore_ascii_case(mirror)))
 }
 
 /// Text and blobs for a message: one line, and never like NULL. Long ones are identified by their

@@ -9,9 +9,12 @@ pub fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> Stri
     let strict = dice.chance(12);
     let form = dice.below(8);
     let without_rowid = form >= 4 && dice.chance(35);
-    let declared = |dice: &mut Dice| match strict {
-        true => *dice.pick(&["INT", "INTEGER", "REAL", "TEXT", "BLOB", "ANY"]),
-        false => mismatches.declared(dice),
+    let declared = |dice: &mut Dice| {
+        if strict {
+            *dice.pick(&["INT", "INTEGER", "REAL", "TEXT", "BLOB", "ANY"])
+        } else {
+            mismatches.declared(dice)
+        }
     };
     let mut names: Vec<String> = Vec::new();
     let mut fresh = |dice: &mut Dice| {
@@ -23,7 +26,8 @@ pub fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> Stri
     let mut columns = Vec::new();
     let mut first = None;
     for _ in 0..1 + dice.below(5) {
-        let (name, declared) = (fresh(dice), declared(dice));
+        let name = fresh(dice);
+        let declared = declared(dice);
         first.get_or_insert_with(|| name.clone());
         let default = default(dice, mirror_type(declared), mismatches);
         let unique = if dice.chance(5) { " UNIQUE" } else { "" };

@@ -173,7 +173,8 @@ impl Mapping {
                 None => column.name == *name,
             })
         };
-        column.in_key || (self.columns.is_empty() || is_in(&self.columns)) && !is_in(&self.exclude)
+        column.in_key
+            || ((self.columns.is_empty() || is_in(&self.columns)) && !is_in(&self.exclude))
     }
 
     /// What the table is called in the mirror.

@@ -74,7 +74,8 @@ pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
             return Err(Failure::Usage(format!("no column of a table: {row:?}")));
         };
         if shapes.last().is_none_or(|shape| shape.name != *table) {
-            let (without_rowid, strict) = (number(without_rowid) == 1, number(strict) == 1);
+            let without_rowid = number(without_rowid) == 1;
+            let strict = number(strict) == 1;
             shapes.push(Shape {
                 name: table.clone(),
                 without_rowid,
@@ -85,7 +86,8 @@ pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
         let key = usize::try_from(number(key))
             .ok()
             .filter(|position| *position > 0);
-        let (generated, is_virtual) = (number(hidden) >= 2, number(hidden) == 2);
+        let generated = number(hidden) >= 2;
+        let is_virtual = number(hidden) == 2;
         if let Some(shape) = shapes.last_mut() {
             shape.columns.push(Column {
                 name: name.clone(),

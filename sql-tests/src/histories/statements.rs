@@ -205,10 +205,8 @@ impl Historian {
                 );
             }
             8 => {
-                let (one, two) = (
-                    quote(&column.name),
-                    quote(&self.dice.pick(&shape.columns).name.clone()),
-                );
+                let one = quote(&column.name);
+                let two = quote(&self.dice.pick(&shape.columns).name.clone());
                 let rename = |from: &str, to: &str| {
                     format!("ALTER TABLE {table} RENAME COLUMN {from} TO {to}")
                 };
@@ -253,9 +251,9 @@ impl Historian {
                 };
                 statements.push(format!("DROP TABLE {table}"));
                 statements.push(format!("ALTER TABLE {to} RENAME TO {table}"));
-                statements
-                    .iter()
-                    .for_each(|sql| drop(self.run(session, log, sql)));
+                for sql in statements.iter() {
+                    drop(self.run(session, log, sql));
+                }
             }
             _ => {
                 let name = format!("made_{}", self.dice.below(1000));
@@ -361,8 +359,10 @@ impl Historian {
     /// Thousands of rows, unless the table has many already; some of them with a value of their
     /// own.
     fn insert_many(&mut self, shape: &Shape) -> String {
-        let (table, from) = (quote(&shape.name), self.dice.below(3) * 5000);
-        let (rows, most) = (10_000 + self.dice.below(4000), 12_000);
+        let table = quote(&shape.name);
+        let from = self.dice.below(3) * 5000;
+        let rows = 10_000 + self.dice.below(4000);
+        let most = 12_000;
         let mut names = Vec::new();
         let mut values = Vec::new();
         for column in shape.columns.iter().filter(|column| !column.generated) {

@@ -496,7 +496,8 @@ impl Cell {
             .strip_prefix("DECIMAL(")?
             .strip_suffix(')')?
             .split_once(',')?;
-        let (width, scale): (usize, usize) = (width.parse().ok()?, scale.parse().ok()?);
+        let width: usize = width.parse().ok()?;
+        let scale: usize = scale.parse().ok()?;
         let text = match self {
             Cell::Integer(number) => number.to_string(),
             Cell::Real(number) if number.is_finite() => shown_decimal(*number),

@@ -20,9 +20,10 @@ pub fn composed(
     } else {
         Default::default()
     };
-    let (with, name) = match dice.chance(50) && !inner.is_empty() {
-        true => (format!("WITH w{depth} AS ({inner}) "), format!("w{depth}")),
-        false => (String::new(), format!("({inner})")),
+    let (with, name) = if dice.chance(50) && !inner.is_empty() {
+        (format!("WITH w{depth} AS ({inner}) "), format!("w{depth}"))
+    } else {
+        (String::new(), format!("({inner})"))
     };
     // The inner query is half of what the outer one can read.
     let copies = if inner.is_empty() { 0 } else { relations.len() };
@@ -67,7 +68,8 @@ impl Query<'_> {
             ),
             3 => (self.list("a", 2, &mut Query::window), String::new()),
             4 => {
-                let (partition, order) = (self.partition(), self.column(&|_| true).0);
+                let partition = self.partition();
+                let order = self.column(&|_| true).0;
                 (
                     self.keys("a", 1),
                     format!("QUALIFY rank() OVER ({partition} ORDER BY {order} DESC) <= 2"),
@@ -134,10 +136,8 @@ impl Query<'_> {
     }
 
     fn limit(&mut self) -> String {
-        let (direction, count) = (
-            self.dice.pick(&["ASC", "DESC NULLS FIRST"]),
-            self.dice.below(6),
-        );
+        let direction = self.dice.pick(&["ASC", "DESC NULLS FIRST"]);
+        let count = self.dice.below(6);
         format!(
             "ORDER BY ALL {direction} LIMIT {count} OFFSET {}",
             self.dice.pick(&[0, 0, 2])
@@ -150,11 +150,9 @@ impl Query<'_> {
 
     /// A window function that gives rows which tie the same value.
     fn window(&mut self) -> (String, Fill) {
-        let (partition, (order, _), (exact, fill)) = (
-            self.partition(),
-            self.column(&|_| true),
-            self.column(&Fill::is_exact),
-        );
+        let partition = self.partition();
+        let (order, _) = self.column(&|_| true);
+        let (exact, fill) = self.column(&Fill::is_exact);
         let (call, fill) = match self.dice.below(3) {
             0 => ("dense_rank()".to_string(), Fill::Number),
             1 => ("count(*)".to_string(), Fill::Number),
@@ -165,7 +163,8 @@ impl Query<'_> {
 
     /// Returns the FROM and WHERE of a subquery, and what `item` makes of its table.
     fn subquery<T>(&mut self, level: u64, item: impl FnOnce(&mut Self) -> T) -> (String, T) {
-        let (relation, alias) = (self.dice.pick(self.relations), format!("s{level}"));
+        let relation = self.dice.pick(self.relations);
+        let alias = format!("s{level}");
         let mut conditions = vec!["true".to_string()];
         for operators in [["=", "=", "IS NOT DISTINCT FROM"], ["=", "<>", "<"]]
             .into_iter()

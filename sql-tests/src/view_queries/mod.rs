@@ -237,7 +237,7 @@ fn union(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Vec<(S
                     return "NULL".to_string();
                 };
                 // Numbers of several types become texts or floating-point numbers.
-                *fill = if *fill == other || !other.is_number() && other != Fill::Code {
+                *fill = if *fill == other || (!other.is_number() && other != Fill::Code) {
                     *fill
                 } else {
                     Fill::Fraction
@@ -273,7 +273,8 @@ impl Query<'_> {
         self.tables.push(("t0".to_string(), first));
         let mut from = format!("FROM {} AS t0", first.name);
         for number in 1..=self.dice.below(joins + 1) {
-            let (relation, alias) = (self.dice.pick(self.relations), format!("t{number}"));
+            let relation = self.dice.pick(self.relations);
+            let alias = format!("t{number}");
             let (own, fill) = self.dice.pick(&relation.columns).clone();
             let Some((known, _)) = self.find(&|other| fill.meets(other)) else {
                 continue;

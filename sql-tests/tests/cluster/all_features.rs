@@ -20,7 +20,9 @@ const DIGEST: &str = "SELECT hex(sha3_query('SELECT name, sql FROM sqlite_schema
 type Expected = BTreeMap<String, String>;
 
 fn change(dice: &mut Dice, step: u64) -> String {
-    let (first, count, length) = (dice.below(2000), dice.below(300), dice.below(3000));
+    let first = dice.below(2000);
+    let count = dice.below(300);
+    let length = dice.below(3000);
     let change = match dice.below(8) {
  0 => format!("ALTER TABLE t ADD c{step} DEFAULT {step}"),
  1 => format!("CREATE INDEX i{step} ON t(substr(x, 1, 9))"),
@@ -62,7 +64,8 @@ fn model(directory: &Path, branch: &str, sql: &str) -> String {
 
 #[test]
 fn every_copy_has_every_branch_and_tag() {
-    let (mut dice, bucket) = (Dice::new("all_features", 1), Bucket::new("all-features"));
+    let mut dice = Dice::new("all_features", 1);
+    let bucket = Bucket::new("all-features");
     let home = bucket.home();
     std::fs::write(home.join("key"), "5a".repeat(32)).unwrap();
     let mut nodes: Vec<Node> = (1..=3)
@@ -72,21 +75,18 @@ fn every_copy_has_every_branch_and_tag() {
     unite(&mut nodes, "");
     nodes[0].text(&bucket.connect());
     let mut expected = Expected::from([("&branch=main".into(), model(home, "main", SCHEMA))]);
-    let (mut branches, mut copies) = (vec!["main".to_string()], Vec::new());
+    let mut branches = vec!["main".to_string()];
+    let mut copies = Vec::new();
     for step in 0..number("MANIAC_STEPS", 20) {
-        let (index, branch, action) = (
-            dice.below(3) as usize,
-            dice.pick(&branches).clone(),
-            dice.below(12),
-        );
+        let index = dice.below(3) as usize;
+        let branch = dice.pick(&branches).clone();
+        let action = dice.below(12);
         println!(
             "step {step}: action {action} on node {} and branch {branch}",
             index + 1
         );
-        let (run, selector) = (
-            |sql: &str| retry(&bucket, &nodes[index], &branch, sql),
-            format!("&branch={branch}"),
-        );
+        let run = |sql: &str| retry(&bucket, &nodes[index], &branch, sql);
+        let selector = format!("&branch={branch}");
         match action {
             0 => {
                 run(&format!(
@@ -118,7 +118,9 @@ fn every_copy_has_every_branch_and_tag() {
                 let sql = change(&mut dice, step);
                 let [writer, victim] = nodes.get_disjoint_mut([index, (index + 1) % 3]).unwrap();
                 std::thread::scope(|scope| {
-                    let (bucket, branch, sql) = (&bucket, &branch, &sql);
+                    let bucket = &bucket;
+                    let branch = &branch;
+                    let sql = &sql;
                     scope.spawn(move || retry(bucket, writer, branch, sql));
                     if action < 7 {
                         victim.session.send("SELECT maniac_gc()").unwrap();

@@ -172,10 +172,8 @@ fn a_spare_follower_replaces_a_frozen_one() {
 
 #[test]
 fn a_large_transaction_commits_from_any_node() {
-    let (directory, megabytes) = (
-        tempfile::tempdir().unwrap(),
-        maniac_sql_tests::dice::number("MANIAC_MEGABYTES", 80),
-    );
+    let directory = tempfile::tempdir().unwrap();
+    let megabytes = maniac_sql_tests::dice::number("MANIAC_MEGABYTES", 80);
     let mut nodes = cluster_of(3, directory.path(), "CREATE TABLE large(x)", "");
     for node in &mut nodes[..2] {
         node.text(&format!("PRAGMA busy_timeout = 200000; INSERT INTO large SELECT randomblob(1000000) FROM generate_series(1, {megabytes})"));
@@ -190,7 +188,8 @@ fn a_large_transaction_commits_from_any_node() {
 #[test]
 fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     std::fs::create_dir(directory.join("small")).unwrap();
     let program = directory.join("sqlite3-on-a-small-disk");
     let script = format!(

@@ -54,7 +54,8 @@ fn equal(node: &mut Node, duckdb: &mut Session) {
 #[test]
 fn a_mirror_has_every_commit_once_whichever_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let (mut nodes, location) = nodes(&tools, directory);
     nodes[0].insert(0);
     let mut duckdb = mirror(&tools, directory, "one.db", &location);
@@ -99,7 +100,8 @@ fn a_mirror_has_every_commit_once_whichever_process_is_killed() {
 #[test]
 fn a_mirror_leaves_a_node_that_was_taken_out() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let (mut nodes, _) = nodes(&tools, directory);
     let gone = (leader(&mut nodes) + 1) % 3;
     let stays = (gone + 1) % 3;
@@ -133,7 +135,8 @@ fn memory(node: &Node) -> u64 {
 #[test]
 fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut node = Node::new(&tools, directory, 1);
     node.text(
         "CREATE TABLE t(k INTEGER PRIMARY KEY, x BLOB); CREATE TABLE notes(n INTEGER); INSERT INTO t VALUES (0, NULL)",
@@ -180,7 +183,8 @@ fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() 
 #[test]
 fn invalid_replica_requests_are_reported() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
     let mut refused = |location: &str, schema: &str, reason: &str| {
         let error = duckdb
@@ -239,7 +243,8 @@ fn invalid_replica_requests_are_reported() {
 #[test]
 fn smoke_an_encrypted_cluster_is_followed_with_its_key() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     for (name, byte) in [("right.key", 7), ("wrong.key", 8)] {
         std::fs::write(directory.join(name), [byte; 32]).unwrap();
     }
@@ -301,7 +306,8 @@ fn smoke_an_encrypted_cluster_is_followed_with_its_key() {
 #[test]
 fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     certificates(directory);
     fn files<'a>(name: &'a str, authority: &'a str) -> [(&'static str, &'a str, &'static str); 3] {
         [
@@ -375,20 +381,25 @@ fn alone(tools: &Tools, directory: &std::path::Path) -> Node {
     let mut node = Node::new(tools, directory, 1);
     node.text(TABLES);
     node.start(None);
-    (0..5).for_each(|key| node.insert(key));
+    for key in 0..5 {
+        node.insert(key);
+    }
     node
 }
 
 #[test]
 fn a_cluster_from_a_backup_is_not_taken_for_its_original() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut original = alone(&tools, directory);
     original.text("SELECT maniac_backup('backup.maniac')");
     let mut twin = Node::new(&tools, directory, 2);
     twin.session.open("file:backup.maniac?vfs=maniac").unwrap();
     twin.start(None);
-    (10..20).for_each(|key| original.insert(key));
+    for key in 10..20 {
+        original.insert(key);
+    }
     twin.insert(100);
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&original));
     duckdb
@@ -407,7 +418,8 @@ fn a_cluster_from_a_backup_is_not_taken_for_its_original() {
 #[test]
 fn a_copy_gets_a_branch_of_a_version_from_before_its_beginning() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut node = alone(&tools, directory);
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&node));
     node.text("SELECT maniac_branch_create('old', 'main', maniac_head() - 2)");
@@ -427,7 +439,8 @@ fn a_copy_gets_a_branch_of_a_version_from_before_its_beginning() {
 #[test]
 fn a_mirror_begins_before_the_first_table() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut node = Node::new(&tools, directory, 1);
     node.start(None);
     node.text("SELECT maniac_branch_create('dev')");
@@ -445,7 +458,8 @@ fn a_mirror_begins_before_the_first_table() {
 #[test]
 fn a_wait_ends_while_the_writer_of_the_copy_is_frozen() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut node = alone(&tools, directory);
     let first = mirror(&tools, directory, "one.db", &location_of(&node));
     let mut second = mirror(&tools, directory, "two.db", &location_of(&node));
@@ -466,7 +480,8 @@ fn a_wait_ends_while_the_writer_of_the_copy_is_frozen() {
 #[test]
 fn a_copy_continues_with_the_addresses_of_later_calls() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let (mut nodes, _) = nodes(&tools, directory);
     let mut first = mirror(&tools, directory, "one.db", &location_of(&nodes[2]));
     let mut second = mirror(&tools, directory, "two.db", &location_of(&nodes[1]));
@@ -484,7 +499,8 @@ fn a_copy_continues_with_the_addresses_of_later_calls() {
 #[test]
 fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut node = alone(&tools, directory);
     let mut quiet = Node::new(&tools, directory, 2);
     quiet.text(TABLES);
@@ -505,11 +521,11 @@ fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
         "SELECT (state = 'Streaming' AND last_error IS NULL)::INTEGER FROM maniac_status()";
     assert_eq!(number(&mut content, streams).unwrap(), 1);
     kill_process(process, Signal::CONT).unwrap();
-    mirrors
-        .iter_mut()
-        .for_each(|duckdb| duckdb.comes_to(streams));
+    for duckdb in mirrors.iter_mut() {
+        duckdb.comes_to(streams);
+    }
     node.insert(5);
-    mirrors
-        .iter_mut()
-        .for_each(|duckdb| equal(&mut node, duckdb));
+    for duckdb in mirrors.iter_mut() {
+        equal(&mut node, duckdb);
+    }
 }

@@ -130,9 +130,9 @@ fn two_processes_join_with_one_store() {
     for id in 2..12 {
         let mut twins = [id, id].map(|id| Node::new(&Tools::find(), directory.path(), id));
         twins[1].address = twins[0].address.clone();
-        twins
-            .iter_mut()
-            .for_each(|twin| drop(twin.text("SELECT count(*) FROM sqlite_schema")));
+        for twin in twins.iter_mut() {
+            drop(twin.text("SELECT count(*) FROM sqlite_schema"));
+        }
         std::thread::scope(|scope| {
             for twin in &mut twins {
                 let start = scope.spawn(|| twin.try_start(Some(&first.address), STEADY).unwrap());
@@ -146,9 +146,9 @@ fn two_processes_join_with_one_store() {
             "SELECT maniac_cluster_add({id}, '{}', 'learner')",
             twins[0].address
         ));
-        twins
-            .iter_mut()
-            .for_each(|twin| twin.comes_to("SELECT count(*) FROM t"));
+        for twin in twins.iter_mut() {
+            twin.comes_to("SELECT count(*) FROM t");
+        }
     }
 }
 
@@ -158,7 +158,9 @@ fn no_branch_is_made_of_what_a_silent_node_may_have_removed() {
     let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_retain(2)", STEADY);
     nodes[0].insert(0);
     let old = nodes[0].text("SELECT maniac_head()");
-    (1..5).for_each(|key| nodes[0].insert(key));
+    for key in 1..5 {
+        nodes[0].insert(key);
+    }
     nodes[0].comes_to("SELECT lag_versions = 0 FROM maniac_cluster WHERE node = 3");
     nodes[2].session.kill().unwrap();
     nodes[0].refuses(
@@ -190,7 +192,8 @@ fn functions_are_as_fresh_as_reads() {
 fn a_change_of_the_key_is_finished_first() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
-    let (old, new) = ("ab".repeat(32), "cd".repeat(32));
+    let old = "ab".repeat(32);
+    let new = "cd".repeat(32);
     std::fs::write(directory.path().join("old.key"), old).unwrap();
     node.session
         .open("file:sealed.maniac?vfs=maniac&keyfile=old.key")

@@ -10,10 +10,8 @@ use maniac_sql_tests::{Expect, Tools};
 #[test]
 fn nodes_are_restarted_in_turn() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut nodes, mut keys) = (
-        cluster_of(3, directory.path(), "SELECT 1", ""),
-        BTreeSet::new(),
-    );
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+    let mut keys = BTreeSet::new();
     nodes[0].refuses(
         "SELECT maniac_cluster_transfer_leader(99)",
         "node 99 is not a voter",
@@ -44,10 +42,8 @@ fn a_dead_node_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     // No election because the machine stalls, and one soon enough when the leader is killed.
     let settings = r#", "election_timeout": "3 seconds""#;
-    let (mut nodes, mut keys) = (
-        cluster_of(3, directory.path(), "SELECT 1", settings),
-        BTreeSet::new(),
-    );
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", settings);
+    let mut keys = BTreeSet::new();
     nodes[2].session.kill().unwrap();
     std::fs::remove_dir_all(directory.path().join("3.maniac")).unwrap();
     let error = Node::new(&Tools::find(), directory.path(), 3)
@@ -404,10 +400,12 @@ fn a_wrong_clock_does_no_harm() {
         "1"
     );
     // They elect each other, too.
-    nodes
-        .iter_mut()
-        .for_each(|node| node.session.kill().unwrap());
-    nodes[1..].iter_mut().for_each(|node| node.start(None));
+    for node in nodes.iter_mut() {
+        node.session.kill().unwrap();
+    }
+    for node in nodes[1..].iter_mut() {
+        node.start(None);
+    }
     nodes[1].insert(4);
     nodes[2].insert(5);
     nodes[0].start(None);

@@ -43,11 +43,16 @@ fn only_an_explicit_call_founds_a_cluster() {
 #[test]
 fn a_copy_of_a_node_shows_every_commit_or_refuses() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, tools) = (directory.path(), Tools::find());
+    let directory = directory.path();
+    let tools = Tools::find();
     let mut nodes = cluster_of(2, directory, "SELECT 1", STEADY);
-    (0..10).for_each(|key| nodes[0].insert(key));
+    for key in 0..10 {
+        nodes[0].insert(key);
+    }
     shell(directory, "cp 1.maniac/HEAD older");
-    (10..20).for_each(|key| nodes[0].insert(key));
+    for key in 10..20 {
+        nodes[0].insert(key);
+    }
     shell(
         directory,
         "for n in 5 6 7; do cp -r 1.maniac $n.maniac; done; rm 6.maniac/HEAD; cp older 7.maniac/HEAD",
@@ -81,7 +86,9 @@ fn a_cluster_is_recovered_from_one_survivor_with_all_of_its_log() {
         "SELECT 1",
         &format!(r#"{STEADY}, "timeout": "1 second""#),
     );
-    (0..10).for_each(|key| nodes[0].insert(key));
+    for key in 0..10 {
+        nodes[0].insert(key);
+    }
     nodes[0].text("BEGIN IMMEDIATE; INSERT INTO t VALUES (10, 'in doubt')");
     nodes[1].session.kill().unwrap();
     let survivor = &mut nodes[0];

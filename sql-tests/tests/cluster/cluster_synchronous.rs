@@ -10,7 +10,8 @@ const IMPATIENT: &str = r#", "election_timeout": "20 seconds", "timeout": "3 sec
 
 #[test]
 fn a_read_after_a_commit_sees_it() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     nodes[2].text("PRAGMA maniac_read = linearizable");
@@ -28,7 +29,8 @@ fn a_read_after_a_commit_sees_it() {
             } else {
                 (&mut guest, &mut *host)
             };
-            let (key, count) = (keys.len(), (keys.len() + 2).to_string());
+            let key = keys.len();
+            let count = (keys.len() + 2).to_string();
             keys.extend([key, key + 1]);
             writer.text(&format!(
                 "PRAGMA busy_timeout = 60000; PRAGMA synchronous = {level}; \
@@ -65,7 +67,9 @@ fn only_off_commits_without_a_quorum_and_only_briefly() {
         .open("file:1.maniac?vfs=maniac&branch=side")
         .unwrap();
     nodes[0].insert(0);
-    nodes[1..].iter().for_each(|node| node.signal("STOP"));
+    for node in nodes[1..].iter() {
+        node.signal("STOP");
+    }
     side.refuses(
         "PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0)",
         "I/O error",
@@ -83,7 +87,9 @@ fn only_off_commits_without_a_quorum_and_only_briefly() {
         "{}",
         nodes[0].last_error()
     );
-    nodes[1..].iter().for_each(|node| node.signal("CONT"));
+    for node in nodes[1..].iter() {
+        node.signal("CONT");
+    }
     nodes[2].comes_to("SELECT count(*) = 65 FROM t");
 }
 
@@ -98,18 +104,20 @@ fn what_is_lost_with_the_leader_leaves_no_trace() {
     );
     let mut writer = Node::new(&Tools::find(), directory.path(), 1);
     writer.text("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'older' WHERE k = 1; PRAGMA synchronous = OFF");
-    nodes
-        .iter_mut()
-        .for_each(|node| node.comes_to("SELECT count(*) FROM t WHERE x = 'older'"));
-    nodes[1..]
-        .iter_mut()
-        .for_each(|node| node.session.kill().unwrap());
+    for node in nodes.iter_mut() {
+        node.comes_to("SELECT count(*) FROM t WHERE x = 'older'");
+    }
+    for node in nodes[1..].iter_mut() {
+        node.session.kill().unwrap();
+    }
     assert_eq!(
         writer.text("UPDATE t SET x = 'ghost' WHERE k = 1; SELECT group_concat(x) FROM t"),
         "ghost,old"
     );
     nodes[0].signal("STOP");
-    nodes[1..].iter_mut().for_each(|node| node.start(None));
+    for node in nodes[1..].iter_mut() {
+        node.start(None);
+    }
     nodes[1].text("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'new' WHERE k = 2");
     nodes[0].signal("CONT");
     nodes[0].comes_to("SELECT count(*) FROM t WHERE x = 'new'");
@@ -125,9 +133,9 @@ fn a_change_of_the_schema_waits_for_its_majority() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", IMPATIENT);
     nodes[0].insert(0);
-    nodes[1..]
-        .iter_mut()
-        .for_each(|node| node.session.kill().unwrap());
+    for node in nodes[1..].iter_mut() {
+        node.session.kill().unwrap();
+    }
     nodes[0].refuses("PRAGMA synchronous = OFF; CREATE TABLE u(x)", "I/O error");
 }
 
@@ -135,10 +143,8 @@ fn a_change_of_the_schema_waits_for_its_majority() {
 fn nothing_is_lost_when_the_lead_is_handed_over_or_the_leader_leaves() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
-    let (mut writer, mut keys) = (
-        Node::new(&Tools::find(), directory.path(), 2),
-        BTreeSet::new(),
-    );
+    let mut writer = Node::new(&Tools::find(), directory.path(), 2);
+    let mut keys = BTreeSet::new();
     writer.text("PRAGMA busy_timeout = 60000; PRAGMA synchronous = NORMAL");
     under_load(&mut writer, &mut keys, || {
         for change in ["transfer_leader(2)", "transfer_leader(3)", "remove(3)"] {

@@ -25,23 +25,25 @@ fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node)
     );
     let [mut writer, mut next] = [1, 1].map(|id| Node::new(&Tools::find(), directory, id));
     next.text("PRAGMA busy_timeout = 3000; UPDATE t SET x = 'older' WHERE k = 3");
-    nodes
-        .iter_mut()
-        .for_each(|node| node.comes_to("SELECT count(*) FROM t WHERE x = 'older'"));
+    for node in nodes.iter_mut() {
+        node.comes_to("SELECT count(*) FROM t WHERE x = 'older'");
+    }
     writer.text(&format!("BEGIN IMMEDIATE; {change}"));
     next.session
         .send(&format!("BEGIN IMMEDIATE; {read}"))
         .unwrap();
     let_it_wait();
-    nodes[1..]
-        .iter_mut()
-        .for_each(|node| node.session.kill().unwrap());
+    for node in nodes[1..].iter_mut() {
+        node.session.kill().unwrap();
+    }
     writer.session.send("COMMIT").unwrap();
     // It may have been refused its turn.
     drop((next.session.receive(), next.session.run("ROLLBACK")));
     nodes[0].signal("STOP");
     writer.session.kill().unwrap();
-    nodes[1..].iter_mut().for_each(|node| node.start(None));
+    for node in nodes[1..].iter_mut() {
+        node.start(None);
+    }
     nodes[1].text("PRAGMA busy_timeout = 60000");
     (nodes, next)
 }
@@ -87,7 +89,8 @@ fn truncated_pages_are_not_served_from_the_cache() {
 
 #[test]
 fn of_two_first_commits_with_different_page_sizes_one_counts() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (1..=3)
         .map(|id| Node::new(&tools, directory.path(), id))
         .collect();
@@ -105,9 +108,9 @@ fn of_two_first_commits_with_different_page_sizes_one_counts() {
         ));
     }
     nodes[0].signal("STOP");
-    writers
-        .iter_mut()
-        .for_each(|writer| writer.session.send("COMMIT").unwrap());
+    for writer in writers.iter_mut() {
+        writer.session.send("COMMIT").unwrap();
+    }
     let_it_wait();
     nodes[0].signal("CONT");
     let refused = writers
@@ -116,9 +119,9 @@ fn of_two_first_commits_with_different_page_sizes_one_counts() {
     assert!(
         matches!(&refused.collect::<Vec<_>>()[..], [why] if why.contains("pages of this store have"))
     );
-    nodes
-        .iter_mut()
-        .for_each(|node| assert_eq!(node.text("SELECT count(*) FROM maniac_fsck"), "0"));
+    for node in nodes.iter_mut() {
+        assert_eq!(node.text("SELECT count(*) FROM maniac_fsck"), "0");
+    }
 }
 
 #[test]

@@ -144,9 +144,9 @@ fn the_outcome_of_a_commit_can_be_queried() {
             let first = leader(&mut nodes);
             nodes.swap(0, first);
             nodes[0].insert(key);
-            nodes[1..]
-                .iter_mut()
-                .for_each(|node| node.session.kill().unwrap());
+            for node in nodes[1..].iter_mut() {
+                node.session.kill().unwrap();
+            }
             match commit_alone(&mut nodes[0], key + 1) {
                 Some(call) => break (call, key + 1),
                 None => nodes[1..].iter_mut().for_each(|node| node.start(None)),
@@ -187,10 +187,8 @@ fn commits_are_acknowledged_during_garbage_collection() {
         "SELECT maniac_retain(0)",
         r#", "timeout": "60 seconds""#,
     );
-    let (mut guest, ends) = (
-        Node::new(&Tools::find(), directory.path(), 1),
-        AtomicBool::new(false),
-    );
+    let mut guest = Node::new(&Tools::find(), directory.path(), 1);
+    let ends = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !ends.load(Ordering::Acquire) {
@@ -272,7 +270,9 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         nodes.swap(0, if is_leader { first } else { (first + 1) % 3 });
         let mut guest = Node::new(&Tools::find(), directory.path(), nodes[0].id);
         let (alone, others) = nodes.split_first_mut().unwrap();
-        others.iter().for_each(|node| node.signal("STOP"));
+        for node in others.iter() {
+            node.signal("STOP");
+        }
         let mut pause = maniac_sql_tests::cluster::pauses("the node to notice that it is alone");
         while alone
             .session
@@ -298,7 +298,9 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
             scope.spawn(|| alone.text("PRAGMA busy_timeout = 120000; BEGIN IMMEDIATE; ROLLBACK"));
             // Longer than `timeout`.
             sleep(Duration::from_secs(7));
-            others.iter().for_each(|node| node.signal("CONT"));
+            for node in others.iter() {
+                node.signal("CONT");
+            }
         });
         alone.insert(2);
         agree(&mut nodes, &BTreeSet::from([2]));

@@ -45,7 +45,8 @@ fn smoke_three_processes_agree_whichever_process_is_killed() {
     agree(&mut nodes, &keys);
 
     let heir = (leader + 1) % 3;
-    let (leads, id) = (cluster::leader(&mut nodes), nodes[heir].id);
+    let leads = cluster::leader(&mut nodes);
+    let id = nodes[heir].id;
     if leads != heir
         && let Err(error) = nodes[leads]
             .session
@@ -191,9 +192,9 @@ fn a_read_within_its_staleness_bound_is_local() {
         nodes[2].text("PRAGMA maniac_read = '1 hour'; SELECT count(*) FROM t"),
         "3600000|1"
     );
-    nodes[..2]
-        .iter_mut()
-        .for_each(|node| node.session.kill().unwrap());
+    for node in nodes[..2].iter_mut() {
+        node.session.kill().unwrap();
+    }
     assert_eq!(nodes[2].text("SELECT count(*) FROM t"), "1");
     std::thread::sleep(cluster::PAUSE);
     nodes[2].refuses(
@@ -338,7 +339,9 @@ fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
         .enumerate()
         .map(|(n, mut guest)| {
             std::thread::spawn(move || {
-                (100 * (n + 1)..).take(60).for_each(|key| guest.insert(key));
+                for key in (100 * (n + 1)..).take(60) {
+                    guest.insert(key);
+                }
                 guest
             })
         })

@@ -11,7 +11,8 @@ const KEY: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75
 /// that both processes share, if there is one. A session fails if its host writes to standard
 /// error.
 fn log_of_workload(level: Option<&str>) -> Option<String> {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let [mut sqlite, mut duckdb] = [Kind::Sqlite, Kind::Duckdb].map(|kind| {
         let mut session = Session::new(kind, &tools, directory.path());
         session.set_variable("MANIAC_KEY", KEY);
@@ -106,7 +107,8 @@ fn standard_error_receives_events_and_invalid_settings() {
         ("verbose", "", "a level in MANIAC_LOG must be"),
         ("info", "missing/maniac.log", "cannot open MANIAC_LOG_FILE"),
     ] {
-        let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+        let tools = Tools::find();
+        let directory = tempfile::tempdir().unwrap();
         let load = format!(".load '{}'", tools.sqlite_extension().display());
         let output = Command::new(&tools.sqlite3)
             .args([

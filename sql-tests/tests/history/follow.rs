@@ -198,7 +198,8 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
     let branch = store.refs().branch("main").unwrap().id;
     let stream = Stream::new(&store, branch);
     let mut live = stream.follow(Version(0)).unwrap();
-    let (mut lines, mut positions) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut positions = Vec::new();
     let mut look = |lines: &mut Vec<String>| {
         lines.extend(all(&mut live));
         positions.push((live.last_version(), lines.len()));
@@ -276,9 +277,9 @@ fn only_transactions_count_as_pending() {
     // Another branch's commit is none of this one's.
     run(&mut dev, "INSERT INTO t VALUES (4)");
     assert!(!reader.wait(Some(Duration::ZERO)).unwrap());
-    [writer, dev]
-        .iter_mut()
-        .for_each(|session| session.exit().unwrap());
+    for session in [writer, dev].iter_mut() {
+        session.exit().unwrap();
+    }
 }
 
 #[test]

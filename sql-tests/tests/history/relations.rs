@@ -147,7 +147,9 @@ fn sessions(directory: &Path) -> (Session, Session) {
 fn both_hosts_return_the_same_rows() {
     let directory = tempfile::tempdir().unwrap();
     let (mut sqlite, mut duckdb) = sessions(directory.path());
-    HISTORY.iter().for_each(|sql| drop(rows(&mut sqlite, sql)));
+    for sql in HISTORY.iter() {
+        drop(rows(&mut sqlite, sql));
+    }
     for (relation, in_sqlite, in_duckdb) in CALLS {
         let call = format!("{relation}{in_sqlite}");
         let from = format!("{relation}('shop.maniac'{in_duckdb})");
@@ -217,9 +219,9 @@ fn both_hosts_return_the_same_rows() {
         kinds[0][0].to_string(),
         "branch created,branch renamed,schema,transaction,unreadable"
     );
-    [sqlite, duckdb]
-        .iter_mut()
-        .for_each(|session| session.exit().unwrap());
+    for session in [sqlite, duckdb].iter_mut() {
+        session.exit().unwrap();
+    }
 }
 
 #[test]
@@ -240,7 +242,7 @@ fn both_hosts_refuse_the_same() {
             assert!(refused.contains(reason), "{call}: {refused}");
         }
     }
-    [sqlite, duckdb]
-        .iter_mut()
-        .for_each(|session| session.exit().unwrap());
+    for session in [sqlite, duckdb].iter_mut() {
+        session.exit().unwrap();
+    }
 }

@@ -38,7 +38,8 @@ fn create(n: u64) -> String {
 /// A step that every other one may follow: tables that it renames, drops or gives other columns are
 /// its own.
 fn change(dice: &mut Dice, n: u64) -> String {
-    let (table, own) = (dice.below(TABLES), TABLES + n);
+    let table = dice.below(TABLES);
+    let own = TABLES + n;
     let rows = format!(
         "UPDATE t_{table} SET b = {n}; INSERT OR REPLACE INTO t_{table}(id, a) VALUES ({n} + 1000, 'new');"
     );
@@ -178,17 +179,17 @@ fn logged_changes_match_a_full_comparison() {
             other
                 .open(&format!("file:shop.maniac?vfs=maniac&branch=side%20{n}"))
                 .unwrap();
-            (0..15)
-                .for_each(|kind| run(&mut other, &self::change(&mut dice, 15 * (n + 100) + kind)));
+            for kind in 0..15 {
+                run(&mut other, &self::change(&mut dice, 15 * (n + 100) + kind));
+            }
             other.exit().unwrap();
             points.push(Point::new(&mut session, &side, format!("'{side}'")));
         }
     }
     for side in points.iter().filter(|point| point.name.starts_with('\'')) {
-        points
-            .iter()
-            .step_by(7)
-            .for_each(|point| _ = side.check(&mut session, &point.name, "", ""));
+        for point in points.iter().step_by(7) {
+            _ = side.check(&mut session, &point.name, "", "");
+        }
     }
     let head = text(&mut session, "SELECT maniac_head()")
         .trim()
@@ -196,7 +197,8 @@ fn logged_changes_match_a_full_comparison() {
         .unwrap();
     let whole = "SELECT * FROM (SELECT * FROM maniac_log() LIMIT -1 OFFSET 0)";
     for _ in 0..40 {
-        let (low, high) = (dice.below(head + 2), dice.below(head + 2));
+        let low = dice.below(head + 2);
+        let high = dice.below(head + 2);
         for range in [
             format!("version = {low}"),
             format!("version >= {low} AND version < {high}"),

@@ -16,7 +16,8 @@ const TIMEOUT: usize = 240;
 /// One to some hundred rows of a table of a few hundred change, by key or by range; sometimes rows
 /// come and go.
 fn change(dice: &mut Dice) -> String {
-    let (low, number) = (dice.below(ROWS), dice.below(1_000_000));
+    let low = dice.below(ROWS);
+    let number = dice.below(1_000_000);
     match dice.below(6) {
         0 => format!("UPDATE t SET v = 'range {number}' WHERE id BETWEEN {low} AND {low} + 250"),
         1 => format!("DELETE FROM t WHERE id = {low}; DELETE FROM k WHERE a = 'key {low}'"),

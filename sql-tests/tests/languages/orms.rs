@@ -31,10 +31,8 @@ fn run_in(
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .expect("python starts");
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success() && stderr.is_empty(),
         "{}: {stdout}{stderr}",

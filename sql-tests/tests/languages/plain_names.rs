@@ -16,10 +16,8 @@ fn prints(host: &mut Command, expected: &str) {
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .unwrap_or_else(|error| panic!("{host:?} does not start: {error}"));
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
         "{}: {stdout}{stderr}",

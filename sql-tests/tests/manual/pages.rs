@@ -143,7 +143,8 @@ fn run(page: &str) -> usize {
     };
     let mut sessions: BTreeMap<&str, Process> = BTreeMap::new();
 
-    let (mut compared, mut services) = (0, Vec::new());
+    let mut compared = 0;
+    let mut services = Vec::new();
     for (at, block) in blocks.iter().enumerate() {
         let location = format!("{page}:{}", block.line);
         let printed = if let Some(name) = block.label.strip_prefix("sql ") {
@@ -195,7 +196,8 @@ fn run(page: &str) -> usize {
                 .rev()
                 .map(|line| format!("{line}\n"))
                 .collect();
-            let (end, expected) = (without_times(&end), without_times(&shown.text));
+            let end = without_times(&end);
+            let expected = without_times(&shown.text);
             assert_eq!(
                 end, expected,
                 "{page}:{}: what is printed (left), what is shown",

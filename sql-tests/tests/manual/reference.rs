@@ -88,10 +88,8 @@ fn section(function: &Function) -> String {
 
 #[test]
 fn smoke_the_reference_is_up_to_date() {
-    let (directory, path) = (
-        tempfile::tempdir().unwrap(),
-        workspace_root().join("docs/reference/functions.md"),
-    );
+    let directory = tempfile::tempdir().unwrap();
+    let path = workspace_root().join("docs/reference/functions.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let mut expected = [page.split_once(MARKER).unwrap().0, MARKER].concat();
     for (title, mut session) in ["SQLite", "DuckDB"]
@@ -142,7 +140,8 @@ fn smoke_exactly_the_public_functions_are_listed() {
 fn smoke_no_name_needs_quotes() {
     let directory = tempfile::tempdir().unwrap();
     let [mut sqlite, mut duckdb] = hosts(directory.path());
-    let (mut columns, mut options) = (BTreeSet::new(), BTreeSet::new());
+    let mut columns = BTreeSet::new();
+    let mut options = BTreeSet::new();
     for table in functions(&mut sqlite)
         .into_iter()
         .filter(|function| function.kind == "table")

@@ -25,7 +25,8 @@ fn text(session: &mut Session, sql: &str) -> String {
 }
 
 fn write(session: &mut Session, dice: &mut Dice) {
-    let (n, m) = (dice.below(2500), dice.below(40) + 1);
+    let n = dice.below(2500);
+    let m = dice.below(40) + 1;
     let sql = match dice.below(9) {
         0 => format!("UPDATE t SET a = 'changed {m}' WHERE id BETWEEN {n} AND {n} + {m}"),
         1 => format!("DELETE FROM t WHERE id BETWEEN {n} AND {n} + {m}"),
@@ -49,10 +50,8 @@ fn write(session: &mut Session, dice: &mut Dice) {
 /// The keys of the rows that differ, as SQL finds them and as `maniac_diff` does.
 fn check_difference(session: &mut Session) {
     for (table, key) in [("t", "id"), ("words", "k"), ("notes", "_rowid_")] {
-        let (one, other) = (
-            format!("SELECT {key} AS k, * FROM main.{table}"),
-            format!("SELECT {key} AS k, * FROM dev.{table}"),
-        );
+        let one = format!("SELECT {key} AS k, * FROM main.{table}");
+        let other = format!("SELECT {key} AS k, * FROM dev.{table}");
         let by_sql = format!(
             "SELECT DISTINCT k FROM (SELECT k FROM ({one} EXCEPT {other}) UNION SELECT k FROM ({other} EXCEPT {one})) ORDER BY k"
         );

@@ -89,11 +89,9 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
 }
 
 fn run(table: &str) {
-    let (tools, mut dice, mut outcomes) = (
-        Tools::find(),
-        Dice::new("merge_graphs", 1),
-        Outcomes::default(),
-    );
+    let tools = Tools::find();
+    let mut dice = Dice::new("merge_graphs", 1);
+    let mut outcomes = Outcomes::default();
     for _ in 0..number("MANIAC_CASES", 8) {
         run_case(&tools, &mut dice, table, &mut outcomes);
     }

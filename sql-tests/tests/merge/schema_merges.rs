@@ -102,7 +102,8 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
     let table = hot.unwrap_or_else(|| dice.pick(&tables)).clone();
     let all = columns(session, &table);
     let column = quote(dice.pick::<String>(&all));
-    let (name, fresh) = (quote(&table), *dice.pick(&NEW_TABLES));
+    let name = quote(&table);
+    let fresh = *dice.pick(&NEW_TABLES);
     let kind_and_name = |session: &mut Session, dice: &mut Dice| {
         let objects = strings(
             session,
@@ -479,7 +480,8 @@ impl Case {
                         .cloned()
                         .collect()
                 };
-                let (left, right) = (differ(&one, &other), differ(&other, &one));
+                let left = differ(&one, &other);
+                let right = differ(&other, &one);
                 assert!(
                     one == other,
                     "{ours} and {theirs} differ:\n{left:#?}\n{right:#?}"
@@ -589,10 +591,8 @@ fn both_directions_of_a_merge_agree_and_leave_a_sound_schema() {
             .ok()
             .map(|value| value.parse::<u64>().expect("a number"))
     };
-    let (first, cases) = (
-        number("MANIAC_SEED").unwrap_or(1),
-        number("MANIAC_CASES").unwrap_or(30),
-    );
+    let first = number("MANIAC_SEED").unwrap_or(1);
+    let cases = number("MANIAC_CASES").unwrap_or(30);
     println!("schema_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
     let tools = Tools::find();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();

@@ -138,7 +138,8 @@ fn row(table: &Table, dice: &mut Dice) -> Vec<String> {
 /// One statement on one table, and the same in the model.
 fn change(branch: &mut Branch, dice: &mut Dice) -> String {
     let n = dice.below(4) as usize;
-    let (table, rows) = (&TABLES[n], &mut branch.model.tables[n]);
+    let table = &TABLES[n];
+    let rows = &mut branch.model.tables[n];
     let Table {
         name, id, columns, ..
     } = table;
@@ -162,7 +163,8 @@ fn change(branch: &mut Branch, dice: &mut Dice) -> String {
             sql
         }
         0..=6 if exists => {
-            let (column, fresh) = (dice.below(columns.len() as u64) as usize, row(table, dice));
+            let column = dice.below(columns.len() as u64) as usize;
+            let fresh = row(table, dice);
             if *name == "boxes" && column < 2 {
                 rows.insert(key, fresh.clone());
                 let sets: Vec<_> = columns
@@ -193,7 +195,8 @@ fn change(branch: &mut Branch, dice: &mut Dice) -> String {
             format!("INSERT INTO {index}({index}) VALUES ('{command}')")
         }
         9 if dice.chance(20) => {
-            let (setting, value) = (*dice.pick(&["automerge", "usermerge"]), 2 + dice.below(8));
+            let setting = *dice.pick(&["automerge", "usermerge"]);
+            let value = 2 + dice.below(8);
             branch.model.settings.insert(setting, value);
             format!("INSERT INTO docs(docs, rank) VALUES ('{setting}', {value})")
         }
@@ -237,7 +240,8 @@ fn by_column(
 
 /// What a merge has to give: the state and the number of conflicts, or nothing where it is refused.
 fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option<Model>, u64) {
-    let (mut result, mut conflicts) = (ours.clone(), 0);
+    let mut result = ours.clone();
+    let mut conflicts = 0;
     // Documents under the ids of rows that both sides added to another table belong to these.
     let added_twice = |id: i64| {
         let added = |side: &Model, n: usize| {
@@ -246,11 +250,14 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
         (0..4).any(|n| !TABLES[n].appends && added(ours, n) && added(theirs, n))
     };
     for (n, table) in TABLES.iter().enumerate() {
-        let (before, there) = (&base.tables[n], &theirs.tables[n]);
+        let before = &base.tables[n];
+        let there = &theirs.tables[n];
         let mut appended = Vec::new();
         let ids: BTreeSet<i64> = before.keys().chain(there.keys()).copied().collect();
         for id in ids {
-            let (old, here, new) = (before.get(&id), ours.tables[n].get(&id), there.get(&id));
+            let old = before.get(&id);
+            let here = ours.tables[n].get(&id);
+            let new = there.get(&id);
             if new == old || new == here {
                 continue;
             }
@@ -290,7 +297,8 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
         }
     }
     for (setting, value) in &theirs.settings {
-        let (old, here) = (base.settings.get(setting), ours.settings.get(setting));
+        let old = base.settings.get(setting);
+        let here = ours.settings.get(setting);
         if Some(value) == old || Some(value) == here {
             continue;
         }
@@ -306,7 +314,7 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
     if theirs.bare != base.bare {
         result.bare = theirs.bare.clone();
     }
-    let refused = contradict || policy == Policy::Abort && conflicts > 0;
+    let refused = contradict || (policy == Policy::Abort && conflicts > 0);
     (
         (!refused).then_some(result),
         conflicts + u64::from(contradict),
@@ -520,7 +528,8 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
                 &mut theirs.session,
                 &format!("SELECT maniac_merge('{}')", ours.name),
             );
-            (base, theirs.model) = (ours.model.clone(), ours.model.clone());
+            base = ours.model.clone();
+            theirs.model = ours.model.clone();
             check(&mut theirs.session, &theirs.model);
         }
     }
@@ -533,10 +542,8 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
             .ok()
             .map(|value| value.parse::<u64>().expect("a number"))
     };
-    let (first, cases) = (
-        number("MANIAC_SEED").unwrap_or(1),
-        number("MANIAC_CASES").unwrap_or(20),
-    );
+    let first = number("MANIAC_SEED").unwrap_or(1);
+    let cases = number("MANIAC_CASES").unwrap_or(20);
     println!("virtual_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
     let tools = Tools::find();
     let mut counts = Counts::default();

@@ -47,7 +47,8 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         format!("UPDATE short SET v = 'round {round}'; UPDATE long SET v = 'this is round {round}'")
     };
     duckdb.run("CALL maniac_wait('shop')").unwrap();
-    let (mut places, first) = (Vec::new(), made(&mut duckdb));
+    let mut places = Vec::new();
+    let first = made(&mut duckdb);
     for round in 1..=TOLERATED / ROWS + 1 {
         writer
             .run(&format!(

@@ -82,7 +82,9 @@ impl Case {
             case.historian
                 .create_table(&mut case.writers[0], &mut case.log);
         }
-        (0..8).for_each(|_| case.write(0));
+        for _ in 0..8 {
+            case.write(0);
+        }
         case.duckdb.open("olap.db").unwrap();
         case.open_lake();
         if case.dice.chance(50) {
@@ -146,9 +148,9 @@ impl Case {
         assert_eq!(states, [[Value::Text("Streaming".into())]]);
         self.duckdb.exit().unwrap();
         self.reader.exit().unwrap();
-        self.writers
-            .iter_mut()
-            .for_each(|writer| writer.exit().unwrap());
+        for writer in self.writers.iter_mut() {
+            writer.exit().unwrap();
+        }
     }
 
     fn write(&mut self, index: usize) {
@@ -195,7 +197,9 @@ impl Case {
             return self.attach(index);
         }
         self.duck(&sql);
-        (self.attached[index], self.paused[index], self.made[index]) = (true, false, true);
+        self.attached[index] = true;
+        self.paused[index] = false;
+        self.made[index] = true;
     }
 
     fn kill(&mut self) {
@@ -204,7 +208,8 @@ impl Case {
             self.duckdb.kill().unwrap();
             self.open_lake();
         }
-        (self.attached, self.paused) = ([false; 2], [false; 2]);
+        self.attached = [false; 2];
+        self.paused = [false; 2];
     }
 
     fn open_lake(&mut self) {
@@ -243,7 +248,9 @@ impl Case {
         };
         let version = integer(&self.duckdb.run(&version).unwrap()[0][0]);
         if meanwhile {
-            (0..2).for_each(|index| self.write(index));
+            for index in 0..2 {
+                self.write(index);
+            }
         }
         let shown = content::shown(&mut self.duckdb, schema, "")
             .unwrap_or_else(|error| panic!("{schema}: {error}"));
@@ -281,17 +288,15 @@ impl Case {
             let reported = |kinds: &str| {
                 format!("(SELECT * EXCLUDE (change_type) FROM d WHERE change_type IN ({kinds}))")
             };
-            let (gone, come) = (
-                reported("'delete', 'update_preimage'"),
-                reported("'insert', 'update_postimage'"),
-            );
-            let (a, b) = (
-                format!("(FROM {from}.{})", quote(old)),
-                format!("(FROM {to}.{})", quote(new)),
-            );
+            let gone = reported("'delete', 'update_preimage'");
+            let come = reported("'insert', 'update_postimage'");
+            let a = format!("(FROM {from}.{})", quote(old));
+            let b = format!("(FROM {to}.{})", quote(new));
             let unlike = |a: &str, b: &str| format!("({a} EXCEPT ALL {b})");
-            let (found, known) = (unlike(&a, &b), unlike(&gone, &come));
-            let (back, known_back) = (unlike(&b, &a), unlike(&come, &gone));
+            let found = unlike(&a, &b);
+            let known = unlike(&gone, &come);
+            let back = unlike(&b, &a);
+            let known_back = unlike(&come, &gone);
             let sql = format!(
                 "WITH d AS MATERIALIZED (FROM maniac_branch_diff('{from}', '{to}', {})) SELECT \
                  (SELECT count(*) FROM {}) + (SELECT count(*) FROM {}) + (SELECT count(*) FROM {})",
@@ -338,13 +343,13 @@ fn integer(value: &Value) -> i64 {
 
 #[test]
 fn a_branch_over_another_is_sqlites_at_every_version() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 25),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 25);
     println!("branches_over: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
-    let (mut statements, mut compared, mut standing) = (0, 0, 0);
+    let mut statements = 0;
+    let mut compared = 0;
+    let mut standing = 0;
     for seed in first..first + cases {
         let directory = tempfile::Builder::new()
             .prefix("maniac-branches-")

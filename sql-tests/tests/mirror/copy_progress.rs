@@ -8,7 +8,8 @@ use maniac_sql_tests::{Kind, Session, Tools};
 
 #[test]
 fn a_terminal_shows_the_rows_copied_so_far() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     let mut count = 3_000_000;

@@ -27,10 +27,8 @@ fn change(dice: &mut Dice, tables: &[&str], mismatches: bool) -> String {
     } else {
         dice.below(4).to_string()
     };
-    let (a, b) = (
-        *dice.pick(&["1", "2", "3", "NULL"]),
-        *dice.pick(&["'x'", "'X'", "NULL"]),
-    );
+    let a = *dice.pick(&["1", "2", "3", "NULL"]);
+    let b = *dice.pick(&["'x'", "'X'", "NULL"]);
     let a = if mismatches && table == "numbered" && dice.chance(40) {
         "'text'"
     } else {
@@ -45,11 +43,9 @@ fn change(dice: &mut Dice, tables: &[&str], mismatches: bool) -> String {
 }
 
 fn run(seed: u64, steps: u64) {
-    let (tools, directory, mut dice) = (
-        Tools::find(),
-        tempfile::tempdir().unwrap(),
-        Dice::seeded(seed),
-    );
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
+    let mut dice = Dice::seeded(seed);
     let [mut writer, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -103,10 +99,8 @@ fn run(seed: u64, steps: u64) {
                 "CALL maniac_resume('{name}'); CALL maniac_wait('{name}')"
             ));
             for table in ["numbered_old", "named_old", "clashing_old", "counts"] {
-                let (ours, theirs) = (
-                    format!("FROM {schema}.{table}"),
-                    format!("FROM single.{table}"),
-                );
+                let ours = format!("FROM {schema}.{table}");
+                let theirs = format!("FROM single.{table}");
                 for difference in [
                     format!("{ours} EXCEPT ALL {theirs}"),
                     format!("{theirs} EXCEPT ALL {ours}"),
@@ -138,11 +132,9 @@ fn run(seed: u64, steps: u64) {
 
 #[test]
 fn a_batch_records_the_versions_of_all_its_commits() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 16),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 16);
     for seed in first..first + cases {
         println!("history_batches: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
         run(seed, steps);

@@ -32,7 +32,8 @@ fn keys(duckdb: &mut Session) -> Vec<bool> {
 
 #[test]
 fn a_mirror_with_little_lag_has_its_keys_from_the_start() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open(STORE).unwrap();
     writer
@@ -77,7 +78,8 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         );
     }
     let mut small_batch = |mirror: &mut Session, number: u32| {
-        let (key, row) = (number * 1000, number * 7);
+        let key = number * 1000;
+        let row = number * 7;
         batch(
             mirror,
             &format!(
@@ -86,7 +88,9 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
             ),
         );
     };
-    (1..=10).for_each(|number| small_batch(&mut mirror, number));
+    for number in 1..=10 {
+        small_batch(&mut mirror, number);
+    }
     sleep(IDLE_POLL);
     assert_eq!(
         keys(&mut mirror),
@@ -94,7 +98,9 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         "reading all keys has cost less"
     );
     let batches = 99;
-    (11..=batches).for_each(|number| small_batch(&mut mirror, number));
+    for number in 11..=batches {
+        small_batch(&mut mirror, number);
+    }
     assert_eq!(
         keys(&mut mirror),
         [false, false],
@@ -107,7 +113,8 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
     assert!(has_keys, "an idle mirror adds the keys");
     // What changed in the last batch before the key changes again, and the database has no
     // checkpoint when it is opened.
-    let (key, row) = (batches * 1000, batches * 7);
+    let key = batches * 1000;
+    let row = batches * 7;
     batch(
         &mut mirror,
         &format!(

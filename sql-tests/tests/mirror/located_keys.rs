@@ -44,7 +44,8 @@ print(con.execute('SELECT errors, repaired_tables FROM maniac_status()').fetchon
 "#;
 
 fn run(version: &str, settings: &str) {
-    let (seed, steps) = (number("MANIAC_SEED", 1), number("MANIAC_STEPS", 6));
+    let seed = number("MANIAC_SEED", 1);
+    let steps = number("MANIAC_STEPS", 6);
     println!("located_keys: MANIAC_SEED={seed} MANIAC_STEPS={steps} in DuckDB {version}");
     let script = format!("SEED, STEPS = {seed}, {steps}\n{settings}\n{SCRIPT}");
     prints(&Host::new().python(version, &script), "(0,)\n(0,)\n(0, 0)");

@@ -147,8 +147,7 @@ fn smoke_two_processes_and_duckdb_see_what_the_writer_wrote() {
     let integrity = text(&mut readers[1], "PRAGMA integrity_check");
     assert_eq!(integrity, "ok");
     duckdb.exit().unwrap();
-    readers
-        .iter_mut()
-        .chain([&mut writer])
-        .for_each(|session| session.exit().unwrap());
+    for session in readers.iter_mut().chain([&mut writer]) {
+        session.exit().unwrap();
+    }
 }

@@ -143,12 +143,11 @@ impl Case {
                 .into_iter()
                 .filter(|column| column.name != "_rowid_")
                 .collect();
-            let (changed, by) = (
-                self.dice.pick(&columns).clone(),
-                self.dice.pick(&columns).clone(),
-            );
+            let changed = self.dice.pick(&columns).clone();
+            let by = self.dice.pick(&columns).clone();
             let [new, sought] = [&changed, &by].map(|column| value(&mut self.dice, column));
-            let (changed, by) = (quote(&changed.name), quote(&by.name));
+            let changed = quote(&changed.name);
+            let by = quote(&by.name);
             statements += &match self.dice.below(9) {
                 0..=3 => {
                     let values: Vec<String> = columns
@@ -176,7 +175,8 @@ impl Case {
         let table = *self.dice.pick(&TABLES);
         let columns = self.columns_at(table, i64::MAX);
         let column = self.dice.pick(&columns).clone();
-        let (name, number) = (quote(&column.name), self.alterations.len());
+        let name = quote(&column.name);
+        let number = self.alterations.len();
         let statement = match (self.dice.below(4), column.name.strip_suffix("_was")) {
             (0, _) => format!("ALTER TABLE {table} ADD COLUMN more_{number} INTEGER DEFAULT 3"),
             (1, _) if !column.in_key && columns.len() > 3 => {
@@ -373,7 +373,8 @@ impl Case {
             let since = since.max(self.altered(version));
             if at == version && since <= version {
                 let then = since + self.dice.below((version - since) as u64 + 1) as i64;
-                let (columns, rows) = (self.columns_at(table, then), rows_at(table, then));
+                let columns = self.columns_at(table, then);
+                let rows = rows_at(table, then);
                 let in_deletes =
                     mapping.differences_in_deletes(table, &columns, &rows, schema, then);
                 if let Some(differences) = mapping
@@ -434,11 +435,9 @@ fn integer(rows: &[Vec<Value>]) -> i64 {
 
 #[test]
 fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 10),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 10);
     println!("mapped_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let mut compared = [0; 3];
     for seed in first..first + cases {
@@ -454,10 +453,9 @@ fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
             }
             std::panic::resume_unwind(panic);
         }
-        compared
-            .iter_mut()
-            .zip(case.compared)
-            .for_each(|(all, of_case)| *all += of_case);
+        for (all, of_case) in compared.iter_mut().zip(case.compared) {
+            *all += of_case;
+        }
     }
     let [all, mapped, stopped] = compared;
     println!("{all} tables compared, {mapped} of them mapped, {stopped} of these stopped");

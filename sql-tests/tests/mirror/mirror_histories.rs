@@ -96,12 +96,13 @@ impl Case {
         };
         let historian = Historian {
             dice: Dice::seeded(dice.below(u64::MAX)),
-            mismatches: match all_fit {
-                true => Mismatches::NONE,
-                false => Mismatches {
+            mismatches: if all_fit {
+                Mismatches::NONE
+            } else {
+                Mismatches {
                     percent: *dice.pick(&[1, 5, 20]),
                     numbers: dice.chance(50),
-                },
+                }
             },
             clashing: !all_fit && dice.chance(25),
             tables: *dice.pick(&[6, 6, 6, 40]),
@@ -244,11 +245,9 @@ impl Case {
             );
         }
         if index == TIERED {
-            let (hot, rows, dirty) = (
-                dice.pick(&[0, 0, 0, 2, 3600]),
-                dice.pick(&[5, 50, 20_000]),
-                dice.pick(&[0, 5, 50]),
-            );
+            let hot = dice.pick(&[0, 0, 0, 2, 3600]);
+            let rows = dice.pick(&[5, 50, 20_000]);
+            let dirty = dice.pick(&[0, 5, 50]);
             sql += &format!(
                 ", tiered := true, flush_interval := '1 hour', hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}"
             );
@@ -320,9 +319,9 @@ impl Case {
             self.duckdb.kill().unwrap();
         }
         self.lake_loaded = false;
-        self.mirrors
-            .iter_mut()
-            .for_each(|mirror| mirror.attached = false);
+        for mirror in self.mirrors.iter_mut() {
+            mirror.attached = false;
+        }
     }
 
     fn maintain(&mut self) {
@@ -595,13 +594,13 @@ fn integer(value: &Value) -> i64 {
 
 #[test]
 fn a_mirror_at_a_version_is_sqlite_at_that_version() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 12),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 12);
     println!("mirror_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
-    let (mut statements, mut compared, mut merged) = (0, 0, 0);
+    let mut statements = 0;
+    let mut compared = 0;
+    let mut merged = 0;
     for seed in first..first + cases {
         let directory = tempfile::Builder::new()
             .prefix("maniac-histories-")

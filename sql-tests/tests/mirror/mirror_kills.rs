@@ -29,7 +29,9 @@ fn open(tools: &Tools, directory: &Path) -> Session {
 /// Money moves between two tables, and every move is noted in a third: the sum over the first two
 /// never changes, and the newest note says how many there are.
 fn transfer(dice: &mut Dice) -> String {
-    let (from, to, amount) = (dice.below(ACCOUNTS), dice.below(ACCOUNTS), dice.below(50));
+    let from = dice.below(ACCOUNTS);
+    let to = dice.below(ACCOUNTS);
+    let amount = dice.below(50);
     format!(
         "BEGIN; UPDATE cash SET amount = amount - {amount} WHERE id = {from}; \
          UPDATE bank SET amount = amount + {amount}, note = 'from {from}' WHERE owner = 'owner {to}'; \
@@ -61,7 +63,8 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
         ))
         .unwrap();
 
-    let (stop, committed) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let committed = AtomicU64::new(0);
     let mut dice = Dice::new(test, 20_260_202);
     let mut writers_dice = Dice::seeded(dice.below(u64::MAX));
     let mut queries = 0;
@@ -127,12 +130,13 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
 }
 
 fn attach(tools: &Tools, lake: bool, options: &str) -> String {
-    match lake {
-        false => format!("CALL maniac_attach('shop.maniac'{options})"),
-        true => format!(
+    if lake {
+        format!(
             "{}; CALL maniac_attach('shop.maniac', lake := 'lake'{options})",
             attach_lake(tools)
-        ),
+        )
+    } else {
+        format!("CALL maniac_attach('shop.maniac'{options})")
     }
 }
 
@@ -176,10 +180,8 @@ fn a_lake_shows_whole_transactions_through_kills() {
 
 /// A transaction of a round: a new table with a row, or a change of one that is there.
 fn change_schema(dice: &mut Dice, round: u64, n: u64) -> String {
-    let (table, other) = (
-        format!("t_{round}_{n}"),
-        format!("t_{round}_{}", dice.below(n.max(1))),
-    );
+    let table = format!("t_{round}_{n}");
+    let other = format!("t_{round}_{}", dice.below(n.max(1)));
     match dice.below(12) {
         0 => format!("ALTER TABLE {other} ADD COLUMN more_{n} INTEGER DEFAULT {n};"),
         1 => format!(
@@ -292,12 +294,13 @@ fn sums(session: &mut Session, prefix: &str) -> Vec<Vec<Value>> {
 
 /// The version whose tables are there while no mirror is attached.
 fn left(duckdb: &mut Session, tools: &Tools, lake: bool) -> String {
-    let sql = match lake {
-        false => "SELECT version FROM shop._maniac_state".to_string(),
-        true => format!(
+    let sql = if lake {
+        format!(
             "{}; SELECT max((TRY_CAST(commit_extra_info AS JSON)->>'version')::BIGINT) FROM lake.snapshots()",
             attach_lake(tools)
-        ),
+        )
+    } else {
+        "SELECT version FROM shop._maniac_state".to_string()
     };
     match duckdb.run(&sql).unwrap().as_slice() {
         [row] => row[0].to_string(),

@@ -25,7 +25,8 @@ const MIRRORS: [(&str, &str, &str); 2] = [
 fn a_mirror_shows_the_numbers_that_sqlite_shows() {
     let number =
         |name: &str, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
-    let (first, cases) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", CASES));
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", CASES);
     let mut compared = 0;
     for seed in first..first + cases {
         println!("mirror_numbers: MANIAC_SEED={seed} MANIAC_CASES=1 runs this case alone");
@@ -74,7 +75,8 @@ impl Shown {
         }
         self.digits = self.digits.trim_start_matches('0').to_string();
         if self.digits.is_empty() {
-            (self.negative, self.exponent) = (false, 0);
+            self.negative = false;
+            self.exponent = 0;
         }
         self
     }
@@ -145,7 +147,8 @@ struct Case {
 impl Case {
     fn new(seed: u64) -> Case {
         let mut dice = Dice::seeded(seed);
-        let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+        let tools = Tools::find();
+        let directory = tempfile::tempdir().unwrap();
         let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
         writer.open("file:shop.maniac?vfs=maniac").unwrap();
         let columns: Vec<Column> = (0..8).map(|_| column(&mut dice)).collect();
@@ -209,9 +212,9 @@ impl Case {
             ))
             .unwrap();
         self.attach(0);
-        self.columns
-            .iter_mut()
-            .for_each(|column| column.types[0].clear());
+        for column in self.columns.iter_mut() {
+            column.types[0].clear();
+        }
         self.check_first_types(0);
         self.duckdb.exit().unwrap();
         self.writer.exit().unwrap();
@@ -219,7 +222,8 @@ impl Case {
     }
 
     fn attach(&mut self, index: usize) {
-        let (policy, arguments) = (self.policies[index], MIRRORS[index].2);
+        let policy = self.policies[index];
+        let arguments = MIRRORS[index].2;
         let sql =
             format!("CALL maniac_attach('shop.maniac', on_mismatch := '{policy}'{arguments})");
         self.duckdb.run(&sql).unwrap();
@@ -433,17 +437,19 @@ fn digits_of(decimal: &str) -> (i64, i64) {
         .and_then(|rest| rest.strip_suffix(')'))
         .unwrap();
     let (width, scale) = digits.split_once(',').unwrap();
-    let (width, scale): (i64, i64) = (width.parse().unwrap(), scale.parse().unwrap());
+    let width: i64 = width.parse().unwrap();
+    let scale: i64 = scale.parse().unwrap();
     (width - scale, scale)
 }
 
 /// How far a type is on the way of a column that is declared so.
 fn rank(declared: &str, mirror: &str) -> (i64, i64, i64) {
-    let ladder = match declared.starts_with("DECIMAL(") {
-        true => ["", "DECIMAL", "DOUBLE", "VARCHAR", "", ""],
-        false => [
+    let ladder = if declared.starts_with("DECIMAL(") {
+        ["", "DECIMAL", "DOUBLE", "VARCHAR", "", ""]
+    } else {
+        [
             "BOOLEAN", "BIGINT", "DOUBLE", "HUGEINT", "DECIMAL", "VARCHAR",
-        ],
+        ]
     };
     if mirror.is_empty() {
         return (-1, 0, 0);
@@ -496,7 +502,8 @@ fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake:
             })
             .collect();
         let most = |digits: fn(&Shown) -> i64| shown.iter().map(digits).max().unwrap_or(0);
-        let (whole, scale) = (most(Shown::whole), most(Shown::scale).max(decimal_room.1));
+        let whole = most(Shown::whole);
+        let scale = most(Shown::scale).max(decimal_room.1);
         let room = decimal_room.0.max(whole).min(38 - scale);
         (scale <= 38 && room >= whole).then_some((whole, room, scale))
     });

@@ -119,7 +119,8 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
 /// A change of a random table; keys are few, so that rows are met again.
 fn change(dice: &mut Dice) -> String {
     let table = TABLES[dice.below(TABLES.len() as u64) as usize].0;
-    let (k, p) = (dice.below(12), dice.below(3));
+    let k = dice.below(12);
+    let p = dice.below(3);
     let value = |dice: &mut Dice| match dice.below(4) {
         0 => format!("'text {}'", dice.below(100)),
         1 => format!("{}.5", dice.below(100)),

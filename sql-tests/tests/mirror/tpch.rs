@@ -140,10 +140,8 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
     compare_queries(&mut duckdb, "copied");
 
     for amount in ["1", "0.1"] {
-        let (update, when) = (
-            format!("SET o_totalprice = o_totalprice + {amount}"),
-            format!("{amount} more for all orders"),
-        );
+        let update = format!("SET o_totalprice = o_totalprice + {amount}");
+        let when = format!("{amount} more for all orders");
         sqlite.run(&format!("UPDATE orders {update}")).unwrap();
         duckdb
             .run(&format!("UPDATE own.orders {update}; {wait}"))

@@ -10,8 +10,9 @@ fn smoke_a_backup_directly_after_gc_has_all_branches_and_tags() {
     for key in [None, Some("ab".repeat(32))] {
         let directory = tempfile::tempdir().unwrap();
         let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory.path());
-        key.iter()
-            .for_each(|key| session.set_variable("MANIAC_KEY", key));
+        for key in key.iter() {
+            session.set_variable("MANIAC_KEY", key);
+        }
         session.open("file:store?vfs=maniac").unwrap();
         let day = format!(
             "{} SELECT maniac_checkpoint(); SELECT maniac_gc();",

@@ -100,7 +100,8 @@ impl Fixture {
 
 #[test]
 fn uploads_continue_after_a_kill() {
-    let (fixture, bucket) = (Fixture::new(), lakes::s3().unwrap().1);
+    let fixture = Fixture::new();
+    let bucket = lakes::s3().unwrap().1;
     let steps = [
         "INSERT INTO t(x) VALUES ('small')",
         "SELECT maniac_wait_remote()",
@@ -115,7 +116,8 @@ fn uploads_continue_after_a_kill() {
         let connect = format!("SELECT maniac_remote('{url}', '{}')", fixture.options);
         let mut writer = fixture.store("shop.maniac");
         fixture.proxy.kill_at(piece, writer.process_id().unwrap());
-        let (mut safe, mut killed) = (0, number(&mut writer, &connect).is_none());
+        let mut safe = 0;
+        let mut killed = number(&mut writer, &connect).is_none();
         for step in steps {
             if killed {
                 number(&mut writer, &connect).unwrap();
@@ -160,7 +162,8 @@ fn uploads_continue_after_a_kill() {
 
 #[test]
 fn restores_continue_after_a_kill() {
-    let (fixture, bucket) = (Fixture::new(), lakes::s3().unwrap().1);
+    let fixture = Fixture::new();
+    let bucket = lakes::s3().unwrap().1;
     let url = format!("s3://{bucket}/kills/{}-restored", std::process::id());
     let mut writer = fixture.store("shop.maniac");
     writer

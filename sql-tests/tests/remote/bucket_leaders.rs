@@ -39,9 +39,9 @@ impl Cluster {
         let mut nodes: Vec<Node> = (1..=3).map(node).collect();
         nodes[0].text("CREATE TABLE cold(k INTEGER PRIMARY KEY, x); CREATE TABLE hot(x); INSERT INTO hot VALUES (0)");
         unite(&mut nodes, STEADY);
-        nodes
-            .iter_mut()
-            .for_each(|node| drop(node.text(&machine.connect())));
+        for node in nodes.iter_mut() {
+            drop(node.text(&machine.connect()));
+        }
         nodes[0].text(settings);
         // Each node checkpoints these pages in its own way.
         for n in 0..3 {
@@ -94,7 +94,8 @@ impl Cluster {
     /// Writes until the bucket has another checkpoint, and gives the bytes of the packs that came
     /// with it.
     fn next_checkpoint(&mut self) -> u64 {
-        let (manifests, packs) = (self.objects("catalog").len(), self.objects("chunks"));
+        let manifests = self.objects("catalog").len();
+        let packs = self.objects("chunks");
         let mut pause = pauses("a checkpoint in the bucket");
         while self.objects("catalog").len() == manifests {
             self.leader()
@@ -269,10 +270,9 @@ fn halve(path: &Path) {
 #[test]
 fn a_leader_sends_its_own_packs_where_those_in_the_bucket_are_corrupted() {
     let mut cluster = Cluster::new("", "SELECT maniac_retain('1 day')");
-    cluster
-        .objects("chunks")
-        .keys()
-        .for_each(|pack| halve(pack));
+    for pack in cluster.objects("chunks").keys() {
+        halve(pack);
+    }
     cluster.hand_over();
     assert!(cluster.next_checkpoint() > COLD);
     cluster.check(&[String::new()]);
@@ -289,9 +289,9 @@ fn a_log_without_its_checkpoint_is_not_reported_as_uploaded() {
     std::fs::write(folder.join("chunks"), "").unwrap();
     let forget = "SELECT maniac_retain(0); SELECT maniac_gc(); INSERT INTO t VALUES (1, 1); SELECT maniac_gc()";
     let mut nodes = cluster_of(2, machine.home(), forget, STEADY);
-    nodes
-        .iter_mut()
-        .for_each(|node| drop(node.text(&machine.connect())));
+    for node in nodes.iter_mut() {
+        drop(node.text(&machine.connect()));
+    }
     nodes[0].comes_to("SELECT failures > 0 FROM maniac_remote");
     let asked: u64 = nodes[1]
         .text("SELECT requests FROM maniac_remote")

@@ -224,7 +224,8 @@ fn retries_back_off() {
 
 #[test]
 fn credentials_come_from_variables_too() {
-    let (bucket, home) = (Bucket::new("variables"), tempfile::tempdir().unwrap());
+    let bucket = Bucket::new("variables");
+    let home = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &Tools::find(), home.path());
     let endpoint = format!("http://{}", bucket.proxy.address);
     let variables = [
@@ -233,9 +234,9 @@ fn credentials_come_from_variables_too() {
         ("ACCESS_KEY_ID", "test"),
         ("SECRET_ACCESS_KEY", "test"),
     ];
-    variables
-        .into_iter()
-        .for_each(|(name, value)| writer.set_variable(&format!("AWS_{name}"), value));
+    for (name, value) in variables {
+        writer.set_variable(&format!("AWS_{name}"), value);
+    }
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     writer.text(&format!(
         "CREATE TABLE t(x); {}; {COMMIT}",
@@ -320,7 +321,8 @@ fn secrets_are_never_exposed() {
     let options = format!(
         r#"{{"access_key_id": "test", "secret_access_key": "{SECRET}", "token": "{SECRET}", "fetch": "on_demand"}}"#
     );
-    let (url, mut writer) = (&bucket.url, bucket.open("shop.maniac", ""));
+    let url = &bucket.url;
+    let mut writer = bucket.open("shop.maniac", "");
     let connect = format!("SELECT maniac_remote('{url}', '{options}')");
     let mut reported = writer.text(&format!(
         "CREATE TABLE t(x); SELECT maniac_retain(0), maniac_gc(); {connect}; {COMMIT}"

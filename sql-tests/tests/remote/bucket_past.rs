@@ -96,7 +96,9 @@ fn uploads_keep_up_with_successive_refs() {
             }
         });
         let _stop = SetOnDrop(stop);
-        (0..5).for_each(|n| drop(writer.text(&format!("INSERT INTO t VALUES ({n}); {WAIT}"))));
+        for n in 0..5 {
+            drop(writer.text(&format!("INSERT INTO t VALUES ({n}); {WAIT}")));
+        }
     });
     assert_eq!(
         bucket.restore("again.maniac", "").text(SHOWN),

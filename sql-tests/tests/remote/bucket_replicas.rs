@@ -37,18 +37,17 @@ const SHOWN: &str =
 
 #[test]
 fn replicas_follow_the_writer() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 40),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 40);
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {
         println!(
             "bucket_replicas: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone"
         );
-        let (mut dice, directory) = (Dice::seeded(seed), tempfile::tempdir().unwrap());
+        let mut dice = Dice::seeded(seed);
+        let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         let proxy = Proxy::before(server, seed).unwrap();
         write_profile(directory, &proxy.address).unwrap();
@@ -74,7 +73,9 @@ fn replicas_follow_the_writer() {
         let mut last = [0; 2];
         proxy.fail(10);
         for step in 0..steps {
-            let (a, b, moved) = (1 + dice.below(1000), 1 + dice.below(1000), dice.below(50));
+            let a = 1 + dice.below(1000);
+            let b = 1 + dice.below(1000);
+            let moved = dice.below(50);
             match dice.below(12) {
                 // It starts again with its next statement, unless that was to be this one.
                 0 => drop(writer.kill()),
@@ -89,7 +90,7 @@ fn replicas_follow_the_writer() {
                     let now = writer.text("SELECT maniac_wait_remote(); SELECT maniac_head()");
                     let shown = writer.text(SHOWN);
                     println!("step {step}: version {now}");
-                    readers.iter_mut().for_each(|reader| becomes(reader, SHOWN, &shown));
+                    for reader in readers.iter_mut() { becomes(reader, SHOWN, &shown); }
                 }
                 _ => drop(writer.text(&format!(
                     "BEGIN; UPDATE accounts SET amount = amount - {moved} WHERE id = {a}; \
@@ -109,9 +110,9 @@ fn replicas_follow_the_writer() {
         proxy.end_faults();
         writer.text("SELECT maniac_wait_remote()");
         let shown = writer.text(SHOWN);
-        readers
-            .iter_mut()
-            .for_each(|reader| becomes(reader, SHOWN, &shown));
+        for reader in readers.iter_mut() {
+            becomes(reader, SHOWN, &shown);
+        }
         let refused = readers[0]
             .run("DELETE FROM accounts")
             .unwrap_err()
@@ -138,7 +139,8 @@ fn replicas_follow_the_writer() {
 
 #[test]
 fn a_mirror_says_that_its_bucket_is_out_of_reach() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let (server, bucket) = lakes::s3().unwrap();
     let proxy = Proxy::before(server, 1).unwrap();
     write_profile(directory.path(), &proxy.address).unwrap();
@@ -151,15 +153,15 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
     // One follows the bucket, and the other one only reads the cache.
     let mut mirrors =
         [Kind::Duckdb, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
-    mirrors.iter_mut().for_each(|mirror| {
+    for mirror in mirrors.iter_mut() {
         drop(mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')")))
-    });
+    }
     let status = "SELECT state, ifnull(last_error LIKE '%is currently not being replicated%', false) FROM maniac_status()";
     for (is_closed, wanted) in [(true, "Error|true"), (false, "Streaming|false")] {
         proxy.close(is_closed);
-        mirrors
-            .iter_mut()
-            .for_each(|mirror| becomes(mirror, status, wanted));
+        for mirror in mirrors.iter_mut() {
+            becomes(mirror, status, wanted);
+        }
     }
     for (rows, mirror) in ["1", "2"].into_iter().zip(&mut mirrors) {
         writer.text("INSERT INTO t VALUES (1); SELECT maniac_wait_remote()");
@@ -172,7 +174,9 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
         becomes(mirror, status, "Error|true");
         mirror.refuses("CALL maniac_wait('shop')", "refreshing the cache failed");
     }
-    mirrors.iter_mut().for_each(|mirror| mirror.kill().unwrap());
+    for mirror in mirrors.iter_mut() {
+        mirror.kill().unwrap();
+    }
     proxy.close(false);
     mirrors[0].text(&format!("CALL maniac_attach('{url}', schema := 'shop')"));
     assert_eq!(mirrors[0].text(status), "Streaming|false");
@@ -180,7 +184,8 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
 
 #[test]
 fn a_stale_reader_fails_unless_it_accepts_the_cache() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let (server, bucket) = lakes::s3().unwrap();
     let proxy = Proxy::before(server, 1).unwrap();
     write_profile(directory.path(), &proxy.address).unwrap();
@@ -247,7 +252,8 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
 
 #[test]
 fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
     let url = format!("file://{}/bucket", directory.path().display());
     session.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -276,7 +282,8 @@ fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
 
 #[test]
 fn smoke_a_bucket_is_only_read() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
     let url = format!("file://{}/bucket", directory.path().display());
     let error = session
@@ -299,7 +306,8 @@ fn smoke_a_bucket_is_only_read() {
 
 #[test]
 fn buckets_of_one_name_on_two_servers_have_a_cache_each() {
-    let (one, other) = (Bucket::new("namesakes"), Bucket::new("namesakes"));
+    let one = Bucket::new("namesakes");
+    let other = Bucket::new("namesakes");
     one.open("shop.maniac", "").text(&format!(
         "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
         one.connect()

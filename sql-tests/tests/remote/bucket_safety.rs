@@ -53,7 +53,8 @@ fn closing_beside_a_checkpoint_uploads_a_large_load() {
 #[test]
 fn after_a_rekey_and_a_close_the_bucket_needs_only_the_new_key() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, new_key) = (directory.path(), "cd".repeat(32));
+    let directory = directory.path();
+    let new_key = "cd".repeat(32);
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
     session.set_variable("MANIAC_KEY", &"ab".repeat(32));
     session.open("file:store?vfs=maniac").unwrap();
@@ -104,9 +105,9 @@ fn a_leader_that_joined_later_uploads_even_if_it_closes_last() {
     late.insert(1);
     late.comes_to("SELECT maniac_wait_remote() > 0");
     late.insert(2);
-    nodes
-        .iter_mut()
-        .for_each(|node| node.session.exit().unwrap());
+    for node in nodes.iter_mut() {
+        node.session.exit().unwrap();
+    }
     late.session.exit().unwrap();
     assert_eq!(restore(directory).text(COUNT), "2");
 }
@@ -142,11 +143,9 @@ fn waiting_and_closing_report_a_silent_bucket() {
 #[test]
 fn transfers_may_take_longer_than_the_timeouts() {
     let bucket = Bucket::new("slow");
-    let (mut writer, url, options) = (
-        bucket.open("store", ""),
-        &bucket.url,
-        r#"{"timeout": "4s"}"#,
-    );
+    let mut writer = bucket.open("store", "");
+    let url = &bucket.url;
+    let options = r#"{"timeout": "4s"}"#;
     writer.text(&format!(
         "CREATE TABLE t(x); SELECT maniac_remote('{url}', '{options}')"
     ));
@@ -188,7 +187,8 @@ fn a_server_that_ignores_conditions_or_ranges_is_refused() {
 fn a_single_writer_needs_no_conditions_and_notices_another_one() {
     let bucket = Bucket::new("single");
     bucket.proxy.hide_header("if-match");
-    let (url, options) = (&bucket.url, r#"'{"single_writer": true}'"#);
+    let url = &bucket.url;
+    let options = r#"'{"single_writer": true}'"#;
     let connect = format!("SELECT maniac_remote('{url}', {options})");
     let commit = |rows| format!("{}; SELECT maniac_wait_remote()", insert(rows));
     let is_last = format!("SELECT _maniac_remote_last_writer('{url}', 'first')");
@@ -222,7 +222,8 @@ fn a_corrupt_log_or_pack_is_not_uploaded() {
         ("chunks", prune.into()),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let (directory, marker) = (directory.path(), b"a-marker");
+        let directory = directory.path();
+        let marker = b"a-marker";
         let mut writer = open(directory, "store");
         writer.text(&format!(
             "CREATE TABLE t(x); CREATE TABLE cold AS SELECT 'a-' || 'marker' AS x; {later}"
@@ -285,7 +286,8 @@ fn verify_repairs_missing_and_corrupt_objects() {
             "UPDATE t SET x = 1; SELECT maniac_wait_remote(); SELECT maniac_gc()",
         ] {
             let directory = tempfile::tempdir().unwrap();
-            let (directory, rows) = (directory.path(), insert(100));
+            let directory = directory.path();
+            let rows = insert(100);
             let mut writer = open(directory, "store");
             writer.text(&format!(
                 "CREATE TABLE t(x); {rows}; SELECT maniac_retain(0); SELECT maniac_gc(); {rows}"

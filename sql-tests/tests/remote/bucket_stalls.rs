@@ -164,7 +164,8 @@ fn the_rest_arrives_while_a_store_is_open() {
 #[test]
 fn a_restore_reports_progress_and_resumes() {
     let (bucket, _writer) = filled("resumed", 90);
-    let (tools, sql) = (Tools::find(), restore(&bucket, "now"));
+    let tools = Tools::find();
+    let sql = restore(&bucket, "now");
     let packs = || {
         bucket
             .proxy
@@ -205,7 +206,8 @@ fn a_restore_reports_progress_and_resumes() {
     packs();
     let mut terminal = terminal.stdout(Stdio::piped()).spawn().unwrap();
     let first = await_requests(&bucket, ".pack", 1);
-    let (mut output, mut shown) = (BufReader::new(terminal.stdout.take().unwrap()), Vec::new());
+    let mut output = BufReader::new(terminal.stdout.take().unwrap());
+    let mut shown = Vec::new();
     output.read_until(b'%', &mut shown).unwrap();
     bucket.proxy.resume();
     output.read_to_end(&mut shown).unwrap();

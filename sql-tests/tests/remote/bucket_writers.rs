@@ -12,12 +12,11 @@ const ROWS: &str = "SELECT group_concat(x) FROM t";
 #[test]
 fn the_second_of_two_writers_fences_the_first() {
     let bucket = Bucket::new("two");
-    let (mut first, connect) = (bucket.open("first.maniac", ""), bucket.connect());
+    let mut first = bucket.open("first.maniac", "");
+    let connect = bucket.connect();
     first.text(&format!("CREATE TABLE t(x); {connect}; {WAIT}"));
-    let (mut second, mut third) = (
-        bucket.restore("second.maniac", ""),
-        bucket.restore("third.maniac", ""),
-    );
+    let mut second = bucket.restore("second.maniac", "");
+    let mut third = bucket.restore("third.maniac", "");
     second.text(&format!(
         "{connect}; INSERT INTO t VALUES ('second'); {WAIT}"
     ));
@@ -33,10 +32,8 @@ fn the_second_of_two_writers_fences_the_first() {
 #[test]
 fn a_profile_may_name_a_program_that_gives_the_keys() {
     let bucket = Bucket::new("process");
-    let (config, keys) = (
-        bucket.home().join(".aws/config"),
-        bucket.home().join("keys"),
-    );
+    let config = bucket.home().join(".aws/config");
+    let keys = bucket.home().join("keys");
     let profile = std::fs::read_to_string(&config).unwrap();
     let without_keys = &profile[..profile.find("aws_access_key_id").unwrap()];
     std::fs::write(
@@ -44,7 +41,8 @@ fn a_profile_may_name_a_program_that_gives_the_keys() {
         format!("{without_keys}credential_process = cat keys"),
     )
     .unwrap();
-    let (mut writer, connect) = (bucket.open("shop.maniac", ""), bucket.connect());
+    let mut writer = bucket.open("shop.maniac", "");
+    let connect = bucket.connect();
     writer.text("CREATE TABLE t(x); INSERT INTO t VALUES ('signed')");
     writer.refuses(
         &connect,
@@ -74,10 +72,8 @@ fn a_restored_store_continues_with_another_key() {
     let bucket = Bucket::new("rekeyed");
     let set_key = |byte: &str| std::fs::write(bucket.home().join("key"), byte.repeat(32)).unwrap();
     set_key("ab");
-    let (mut first, connect) = (
-        bucket.open("first.maniac", "&keyfile=key"),
-        bucket.connect(),
-    );
+    let mut first = bucket.open("first.maniac", "&keyfile=key");
+    let connect = bucket.connect();
     first.text(&format!(
         "CREATE TABLE t(x); INSERT INTO t VALUES ('old'); {connect}; {WAIT}"
     ));
@@ -148,9 +144,9 @@ fn the_current_leader_uploads() {
         let other = (old + 1) % 3;
         if round == 3 {
             nodes[other].text("SELECT maniac_retain(0)");
-            nodes
-                .iter_mut()
-                .for_each(|node| drop(node.text("SELECT maniac_gc()")));
+            for node in nodes.iter_mut() {
+                drop(node.text("SELECT maniac_gc()"));
+            }
         }
         nodes[old].session.kill().unwrap();
         nodes[other].insert(round);
@@ -188,17 +184,17 @@ fn a_new_leader_continues_with_what_is_there() {
         let mut nodes: Vec<Node> = (1..=3).map(node).collect();
         nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
         unite(&mut nodes, STEADY);
-        nodes
-            .iter_mut()
-            .for_each(|node| drop(node.text(&bucket.connect())));
+        for node in nodes.iter_mut() {
+            drop(node.text(&bucket.connect()));
+        }
         let mut reader = bucket.open(&bucket.url, &format!("&mode=ro{key}"));
-        let (mut dice, mut past) = (Dice::new("succession", 1), Vec::new());
-        let (sum, sent) = (
-            "SELECT count(*), sum(k), sum(length(x)) FROM t",
-            "SELECT sent_bytes FROM maniac_remote",
-        );
+        let mut dice = Dice::new("succession", 1);
+        let mut past = Vec::new();
+        let sum = "SELECT count(*), sum(k), sum(length(x)) FROM t";
+        let sent = "SELECT sent_bytes FROM maniac_remote";
         for round in 0..9 {
-            let (old, new) = (round % 3, (round + 1) % 3);
+            let old = round % 3;
+            let new = (round + 1) % 3;
             // Each node ends its segments elsewhere, sometimes at the very end of the log. Some
             // leaders commit nothing.
             for _ in 0..if round % 4 == 2 { 0 } else { 4 } {

@@ -46,7 +46,8 @@ impl Case<'_> {
 
     /// Restores a version, or the newest one, and compares it with what it was.
     fn restore(&mut self, original: &mut Session, at: Option<i64>, name: &str) -> i64 {
-        let (url, options) = (&self.url, &self.options);
+        let url = &self.url;
+        let options = &self.options;
         let asked = at.map_or("NULL".to_owned(), |at| at.to_string());
         let mut host = self.open(":memory:");
         // What the network has spoilt is asked for again.
@@ -153,11 +154,9 @@ impl Case<'_> {
 
 #[test]
 fn uploaded_versions_are_restored() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 40),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 40);
     println!("buckets: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
@@ -172,7 +171,8 @@ fn uploaded_versions_are_restored() {
             r#"{{"endpoint": "http://{address}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "upload_interval": "20ms"}}"#
         );
         let url = format!("s3://{bucket}/stores/{}-{seed}", std::process::id());
-        let (dice, forgets) = (Dice::seeded(seed), seed % 2 == 0);
+        let dice = Dice::seeded(seed);
+        let forgets = seed % 2 == 0;
         let mut case = Case {
             tools: &tools,
             directory: directory.path(),
@@ -187,7 +187,8 @@ fn uploaded_versions_are_restored() {
 
 #[test]
 fn processes_of_a_store_take_turns() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let url = format!("file://{}/bucket", directory.path().display());
     let mut writers = [(); 2].map(|()| {
         let mut session = Session::new(Kind::Sqlite, &tools, directory.path());

@@ -81,18 +81,17 @@ fn corrupt(chunks: &Path, dice: &mut Dice) {
 
 #[test]
 fn smoke_partial_stores_match_complete_ones() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 60),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 60);
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
     for seed in first..first + cases {
         println!(
             "partial_stores: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone"
         );
-        let (mut dice, directory) = (Dice::seeded(seed), tempfile::tempdir().unwrap());
+        let mut dice = Dice::seeded(seed);
+        let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         let proxy = Proxy::before(server, seed).unwrap();
         say_where(directory, &proxy.address);
@@ -106,10 +105,8 @@ fn smoke_partial_stores_match_complete_ones() {
             version.to_string()
         );
         whole.open("file:whole.maniac?vfs=maniac").unwrap();
-        let (mut part, fetch) = (
-            open(&tools, directory, ":memory:"),
-            *dice.pick(&["on_demand", "background"]),
-        );
+        let mut part = open(&tools, directory, ":memory:");
+        let fetch = *dice.pick(&["on_demand", "background"]);
         rows(
             &mut part,
             &format!(
@@ -125,7 +122,8 @@ fn smoke_partial_stores_match_complete_ones() {
         part.open(STORE).unwrap();
 
         for _ in 0..steps {
-            let (n, y) = (dice.below(20_000), dice.below(20_011));
+            let n = dice.below(20_000);
+            let y = dice.below(20_011);
             let sql = match dice.below(12) {
                 0 => {
                     // In the middle of its work.
@@ -178,7 +176,8 @@ fn smoke_partial_stores_match_complete_ones() {
 
 #[test]
 fn a_read_that_fails_names_the_bucket() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let url = format!("file://{}/bucket", directory.display());
     upload(&tools, directory, &url);
@@ -212,7 +211,8 @@ fn a_read_that_fails_names_the_bucket() {
 /// The orphans of a killed upload are removed, and unrelated objects are kept.
 #[test]
 fn orphans_go_after_an_hour() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     upload(
         &tools,

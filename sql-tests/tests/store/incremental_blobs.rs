@@ -69,7 +69,8 @@ print("the same")
 
 #[test]
 fn incremental_blob_writes_match_a_plain_file_and_are_captured() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let output = Command::new(workspace_root().join(".venv/bin/python"))
         .args(["-c", SCRIPT])
         .arg(tools.sqlite_extension())

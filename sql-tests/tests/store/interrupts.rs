@@ -15,10 +15,8 @@ use maniac_sql_tests::{Expect, Tools};
 /// that has ended.
 fn interrupt(home: &Path, store: &str, sql: &str) {
     let tools = Tools::find();
-    let (load, open) = (
-        format!(".load {}", tools.sqlite_extension().display()),
-        format!(".open file:{store}?vfs=maniac"),
-    );
+    let load = format!(".load {}", tools.sqlite_extension().display());
+    let open = format!(".open file:{store}?vfs=maniac");
     let mut shell = Command::new(&tools.sqlite3);
     shell
         .args([":memory:", &load, &open, ".shell echo begun", sql])

@@ -57,7 +57,8 @@ fn shell(directory: &Path, script: &str, argument: &str) {
 
 #[test]
 fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut writer = session(&tools, directory.path(), "shop.maniac");
     writer
         .run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)")
@@ -86,10 +87,8 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
             }
             writer.receive().unwrap();
             let mut opened = session(&tools, directory.path(), &copy);
-            let (count, last) = (
-                number(&mut opened, "SELECT count(*) FROM t"),
-                number(&mut opened, "SELECT coalesce(max(n), 0) FROM t"),
-            );
+            let count = number(&mut opened, "SELECT count(*) FROM t");
+            let last = number(&mut opened, "SELECT coalesce(max(n), 0) FROM t");
             assert!(
                 count >= before,
                 "{way}: {count} rows, and {before} were committed before"
@@ -103,7 +102,8 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
 
 #[test]
 fn a_backup_whose_process_is_killed_is_not_there() {
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let mut writer = session(&tools, directory.path(), "shop.maniac");
     writer
         .run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)")

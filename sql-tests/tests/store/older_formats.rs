@@ -26,7 +26,8 @@ fn smoke_a_store_a_bucket_and_mirrors_of_0_1_0_open_and_continue() {
 /// `fixtures/write.sh` shows how the archive of a build was written.
 fn open_and_continue(build: &str) {
     const ORDERS: &str = "SELECT id, cents FROM orders";
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let archive = format!("{}/fixtures/{build}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     assert!(

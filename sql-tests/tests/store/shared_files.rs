@@ -30,7 +30,8 @@ fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
         "cp LOCK new; mv new LOCK",
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let (mut first, mut second) = (writer(directory.path()), session(directory.path()));
+        let mut first = writer(directory.path());
+        let mut second = session(directory.path());
         let store = directory.path().join("shop.maniac");
         assert!(
             Command::new("sh")
@@ -60,10 +61,8 @@ fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
 fn an_older_head_does_not_let_commits_be_overwritten() {
     for next_segment in ["", "SELECT maniac_gc();"] {
         let directory = tempfile::tempdir().unwrap();
-        let (mut first, head) = (
-            writer(directory.path()),
-            directory.path().join("shop.maniac/HEAD"),
-        );
+        let mut first = writer(directory.path());
+        let head = directory.path().join("shop.maniac/HEAD");
         let mut second = session(directory.path());
         second.open(STORE).unwrap();
         let older = fs::read(&head).unwrap();
@@ -116,9 +115,9 @@ fn processes_with_and_without_the_boot_id_share_a_store() {
         );
         let mut writers = [session(directory), session(directory)];
         writers[hidden_from].set_variable("LD_PRELOAD", "./hide.so");
-        writers
-            .iter_mut()
-            .for_each(|writer| writer.open(STORE).unwrap());
+        for writer in writers.iter_mut() {
+            writer.open(STORE).unwrap();
+        }
         let boot_id = fs::read(directory.join("shop.maniac/HEAD")).unwrap()[32..48].to_vec();
         assert_eq!(
             boot_id == [0; 16],
@@ -126,8 +125,12 @@ fn processes_with_and_without_the_boot_id_share_a_store() {
             "the first opener writes HEAD"
         );
         writers[0].text("CREATE TABLE t(x INTEGER PRIMARY KEY)");
-        (1..=6).for_each(|x| drop(writers[x % 2].text(&format!("INSERT INTO t VALUES ({x})"))));
-        writers.iter_mut().for_each(|writer| writer.exit().unwrap());
+        for x in 1..=6 {
+            drop(writers[x % 2].text(&format!("INSERT INTO t VALUES ({x})")));
+        }
+        for writer in writers.iter_mut() {
+            writer.exit().unwrap();
+        }
         assert_eq!(writers[hidden_from].text(ROWS), "1|2|3|4|5|6");
     }
 }
@@ -199,7 +202,8 @@ fn a_file_system_with_other_locks_or_mappings_is_refused() {
 #[test]
 fn a_reader_closes_the_segments_that_another_process_has_pruned() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut writer, mut reader) = (writer(directory.path()), session(directory.path()));
+    let mut writer = writer(directory.path());
+    let mut reader = session(directory.path());
     // This table keeps the first pack in use. Replacing all packs would empty the reader's cache.
     writer.text("CREATE TABLE large AS SELECT randomblob(2000000); SELECT maniac_checkpoint()");
     writer.text("INSERT INTO t VALUES (2); SELECT maniac_checkpoint(); INSERT INTO t VALUES (3)");

@@ -17,8 +17,9 @@ impl Shop {
     /// Has 100 orders of a day, which is NULL or in quotes. Without `cold` old files go to the
     /// bucket.
     fn new(day: &str, cold: Option<&str>, mapping: &str) -> Shop {
-        let (tools, directory, number) =
-            (Tools::find(), tempfile::tempdir().unwrap(), Lake::next());
+        let tools = Tools::find();
+        let directory = tempfile::tempdir().unwrap();
+        let number = Lake::next();
         let [mut sqlite, mut duckdb] =
             [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
         sqlite.open("file:shop.maniac?vfs=maniac").unwrap();

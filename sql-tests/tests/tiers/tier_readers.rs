@@ -11,7 +11,8 @@ const ACCOUNTS: u64 = 5000;
 /// A payment is in its table and taken from an account, or neither.
 fn payments(round: u64) -> String {
     let payment = |n: u64| {
-        let (account, amount) = (n * 7919 % ACCOUNTS + 1, n % 9 + 1);
+        let account = n * 7919 % ACCOUNTS + 1;
+        let amount = n % 9 + 1;
         let oldest = "FROM payments WHERE id = (SELECT min(id) FROM payments)";
         let refund = format!(
             "UPDATE accounts SET balance = balance + (SELECT amount {oldest}) WHERE id = (SELECT account {oldest}); DELETE {oldest};"
@@ -28,7 +29,8 @@ fn payments(round: u64) -> String {
 #[test]
 fn payments_and_balances_add_up_in_every_query() {
     let rounds = std::env::var("MANIAC_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());
-    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let [mut sqlite, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();

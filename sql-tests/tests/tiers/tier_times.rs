@@ -28,8 +28,11 @@ fn time(dice: &mut Dice, function: &str) -> String {
 
 fn change(dice: &mut Dice) -> String {
     let (table, _) = dice.pick(&TABLES);
-    let (a, b, n) = (dice.below(20), dice.below(3), dice.below(7));
-    let (day, moment) = (time(dice, "date"), time(dice, "datetime"));
+    let a = dice.below(20);
+    let b = dice.below(3);
+    let n = dice.below(7);
+    let day = time(dice, "date");
+    let moment = time(dice, "datetime");
     match dice.below(12) {
         0..=4 => format!(
             "REPLACE INTO {table}(a, b, day, moment, n) VALUES ('k{a}', {b}, {day}, {moment}, {n});"
@@ -77,11 +80,9 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
 /// Returns how often a table had rows that were not hot.
 fn run(seed: u64, steps: u64) -> u64 {
     println!("tier_times: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
-    let (mut dice, tools, directory) = (
-        Dice::seeded(seed),
-        Tools::find(),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut dice = Dice::seeded(seed);
+    let tools = Tools::find();
+    let directory = tempfile::tempdir().unwrap();
     let [mut sqlite, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     let changes =
@@ -149,11 +150,9 @@ fn run(seed: u64, steps: u64) -> u64 {
 
 #[test]
 fn rows_that_move_by_their_times_are_sqlites() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 1),
-        number("MANIAC_STEPS", 12),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 1);
+    let steps = number("MANIAC_STEPS", 12);
     let cooled: u64 = (first..first + cases).map(|seed| run(seed, steps)).sum();
     println!("{cooled} tables compared that were read from several tiers");
     assert!(cooled > 0);

@@ -23,14 +23,15 @@ const RECOMPUTE_EVERY: &str = "MANIAC_RECOMPUTE_EVERY";
 
 /// Changes that are more than a few rows.
 fn upheaval(dice: &mut Dice, large: bool, step: u64) -> String {
-    let statements: &[&str] = match large {
-        true => &[
+    let statements: &[&str] = if large {
+        &[
             "WITH n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 1500) INSERT OR REPLACE INTO orders(id, customer, \
              kind, amount, cost) SELECT i, i % 9, 'a', i % 7, i / 4.0 FROM n;",
             "UPDATE orders SET customer = (customer + 1) % 9 WHERE id >= 100;",
             "DELETE FROM orders WHERE id >= 100;",
-        ],
-        false => &[
+        ]
+    } else {
+        &[
             "DELETE FROM orders; DELETE FROM items;",
             "ALTER TABLE items ADD COLUMN more_STEP INTEGER DEFAULT 3;",
             "ALTER TABLE orders RENAME COLUMN weight TO heft; ALTER TABLE orders RENAME COLUMN heft TO weight;",
@@ -38,7 +39,7 @@ fn upheaval(dice: &mut Dice, large: bool, step: u64) -> String {
             "ALTER TABLE customers DROP COLUMN rank; ALTER TABLE customers ADD COLUMN rank INTEGER DEFAULT 3;",
             // A column that becomes one of floating-point numbers.
             "UPDATE OR IGNORE products SET size = 1.5 WHERE id < 3;",
-        ],
+        ]
     };
     dice.pick(statements).replace("STEP", &step.to_string())
 }
@@ -47,19 +48,20 @@ fn run(seed: u64, steps: u64) {
     let mut dice = Dice::seeded(seed);
     let tools = Tools::find();
     let lake = dice.chance(20);
-    let (schema, attach) = match lake {
-        true => (
+    let (schema, attach) = if lake {
+        (
             "lake.shop",
             format!(
                 "LOAD '{}'; ATTACH IF NOT EXISTS 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
                  CALL maniac_attach('shop.maniac', mode := 'streaming', lake := 'lake', maintenance_interval := 0);",
                 tools.ducklake.display()
             ),
-        ),
-        false => (
+        )
+    } else {
+        (
             "shop",
             "CALL maniac_attach('shop.maniac', mode := 'streaming');".to_string(),
-        ),
+        )
     };
     let directory = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
@@ -79,7 +81,8 @@ fn run(seed: u64, steps: u64) {
     duckdb.run(&attach).unwrap();
     // Some cases change more rows than are listed in statements, for which joins have to be few.
     let large = dice.chance(15);
-    let (mut relations, mut checks) = (tables(), Vec::new());
+    let mut relations = tables();
+    let mut checks = Vec::new();
     // Histories only grow, so large cases have none.
     for (table, option) in [
         ("customers", "history_table"),
@@ -121,10 +124,8 @@ fn run(seed: u64, steps: u64) {
                 columns,
             });
         }
-        let (shown, computed) = (
-            format!("(SELECT * FROM {schema}.v{view})"),
-            format!("({query})"),
-        );
+        let shown = format!("(SELECT * FROM {schema}.v{view})");
+        let computed = format!("({query})");
         checks.push((
             format!(
                 "SELECT (SELECT count(*) FROM ({computed} EXCEPT ALL {shown})), \
@@ -232,11 +233,9 @@ fn run(seed: u64, steps: u64) {
 
 #[test]
 fn views_match_their_queries() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 2),
-        number("MANIAC_STEPS", 5),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 2);
+    let steps = number("MANIAC_STEPS", 5);
     println!("materialized_views: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     for seed in first..first + cases {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, steps))) {

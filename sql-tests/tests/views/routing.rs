@@ -5,7 +5,8 @@ use maniac_sql_tests::python::{VERSIONS, WITH_DUCKLAKE, run_cases_in};
 use maniac_sql_tests::tools::{python, workspace_root};
 
 fn run(duckdb: &str, program: &str, cases: &[&str]) {
-    let (venv, ducklake) = (workspace_root().join(".venv"), Tools::find().ducklake);
+    let venv = workspace_root().join(".venv");
+    let ducklake = Tools::find().ducklake;
     let python = if cases[0].starts_with("apsw") {
         venv.join("bin/python")
     } else {

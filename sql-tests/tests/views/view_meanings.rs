@@ -79,7 +79,8 @@ const REFUSED: [(&str, &str); 5] = [
 
 #[test]
 fn a_query_means_what_it_means_to_duckdb() {
-    let (directory, tools) = (tempfile::tempdir().unwrap(), Tools::find());
+    let directory = tempfile::tempdir().unwrap();
+    let tools = Tools::find();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     writer.run(TABLES).unwrap();

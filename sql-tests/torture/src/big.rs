@@ -62,7 +62,8 @@ pub fn run(gigabytes: u64) -> Result<(), String> {
 fn grow(connection: &Connection, gigabytes: u64, meanwhile: &Meanwhile) -> rusqlite::Result<()> {
     let rows = gigabytes * ROWS_PER_GIGABYTE;
     let step = |name: &str, sql: &str| -> rusqlite::Result<()> {
-        let (start, before) = (Instant::now(), meanwhile.commits.load(SeqCst));
+        let start = Instant::now();
+        let before = meanwhile.commits.load(SeqCst);
         connection.execute_batch(sql)?;
         let commits = meanwhile.commits.load(SeqCst) - before;
         let memory = meanwhile.memory.load(SeqCst) >> 10;

@@ -42,7 +42,8 @@ impl Round<'_> {
             .enumerate()
             .map(|(n, (branch, other))| {
                 let first = ((self.number * WRITERS.len() as i64 + n as i64) * STRIDE).to_string();
-                let (large, rekeys) = (self.large.to_string(), self.rekeys.to_string());
+                let large = self.large.to_string();
+                let rekeys = self.rekeys.to_string();
                 self.start(&[
                     "write",
                     &store,
@@ -83,7 +84,9 @@ impl Round<'_> {
             kill(&mut running[dice.below(3) as usize].0);
             std::thread::sleep(Duration::from_micros(dice.below(longest)));
         }
-        running.iter_mut().for_each(|(child, _)| kill(child));
+        for (child, _) in running.iter_mut() {
+            kill(child);
+        }
         others.iter_mut().for_each(kill);
         running
             .into_iter()
@@ -164,7 +167,8 @@ pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize
                 .position(|branch| *branch == name)
                 .expect("a known branch")
         };
-        let (ours, theirs) = (&found[at(branch)], &found[at(other)]);
+        let ours = &found[at(branch)];
+        let theirs = &found[at(other)];
         let writer = WRITERS
             .iter()
             .position(|(name, _)| *name == branch)

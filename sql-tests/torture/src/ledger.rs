@@ -157,10 +157,8 @@ impl Writer<'_> {
 }
 
 fn batch(schema: &str, id: i64, size: u64, bytes: u64, twin: bool, dice: &mut Dice) -> String {
-    let (from, to) = (
-        1 + dice.below(ACCOUNTS as u64),
-        1 + dice.below(ACCOUNTS as u64),
-    );
+    let from = 1 + dice.below(ACCOUNTS as u64);
+    let to = 1 + dice.below(ACCOUNTS as u64);
     format!(
         "INSERT INTO {schema}.batches VALUES ({id}, {size}, {}); \
          INSERT INTO {schema}.parts WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {size}) \

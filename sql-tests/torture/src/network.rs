@@ -79,8 +79,9 @@ impl Network {
     /// Sets the MAC address to which one machine sends packets for another. Packets to an unused
     /// address are dropped silently.
     fn route(&self, from: usize, to: usize, card: usize) -> Result<(), String> {
-        let (namespace, address, card) =
-            (self.namespace(from), Network::address(to), hardware(card));
+        let namespace = self.namespace(from);
+        let address = Network::address(to);
+        let card = hardware(card);
         ip(&format!(
             "-n {namespace} neighbour replace {address} lladdr {card} dev card nud permanent"
         ))

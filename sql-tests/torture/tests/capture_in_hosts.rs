@@ -103,7 +103,8 @@ fn every_host_leaves_the_same_changes_behind() {
 
 #[test]
 fn apsw_applies_inverts_and_joins_what_a_store_gives() {
-    let (directory, tools) = (scratch(), Tools::find());
+    let directory = scratch();
+    let tools = Tools::find();
     let root = tools::workspace_root();
     let output = Command::new(root.join(".venv/bin/python"))
         .arg(root.join("sql-tests/torture/hosts/changesets.py"))

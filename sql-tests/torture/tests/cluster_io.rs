@@ -40,7 +40,9 @@ fn cluster(count: usize, directory: &Path) -> (Vec<Node>, Vec<Faults>) {
 fn normal_waits_for_no_disk() {
     let directory = scratch();
     let (mut nodes, disks) = cluster(5, directory.path());
-    disks.iter().for_each(|disk| disk.slow_down(15_000));
+    for disk in disks.iter() {
+        disk.slow_down(15_000);
+    }
     nodes[0].text(
         "PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0); INSERT INTO t VALUES (2, 0)",
     );
@@ -60,8 +62,12 @@ fn a_commit_is_one_write_and_one_fsync_on_each_node() {
     let directory = scratch();
     let (mut nodes, disks) = cluster(2, directory.path());
     for calls in [DATA, SYNCS] {
-        disks.iter().for_each(|disk| disk.count(calls));
-        (0..COMMITS).for_each(|_| drop(nodes[0].text("INSERT INTO t(x) VALUES (1)")));
+        for disk in disks.iter() {
+            disk.count(calls);
+        }
+        for _ in 0..COMMITS {
+            drop(nodes[0].text("INSERT INTO t(x) VALUES (1)"));
+        }
         // The log preallocates space, now and then.
         let seen: Vec<u64> = disks.iter().map(Faults::seen).collect();
         assert!(

@@ -23,7 +23,8 @@ fn rounds() -> u64 {
 #[test]
 fn acknowledged_commits_survive_on_every_branch() {
     let mut dice = Dice::new("crash", 7);
-    let (mut begun, mut batches) = (0, 0);
+    let mut begun = 0;
+    let mut batches = 0;
     let mut acknowledged_in_all = 0;
     while begun < rounds() {
         let directory = scratch();

@@ -142,14 +142,12 @@ fn a_transaction_larger_than_memory() {
         }
     }
     // The number of a commit's calls depends on the checkpoints before it.
-    let (fault, mut n) = (
-        Fault {
-            errno: ENOSPC,
-            persistent: true,
-            short: false,
-        },
-        1,
-    );
+    let fault = Fault {
+        errno: ENOSPC,
+        persistent: true,
+        short: false,
+    };
+    let mut n = 1;
     while let Err(code) =
         large_transaction(&mut host, || faults.arm(n, WRITES | MAIN_THREAD, fault))
     {

@@ -31,7 +31,8 @@ fn rounds() -> u64 {
 
 /// Two rows a commit. Gives those that were acknowledged, and those that were not.
 fn write(mut host: Host, first: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
-    let (mut done, mut failed) = (BTreeSet::new(), BTreeSet::new());
+    let mut done = BTreeSet::new();
+    let mut failed = BTreeSet::new();
     for n in first..first + COMMITS {
         // It may meet the fault, too.
         if n % 11 == 3 {
@@ -76,7 +77,8 @@ fn check(directory: &Path, branch: &str, done: &BTreeSet<u64>, what: &str) {
 #[test]
 fn exactly_the_acknowledged_commits_survive() {
     let mut dice = Dice::new("faults_of_many_writers", 9);
-    let (mut acknowledged, mut refused) = (0, 0);
+    let mut acknowledged = 0;
+    let mut refused = 0;
     for round in 0..rounds() {
         let directory = scratch();
         let faults = Faults::new(directory.path(), "shop.maniac");
@@ -92,10 +94,8 @@ fn exactly_the_acknowledged_commits_survive() {
             persistent: dice.below(3) == 0,
             short: dice.below(2) == 0,
         };
-        let (n, level) = (
-            1 + dice.below(8 * COMMITS),
-            ["FULL", "FULL", "NORMAL"][dice.below(3) as usize],
-        );
+        let n = 1 + dice.below(8 * COMMITS);
+        let level = ["FULL", "FULL", "NORMAL"][dice.below(3) as usize];
         let what = format!("round {round}, call {n}, {fault:?}, {level}");
         let hosts = WRITERS.map(|branch| connect(directory.path(), &wrapper, branch, level));
         faults.arm(n, ALL, fault);

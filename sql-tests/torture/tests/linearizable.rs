@@ -262,22 +262,21 @@ impl History {
                 write: Some((register, value)),
             };
             let update = format!("UPDATE r SET v = {value} WHERE k = {register}");
-            let outcome = match dice.chance(50) {
-                true => session.run(&update),
-                false => {
-                    let begun = session
-                        .run("BEGIN IMMEDIATE")
-                        .and_then(|_| session.run(READ));
-                    match begun.and_then(|rows| session.run(&update).map(|_| rows)) {
-                        Ok(rows) => {
-                            transaction.read = Some(registers(&rows));
-                            session.run("COMMIT")
-                        }
-                        Err(_) => {
-                            let _ = session.run("ROLLBACK");
-                            self.refused.lock().unwrap().push(value);
-                            continue;
-                        }
+            let outcome = if dice.chance(50) {
+                session.run(&update)
+            } else {
+                let begun = session
+                    .run("BEGIN IMMEDIATE")
+                    .and_then(|_| session.run(READ));
+                match begun.and_then(|rows| session.run(&update).map(|_| rows)) {
+                    Ok(rows) => {
+                        transaction.read = Some(registers(&rows));
+                        session.run("COMMIT")
+                    }
+                    Err(_) => {
+                        let _ = session.run("ROLLBACK");
+                        self.refused.lock().unwrap().push(value);
+                        continue;
                     }
                 }
             };
@@ -338,7 +337,8 @@ fn every_history_is_linearizable_in_a_network() {
                   CREATE TABLE log(v); CREATE TRIGGER note AFTER UPDATE ON r BEGIN INSERT INTO log VALUES (new.v); END";
     nodes[0].session.run(tables).unwrap();
     // The timeouts are so short that a machine which stalls may exceed them, or change the leader.
-    let (first, mut pause) = (nodes[0].address.clone(), pauses("a cluster"));
+    let first = nodes[0].address.clone();
+    let mut pause = pauses("a cluster");
     for n in 0..NODES {
         while let Err(error) = nodes[n].try_start((n > 0).then_some(&first), settings) {
             println!("{error}");
@@ -380,7 +380,8 @@ fn every_history_is_linearizable_in_a_network() {
         let _ends = SetOnDrop(&history.ends);
         let mut faults = Vec::new();
         for _ in 0..rounds {
-            let (one, other) = (1 + dice.below(3) as usize, 1 + dice.below(2) as usize);
+            let one = 1 + dice.below(3) as usize;
+            let other = 1 + dice.below(2) as usize;
             let other = if other < one { other } else { other + 1 };
             // Some faults outlast the bound of default reads.
             let max_ms = if dice.chance(40) { 8000 } else { 3000 };
@@ -456,13 +457,11 @@ fn every_history_is_linearizable_in_a_network() {
         .unwrap()
     };
     let refused = history.refused.into_inner().unwrap();
-    refused
-        .iter()
-        .for_each(|value| assert_eq!(counts(*value), 0, "write {value} was refused, and counts"));
-    let (mut done, open) = (
-        history.done.into_inner().unwrap(),
-        history.open.into_inner().unwrap(),
-    );
+    for value in refused.iter() {
+        assert_eq!(counts(*value), 0, "write {value} was refused, and counts");
+    }
+    let mut done = history.done.into_inner().unwrap();
+    let open = history.open.into_inner().unwrap();
     let acknowledged = done.len();
     done.extend(
         open.iter()

@@ -28,8 +28,10 @@ fn rounds() -> u64 {
 /// Rounds with one level of durability; gives what was acknowledged and what was lost.
 fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
     let mut dice = Dice::new("lost_writes", seed);
-    let (mut begun, mut in_all, mut lost) = (0, 0, 0);
-    while begun < rounds() || (in_all == 0 || lost == 0) && begun < rounds() + MAX_EXTRA_ROUNDS {
+    let mut begun = 0;
+    let mut in_all = 0;
+    let mut lost = 0;
+    while begun < rounds() || ((in_all == 0 || lost == 0) && begun < rounds() + MAX_EXTRA_ROUNDS) {
         let directory = scratch();
         let store = directory.path().join("bank.maniac");
         if begun / ROUNDS_PER_STORE % 2 == 1 {

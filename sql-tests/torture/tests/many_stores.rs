@@ -108,7 +108,8 @@ fn nothing_is_left_of_stores_that_were_closed() {
         }
     }
     println!("after a third of {stores} stores, and after all: {after:?}");
-    let (before, now) = (after[0], after[1]);
+    let before = after[0];
+    let now = after[1];
     assert_eq!((before.files, before.threads), (now.files, now.threads));
     // The allocator keeps a bit here and there.
     assert!(now.memory < before.memory + (2 << 20), "{after:?}");

@@ -50,7 +50,8 @@ fn transfer(host: &Mutex<Host>, writer: usize, count: u64, level: &str, dice: &m
         return 0;
     }
     for n in 0..count {
-        let (from, to) = (1 + dice.below(ACCOUNTS), 1 + dice.below(ACCOUNTS));
+        let from = 1 + dice.below(ACCOUNTS);
+        let to = 1 + dice.below(ACCOUNTS);
         let statements = [
             "BEGIN IMMEDIATE".to_owned(),
             format!("UPDATE accounts SET cents = cents - 7 WHERE id = {from}"),
@@ -94,10 +95,8 @@ fn the_sum_is_constant_and_no_writer_starves() {
             .iter()
             .map(|host| host.lock().unwrap().process_id())
             .collect();
-        let (kills, over) = (
-            dice.below(4).max((round == 0).into()),
-            AtomicBool::new(false),
-        );
+        let kills = dice.below(4).max((round == 0).into());
+        let over = AtomicBool::new(false);
         let acknowledged: Vec<u64> = std::thread::scope(|scope| {
             let writers: Vec<_> = hosts
                 .iter()
@@ -298,7 +297,8 @@ fn poll_beside_queued_writers(begin: impl Fn(&mut Host) -> Result<(), Refusal>) 
 #[test]
 fn reading_first_makes_stale() {
     let directory = scratch();
-    let (mut one, mut other) = (bank(directory.path()), connect(directory.path(), 60_000));
+    let mut one = bank(directory.path());
+    let mut other = connect(directory.path(), 60_000);
     one.run("BEGIN").unwrap();
     one.value("SELECT count(*) FROM ledger");
     other.run("INSERT INTO ledger VALUES ('other', 1)").unwrap();

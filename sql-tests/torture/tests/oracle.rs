@@ -15,13 +15,12 @@ fn number(variable: &str, default: u64) -> u64 {
 
 #[test]
 fn a_store_answers_as_a_plain_file_does() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 12),
-        number("MANIAC_STEPS", 250),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 12);
+    let steps = number("MANIAC_STEPS", 250);
     println!("oracle: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
-    let (mut done, mut errors) = (0, 0);
+    let mut done = 0;
+    let mut errors = 0;
     for seed in first..first + cases {
         match run_case(seed, steps) {
             Ok(stats) => (done, errors) = (done + stats.steps, errors + stats.errors),

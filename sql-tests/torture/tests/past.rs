@@ -16,11 +16,9 @@ fn number(variable: &str, default: u64) -> u64 {
 
 #[test]
 fn retained_versions_never_change() {
-    let (first, cases, steps) = (
-        number("MANIAC_SEED", 1),
-        number("MANIAC_CASES", 3),
-        number("MANIAC_STEPS", 300),
-    );
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", 3);
+    let steps = number("MANIAC_STEPS", 300);
     println!("past: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let mut done = 0;
     for seed in first..first + cases {

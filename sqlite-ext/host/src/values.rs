@@ -36,8 +36,8 @@ pub fn row_values(row: &rusqlite::Row<'_>) -> Vec<Value<'static>> {
 /// Encodes values as the record of a changeset, whose bytes are equal for equal values.
 pub fn encoded<'r, 'v: 'r>(values: impl IntoIterator<Item = &'r Value<'v>>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    values
-        .into_iter()
-        .for_each(|value| push_value(&mut bytes, value));
+    for value in values {
+        push_value(&mut bytes, value);
+    }
     bytes
 }

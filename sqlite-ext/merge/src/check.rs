@@ -41,7 +41,7 @@ pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
         conflicts: conflicts.chain(plan.refusals.iter().cloned()).collect(),
         rolled_back: unresolved
             || !plan.refusals.is_empty()
-            || policy == Policy::Abort && !plan.conflicts.is_empty(),
+            || (policy == Policy::Abort && !plan.conflicts.is_empty()),
         renumbered: plan.renumbered.clone(),
         unchecked: Vec::new(),
         renumbered_source: Vec::new(),
@@ -77,7 +77,8 @@ pub struct Check<'m> {
 impl Check<'_> {
     /// Makes the changes, unless a conflict prevents them. Also returns true if they need a commit.
     pub fn run(&mut self, policy: Policy) -> Result<(Merged, bool)> {
-        let (db, mut merged) = (self.db, self.sides.summary());
+        let db = self.db;
+        let mut merged = self.sides.summary();
         let header = || {
             ["schema_version", "user_version", "application_id"].map(|name| {
                 db.pragma_query_value(Some("main"), name, |row| row.get::<_, i64>(0))
@@ -85,7 +86,8 @@ impl Check<'_> {
             })
         };
         let before = matches!(self.sides.source, Incoming::Revert { .. }).then(header);
-        let (trial, applied) = (Savepoint::begin(db)?, &mut merged.applied);
+        let trial = Savepoint::begin(db)?;
+        let applied = &mut merged.applied;
         let source_changed = self.attempt(policy, applied)?;
         if !applied.rolled_back
             && applied.rows == 0
@@ -110,7 +112,9 @@ impl Check<'_> {
     /// Runs the merge in the open transaction. Returns true if the source branch has changes.
     pub fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
         let mut prepared = self.sides.prepared.take();
-        let (db, guard, Sides { ours, theirs, .. }) = (self.db, self.guard, &self.sides);
+        let db = self.db;
+        let guard = self.guard;
+        let Sides { ours, theirs, .. } = &self.sides;
         let mut theirs_first = HashSet::new();
         loop {
             let mut plan = prepared

@@ -16,7 +16,8 @@ pub fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
             .map(AsRef::as_ref)
             .filter(|table| is_application_table(table)),
     );
-    let (parents, mut found) = (Parents::new(&tables), Vec::new());
+    let parents = Parents::new(&tables);
+    let mut found = Vec::new();
     for table in tables {
         for (field, (n, column)) in table.changeset_columns().enumerate() {
             let is_other_id = |parent: &&Table| {
@@ -87,7 +88,8 @@ impl<'s> Parents<'s> {
     /// Returns `albums` for `album`, `album_id`, `albumId`, `first_album_id`, `albums.parent_id`
     /// and `album_attributes.entity_id`.
     fn guess(&self, table: &str, column: &str) -> Option<&'s Table> {
-        let (table, column) = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
+        let table = table.to_ascii_lowercase();
+        let column = column.to_ascii_lowercase();
         let find = |name: &str| self.0.get(name).copied();
         match column
             .strip_suffix("id")

@@ -121,7 +121,8 @@ pub struct Conflict {
 impl Conflict {
     /// Returns an unresolved conflict without values.
     pub fn new(kind: Kind, table: &str, key: String, reason: Option<String>) -> Conflict {
-        let (table, resolution) = (table.to_owned(), Resolution::Aborted);
+        let table = table.to_owned();
+        let resolution = Resolution::Aborted;
         Conflict {
             table,
             op: None,

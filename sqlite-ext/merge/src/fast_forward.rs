@@ -104,5 +104,5 @@ fn free_pages(snapshot: &Snapshot) -> Result<u32> {
 /// Returns true if the branch has the content of the base, as it also does after a small merge.
 fn is_unchanged(base: &Snapshot, ours: &Snapshot) -> Result<bool> {
     Ok(has_same_pages(base, ours)?
-        || is_small(base, ours)? && difference_rows(base, ours, None)?.next().is_none())
+        || (is_small(base, ours)? && difference_rows(base, ours, None)?.next().is_none()))
 }

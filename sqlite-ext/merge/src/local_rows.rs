@@ -38,7 +38,7 @@ const BOOKKEEPING: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_st
 /// Fails if the store cannot be read.
 pub fn divergence(tracking: &Tracking, main: &Snapshot) -> Result<Divergence> {
     let pages = tracking.divergence(main).map_err(MergeError::Sync)?;
-    if tracking.commits() == 0 || !pages.has_incoming && !pages.has_outgoing {
+    if tracking.commits() == 0 || (!pages.has_incoming && !pages.has_outgoing) {
         return Ok(pages);
     }
     let base = LocalRows::of(&main.merge_bases(&tracking.snapshot)?.newest)?;
@@ -81,9 +81,9 @@ impl LocalRows {
             return Ok(false);
         }
         let mut settings = [Settings::read(&self.snapshot)?, Settings::read(other)?];
-        settings
-            .iter_mut()
-            .for_each(|side| side.sequences.retain(|table, _| !self.has(table)));
+        for side in settings.iter_mut() {
+            side.sequences.retain(|table, _| !self.has(table));
+        }
         let (schema, pieces) = difference_in_pieces(&self.snapshot, other)?;
         for piece in pieces {
             if !Spool::in_memory(&piece?)?
@@ -128,10 +128,8 @@ impl LocalRows {
         } else if self.tables.is_empty() {
             return Ok(Some(origin.clone()));
         }
-        let (from, (staging, db)) = (
-            to_snapshot(&self.snapshot)?,
-            stage(main, &self.snapshot, origin)?,
-        );
+        let from = to_snapshot(&self.snapshot)?;
+        let (staging, db) = stage(main, &self.snapshot, origin)?;
         let has_orphans = |table: &Arc<Table>| {
             db.prepare(&format!(
                 "PRAGMA foreign_key_check({})",
@@ -178,7 +176,8 @@ impl LocalRows {
 /// Gives the staging branch the pages of `content`, and begins a transaction on it. The branch must
 /// not include commits of `main` after `head`, which would then count as pushed.
 fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, Connection)> {
-    let (refs, fork) = (main.store.refs(), VersionRef::Version(head.version()));
+    let refs = main.store.refs();
+    let fork = VersionRef::Version(head.version());
     let id = match refs.branch(STAGING_BRANCH) {
         Err(StoreError::NoSuchBranch { .. }) => refs.create_branch(
             STAGING_BRANCH,
@@ -188,14 +187,12 @@ fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, 
         known => known,
     }?
     .id;
-    let (staging, db) = (
-        Branch {
-            vfs: main.vfs,
-            store: main.store.clone(),
-            id,
-        },
-        to_branch(&main.store, id)?,
-    );
+    let staging = Branch {
+        vfs: main.vfs,
+        store: main.store.clone(),
+        id,
+    };
+    let db = to_branch(&main.store, id)?;
     staging.lock(&db, &|| true)?.fast_forward(content)?;
     db.execute_batch("BEGIN IMMEDIATE")?;
     Ok((staging, db))
@@ -214,11 +211,9 @@ fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqli
             .filter(|_| keeps_rowid)
             .map(str::to_owned),
     );
-    let (name, list, marks) = (
-        quote_identifier(&table.name),
-        columns.join(", "),
-        vec!["?"; columns.len()].join(", "),
-    );
+    let name = quote_identifier(&table.name);
+    let list = columns.join(", ");
+    let marks = vec!["?"; columns.len()].join(", ");
     to.execute_batch(&format!("DELETE FROM {name} {rows}"))?;
     let mut insert = to.prepare(&format!(
         "INSERT OR ABORT INTO {name}({list}) VALUES ({marks})"
@@ -236,10 +231,8 @@ fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqli
 /// Zeroes the free pages, which may hold deleted local rows. A trunk page of the freelist has the
 /// next trunk, the number of its leaves, and the leaves, as 32-bit numbers.
 fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionError> {
-    let (head, mut transaction) = (
-        writer.head().clone(),
-        Transaction::new(writer.head().clone()),
-    );
+    let head = writer.head().clone();
+    let mut transaction = Transaction::new(writer.head().clone());
     let number = |page: &[u8], at: usize| u32::from_be_bytes(page.as_chunks().0[at / 4]);
     let mut clear = |no: u32, from: usize| -> std::result::Result<(), ConnectionError> {
         let mut page = head.page(PageNo(no))?;
@@ -249,18 +242,17 @@ fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionE
         }
         Ok(())
     };
-    let (mut trunk, mut seen) = (
-        number(&head.page(PageNo(1))?, FIRST_TRUNK),
-        std::collections::HashSet::new(),
-    );
+    let mut trunk = number(&head.page(PageNo(1))?, FIRST_TRUNK);
+    let mut seen = std::collections::HashSet::new();
     while trunk != 0 && seen.insert(trunk) {
         let page = head.page(PageNo(trunk))?;
         let end = page.len().min(8 + 4 * number(&page, 4) as usize);
-        (8..end)
-            .step_by(4)
-            .try_for_each(|at| clear(number(&page, at), 0))?;
+        for at in (8..end).step_by(4) {
+            clear(number(&page, at), 0)?;
+        }
         clear(trunk, end)?;
         trunk = number(&page, 0);
     }
-    writer.commit(transaction, Durability::Full).map(drop)
+    writer.commit(transaction, Durability::Full)?;
+    Ok(())
 }

@@ -216,7 +216,8 @@ impl Matching {
                           from the newest base; check the result with maniac_diff)";
             conflicts.push(Conflict::of_object("database", "main", reason, policy));
         }
-        let (mut plan, mut replaced) = (plan_from(&bases)?, BTreeSet::new());
+        let mut plan = plan_from(&bases)?;
+        let mut replaced = BTreeSet::new();
         // A replaced row counts as inserted, so its references may reveal further ones.
         while let found = self.replaced_rows(&plan, &replaced)?
             && !found.is_subset(&replaced)
@@ -241,15 +242,13 @@ impl Matching {
         plan: &MergePlan,
         known: &BTreeSet<(String, i64)>,
     ) -> Result<BTreeSet<(String, i64)>> {
-        let (
-            Identities {
-                ledger,
-                rules,
-                tables,
-                ..
-            },
-            mut rows,
-        ) = (&*self.identities, BTreeSet::new());
+        let Identities {
+            ledger,
+            rules,
+            tables,
+            ..
+        } = &*self.identities;
+        let mut rows = BTreeSet::new();
         for (side, mut updates) in self.sides.iter().zip(plan.shared_updates.clone()) {
             reuse::add_children(
                 [&self.base.node.snapshot, &side.snapshot],
@@ -275,7 +274,8 @@ impl Matching {
 
     /// Returns the node for the result of a virtual merge, in which the planner has `renumbered` rows.
     pub fn into_node(self, snapshot: Snapshot, renumbered: &[Renumbered]) -> Node {
-        let ([ours, theirs], [our_ids, their_ids]) = (self.sides, self.alignment.sides);
+        let [ours, theirs] = self.sides;
+        let [our_ids, their_ids] = self.alignment.sides;
         Node {
             snapshot,
             sides: Rc::new([(ours, our_ids.with(renumbered)), (theirs, their_ids)]),

@@ -243,12 +243,11 @@ fn merge_drafts(
         renames: Vec::new(),
         ..options.clone()
     };
-    let (mut applied, mut matching) = (Applied::default(), None);
+    let mut applied = Applied::default();
+    let mut matching = None;
     let draft = edit_draft(&nodes[OURS].snapshot, |db| {
-        let (guard, sides) = (
-            &SettingsGuard::new(db)?,
-            Sides::of_bases(db, &options, identities, base, nodes)?,
-        );
+        let guard = &SettingsGuard::new(db)?;
+        let sides = Sides::of_bases(db, &options, identities, base, nodes)?;
         let mut merge = Check {
             db,
             guard,

@@ -47,7 +47,8 @@ impl Options {
     /// # Errors
     /// `BadArgument` for an unknown word or rule, or for several policies.
     pub fn parse(text: Option<&str>) -> Result<Options> {
-        let (mut options, mut policies) = (Options::default(), Vec::new());
+        let mut options = Options::default();
+        let mut policies = Vec::new();
         for word in text.into_iter().flat_map(words) {
             if let Some((target, rule)) = word.split_once('=') {
                 match Rule::parse(rule).map_err(MergeError::BadArgument)? {

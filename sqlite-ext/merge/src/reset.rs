@@ -69,7 +69,8 @@ fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
 
 /// Resolves a tag of any branch, or a version or time of this one.
 fn resolve_version(branch: &Branch, text: &str) -> Result<Snapshot> {
-    let (store, at) = (&branch.store, VersionRef::parse(text)?);
+    let store = &branch.store;
+    let at = VersionRef::parse(text)?;
     if let VersionRef::Tag(name) = &at {
         return match store
             .refs()

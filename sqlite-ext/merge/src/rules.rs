@@ -253,7 +253,8 @@ impl Rules {
         let Some(stored) = schema.table(RULES_TABLE).filter(|table| table.is_tracked()) else {
             return Ok(Default::default());
         };
-        let (mut rules, mut unknown) = (BTreeMap::new(), None);
+        let mut rules = BTreeMap::new();
+        let mut unknown = None;
         each_row(snapshot, stored, &mut |_, values| {
             let [table, column, text] =
                 [0, 1, 3].map(|n| values.get(n).and_then(Value::as_str).unwrap_or_default());
@@ -285,10 +286,11 @@ impl Rules {
         policy: Policy,
     ) -> Result<Rules> {
         let Rules(base) = Rules::known(base)?;
-        let (Rules(ours), Rules(theirs)) = (Rules::read(ours)?, Rules::read(theirs)?);
+        let Rules(ours) = Rules::read(ours)?;
+        let Rules(theirs) = Rules::read(theirs)?;
         let entries = ours.keys().chain(theirs.keys()).filter_map(|key| {
             let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
-            let takes_theirs = here == before || there != before && policy == Policy::Theirs;
+            let takes_theirs = here == before || (there != before && policy == Policy::Theirs);
             Some((
                 key.clone(),
                 if takes_theirs { there } else { here }?.clone(),

@@ -69,9 +69,10 @@ impl Stamp {
         }
         self.is_unfinished |=
             is("dirty", 1) || is("success", 0) || get("finished_at") == Some(Value::Null);
-        match is("is_applied", 0) {
-            true => self.migrations.remove(&name),
-            false => self.migrations.insert(name),
+        if is("is_applied", 0) {
+            self.migrations.remove(&name)
+        } else {
+            self.migrations.insert(name)
         };
     }
 
@@ -150,12 +151,13 @@ impl SchemaVersion {
 
     /// Describes a difference from the schema version of the other side, which is `there`.
     pub fn difference(&self, other: &SchemaVersion, there: &str) -> Option<String> {
-        let (ours, theirs) = (self.objects(other), other.objects(self));
+        let ours = self.objects(other);
+        let theirs = other.objects(self);
         let describe = |id @ (kind, name): &(&str, &str)| match (ours.get(id), theirs.get(id)) {
             (Some(a), Some(b))
                 if a == b
                     || same_statement(a, b)
-                    || *kind == "table" && self.is_reordered(other, name) =>
+                    || (*kind == "table" && self.is_reordered(other, name)) =>
             {
                 None
             }
@@ -196,5 +198,5 @@ impl PartialEq for SchemaVersion {
 
 /// Returns true for a view or a plain index, which neither holds nor restricts rows.
 pub fn is_optional(row: &SchemaRow) -> bool {
-    row.kind == "view" || row.kind == "index" && !row.is_unique_index()
+    row.kind == "view" || (row.kind == "index" && !row.is_unique_index())
 }

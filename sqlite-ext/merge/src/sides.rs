@@ -211,10 +211,8 @@ impl<'m> Sides<'m> {
 
     /// Reduces the bases to one in the schema version of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
-        let (snapshots, is_pull) = (
-            [&self.bases.newest, &self.ours, &self.theirs],
-            matches!(self.source, Incoming::Origin),
-        );
+        let snapshots = [&self.bases.newest, &self.ours, &self.theirs];
+        let is_pull = matches!(self.source, Incoming::Origin);
         let identities = Rc::new(Identities::read(
             snapshots,
             self.constraints.as_ref(),
@@ -228,10 +226,8 @@ impl<'m> Sides<'m> {
         let base = base
             .inspect(|_| self.bases.others.clear())
             .unwrap_or_else(|| Base::stored(&self.bases.newest));
-        let (stored, policy) = (
-            [&base.node.snapshot, &self.ours, &self.theirs],
-            self.options.policy,
-        );
+        let stored = [&base.node.snapshot, &self.ours, &self.theirs];
+        let policy = self.options.policy;
         let keeper = self.keeper;
         let upgrade = UpgradeOptions {
             policy,
@@ -240,9 +236,10 @@ impl<'m> Sides<'m> {
             is_pull,
             keeper,
         };
-        self.upgrade = match is_pull && !self.options.merges_schemas {
-            true => UpgradeOutcome::of_pull(stored, upgrade)?,
-            false => UpgradeOutcome::of_branches(stored, upgrade)?,
+        self.upgrade = if is_pull && !self.options.merges_schemas {
+            UpgradeOutcome::of_pull(stored, upgrade)?
+        } else {
+            UpgradeOutcome::of_branches(stored, upgrade)?
         };
         let nodes = [&self.ours, &self.theirs].map(Node::stored);
         let (mut matching, aligned) = Matching::new(

@@ -71,7 +71,8 @@ impl Spool {
     /// Copies a changeset that is in memory already.
     pub fn in_memory(changeset: &[u8]) -> Result<Spool> {
         let mut spool = Spool::default();
-        spool.extend(changeset).map(|()| spool)
+        spool.extend(changeset)?;
+        Ok(spool)
     }
 
     pub fn sections(&self) -> &[Section] {
@@ -101,17 +102,17 @@ impl Spool {
         section.has_new |= change.new.is_some();
         self.tail
             .extend([change.op as u8, u8::from(change.indirect)]);
-        [change.old, change.new]
-            .iter()
-            .flatten()
-            .for_each(|record| self.tail.extend_from_slice(record.bytes()));
+        for record in [change.old, change.new].iter().flatten() {
+            self.tail.extend_from_slice(record.bytes());
+        }
         if self.tail.len() >= PIECE_BYTES
             && let Some(store) = self.store.clone()
         {
             if !self.is_lost
                 && let Err(error) = self.spill(&store)
             {
-                (self.is_lost, self.failure) = (true, Cell::new(Some(error)));
+                self.is_lost = true;
+                self.failure = Cell::new(Some(error));
             }
             self.tail.clear();
         }
@@ -123,7 +124,8 @@ impl Spool {
             .last()
             .is_none_or(|section| section.header() != *header);
         if is_new {
-            let (name, key) = (header.name.to_owned(), header.key.to_vec());
+            let name = header.name.to_owned();
+            let key = header.key.to_vec();
             self.sections.push(Section {
                 name,
                 key,
@@ -139,9 +141,8 @@ impl Spool {
     }
 
     fn spill(&mut self, store: &Arc<Store>) -> std::result::Result<(), StoreError> {
-        let (start, failed) = (self.spilled_bytes(), || {
-            StoreError::io(store.path(), "spill changes in")
-        });
+        let start = self.spilled_bytes();
+        let failed = || StoreError::io(store.path(), "spill changes in");
         // The application of a followed file needs the same disk.
         let _claim = store
             .followed_file()
@@ -189,10 +190,8 @@ impl Spool {
         let Some(store) = &self.store else {
             return Ok(Cow::Borrowed(&self.tail[range]));
         };
-        let (start, failed) = (
-            self.spilled_bytes(),
-            StoreError::io(store.path(), "read spilled changes in"),
-        );
+        let start = self.spilled_bytes();
+        let failed = StoreError::io(store.path(), "read spilled changes in");
         if self.is_lost {
             let again = || failed(std::io::Error::other("an earlier write has failed"));
             return Err(self.failure.take().unwrap_or_else(again));

@@ -123,7 +123,8 @@ impl Trigger {
     }
 
     fn parse(sql: &str) -> Option<Trigger> {
-        let (arena, words) = (Bump::new(), tokens(sql)?);
+        let arena = Bump::new();
+        let words = tokens(sql)?;
         if may_be_too_deep(&words) {
             return None;
         }
@@ -186,10 +187,9 @@ impl Write {
             if let Some(from) = from {
                 write.add_source(&printer.text(from));
             }
-            where_clause
-                .iter()
-                .filter(|_| from.is_none())
-                .for_each(|condition| write.add_condition(condition));
+            for condition in where_clause.iter().filter(|_| from.is_none()) {
+                write.add_condition(condition);
+            }
         } else if let Insert {
             or_conflict,
             col_names,
@@ -256,10 +256,8 @@ impl Write {
             }
             Expr::Binary(left, Operator::Equals | Operator::Is, right) => {
                 for (own, row) in [(left, right), (right, left)] {
-                    let (own, row) = (
-                        column_of(own, &["", &self.table]),
-                        column_of(row, &["new", "old"]),
-                    );
+                    let own = column_of(own, &["", &self.table]);
+                    let row = column_of(row, &["new", "old"]);
                     self.matched_columns
                         .extend(own.filter(|own| Some(own) == row.as_ref()));
                 }
@@ -317,7 +315,8 @@ impl InsertedRow {
 
 /// Counts each token as a level of the syntax tree, except those in earlier items of a list.
 fn may_be_too_deep(words: &[Token<'_>]) -> bool {
-    let (mut depth, mut lists) = (0_usize, Vec::new());
+    let mut depth = 0_usize;
+    let mut lists = Vec::new();
     words.iter().any(|word| {
         depth += 1;
         match word.text {

@@ -44,10 +44,8 @@ impl ChangeFinder {
 
     /// Moves to `newer`, and returns the changes. Returns `None` if the schema differs.
     pub fn advance(&mut self, newer: &Snapshot) -> Result<Option<Changes>> {
-        let (pages, objects) = (
-            self.snapshot.differing_pages(newer)?,
-            objects_of(self.schema()),
-        );
+        let pages = self.snapshot.differing_pages(newer)?;
+        let objects = objects_of(self.schema());
         let captured = self.tracker.capture(&self.snapshot, newer, &pages);
         let captured = captured.map_err(|source| HistoryError::Diff {
             version: newer.version(),
@@ -58,7 +56,8 @@ impl ChangeFinder {
         if objects_of(self.schema()) != objects {
             return Ok(None);
         }
-        let (mut changes, mut reader) = (Changes::new(), Reader::new(&captured.changeset));
+        let mut changes = Changes::new();
+        let mut reader = Reader::new(&captured.changeset);
         while let Some(item) = reader.next() {
             let (Item::Change(change), Some(header)) = (item?, reader.table()) else {
                 continue;

@@ -112,7 +112,9 @@ impl<'o> Migration<'o> {
                 _lock,
             });
         }
-        let (name, script, state) = (name.to_owned(), script.to_owned(), State::Created);
+        let name = name.to_owned();
+        let script = script.to_owned();
+        let state = State::Created;
         let mut record = Record {
             store: store.clone(),
             name,
@@ -215,18 +217,16 @@ impl<'o> Migration<'o> {
     pub fn remove(&self) -> Result<()> {
         // Without its state, nothing refers to the rest, which the next migration of this name
         // removes.
-        [Role::State, Role::Undo, Role::Work]
-            .into_iter()
-            .try_for_each(|role| self.drop_branch(&self.record.branch(role)))?;
+        for role in [Role::State, Role::Undo, Role::Work] {
+            self.drop_branch(&self.record.branch(role))?;
+        }
         self.untag()
     }
 
     /// Runs a step, and stores the error that holds the migration or makes it fail.
     fn recording_errors<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let (name, _clock) = (
-            self.record.name.clone(),
-            StoppedClock::at(self.record.started_ms),
-        );
+        let name = self.record.name.clone();
+        let _clock = StoppedClock::at(self.record.started_ms);
         if self.record.state == State::Failed {
             return Err(MigrateError::Failed {
                 name,
@@ -238,14 +238,12 @@ impl<'o> Migration<'o> {
             outcome => return outcome,
         };
         let is_held = error.kind() == Kind::Input && self.record.migrated()?.is_some();
-        (self.record.state, self.record.error) = (
-            if is_held {
-                State::ReplayingChangesets
-            } else {
-                State::Failed
-            },
-            Some(error.to_string()),
-        );
+        self.record.state = if is_held {
+            State::ReplayingChangesets
+        } else {
+            State::Failed
+        };
+        self.record.error = Some(error.to_string());
         save(&self.record)?;
         if is_held {
             return Err(MigrateError::Held {
@@ -262,7 +260,8 @@ impl<'o> Migration<'o> {
     }
 
     fn set_state(&mut self, state: State) -> Result<()> {
-        (self.record.state, self.record.error) = (state, None);
+        self.record.state = state;
+        self.record.error = None;
         self.record.percent = if state > State::ApplyingDdl { 100 } else { 0 };
         (self.observer.report)(state, self.record.percent);
         save(&self.record)
@@ -283,18 +282,17 @@ impl<'o> Migration<'o> {
         }
         let migrated = self.migrated()?;
         let replayed = self.record.replayed(&migrated)?;
-        let (plan, target, old) = (
-            plan(&self.record, &replayed)?,
-            to_branch(migrated.store(), migrated.branch())?,
-            to_snapshot(&replayed)?,
-        );
+        let plan = plan(&self.record, &replayed)?;
+        let target = to_branch(migrated.store(), migrated.branch())?;
+        let old = to_snapshot(&replayed)?;
         let mut session = Session {
             plan,
             target,
             old,
             finder: ChangeFinder::new(replayed)?,
         };
-        let (mut fewest, mut slow_rounds) = (usize::MAX, 0);
+        let mut fewest = usize::MAX;
+        let mut slow_rounds = 0;
         while slow_rounds < MAX_SLOW_ROUNDS {
             let start = Instant::now();
             let rows = self.replay(&mut session, &self.record.source_head()?)?;
@@ -315,28 +313,23 @@ impl<'o> Migration<'o> {
         self.set_state(State::ApplyingDdl)?;
         let fork = self.fork(&self.record.branch(Role::Work), None)?;
         let source = fork.store().snapshot(self.record.source, fork.version())?;
-        let (plan, db) = (
-            plan(&self.record, &source)?,
-            to_branch(fork.store(), fork.branch())?,
-        );
+        let plan = plan(&self.record, &source)?;
+        let db = to_branch(fork.store(), fork.branch())?;
         let atomic = Atomic::begin(&db, self.vfs, true)?;
-        let (total, mut done, mut saved) = (
-            plan.statements
-                .iter()
-                .flat_map(|statement| &statement.scanned_table)
-                .count()
-                .max(1),
-            0,
-            Instant::now(),
-        );
+        let total = plan
+            .statements
+            .iter()
+            .flat_map(|statement| &statement.scanned_table)
+            .count()
+            .max(1);
+        let mut done = 0;
+        let mut saved = Instant::now();
         for statement in &plan.statements {
-            let (expected, mut steps) = (
-                statement
-                    .scanned_table
-                    .as_ref()
-                    .map_or(f64::INFINITY, |table| estimate_steps(&db, statement, table)),
-                0.0,
-            );
+            let expected = statement
+                .scanned_table
+                .as_ref()
+                .map_or(f64::INFINITY, |table| estimate_steps(&db, statement, table));
+            let mut steps = 0.0;
             let mut tick = || {
                 steps += f64::from(STEP);
                 self.record.percent = (100.0 * (done as f64 + (steps / expected).min(0.99))
@@ -375,10 +368,8 @@ impl<'o> Migration<'o> {
                 "the schema of the source has changed since the start; start it again".into(),
             )
         };
-        let (changes, new) = (
-            session.finder.advance(head)?.ok_or_else(changed)?,
-            to_snapshot(head)?,
-        );
+        let changes = session.finder.advance(head)?.ok_or_else(changed)?;
+        let new = to_snapshot(head)?;
         let atomic = Atomic::begin(&session.target, self.vfs, true)?;
         let replay = Replay {
             plan: &session.plan,
@@ -400,17 +391,18 @@ impl<'o> Migration<'o> {
     /// Switches the source back to the old schema, unless that would lose writes.
     fn undo(&self) -> Result<()> {
         let _clock = StoppedClock::at(self.record.started_ms);
-        let (store, name, cutover) = (&self.record.store, &self.record.name, self.migrated()?);
+        let store = &self.record.store;
+        let name = &self.record.name;
+        let cutover = self.migrated()?;
         let tag = store.refs().resolve(
             self.record.source,
             VersionRef::Tag(self.record.branch(Role::Work)),
         )?;
         let before = self.fork(&self.record.branch(Role::Undo), Some(tag))?;
-        let (plan, target) = (
-            plan(&self.record, &before)?,
-            to_branch(store, before.branch())?,
-        );
-        let (old, mut finder) = (to_snapshot(&cutover)?, ChangeFinder::new(cutover)?);
+        let plan = plan(&self.record, &before)?;
+        let target = to_branch(store, before.branch())?;
+        let old = to_snapshot(&cutover)?;
+        let mut finder = ChangeFinder::new(cutover)?;
         let writer = self.lock_source()?;
         let changes = finder
             .advance(writer.head())?
@@ -445,7 +437,8 @@ impl<'o> Migration<'o> {
     /// Creates a branch of the source, in place of any earlier one, and returns its snapshot.
     fn fork(&self, name: &str, at: Option<Version>) -> Result<Snapshot> {
         self.drop_branch(name)?;
-        let (store, refs) = (&self.record.store, self.record.store.refs());
+        let store = &self.record.store;
+        let refs = self.record.store.refs();
         let branch = refs.create_branch(
             name,
             &refs.branch_by_id(self.record.source)?.name,
@@ -460,7 +453,8 @@ impl<'o> Migration<'o> {
     }
 
     fn untag(&self) -> Result<()> {
-        let (refs, name) = (self.record.store.refs(), self.record.branch(Role::Work));
+        let refs = self.record.store.refs();
+        let name = self.record.branch(Role::Work);
         Ok(if refs.tags()?.iter().any(|tag| tag.name == name) {
             refs.drop_tag(&name)
         } else {
@@ -472,9 +466,8 @@ impl<'o> Migration<'o> {
 /// Returns the newest migration with this name: the branch's own, or one whose cutover the branch
 /// has inherited. Fails if the record of an inherited cutover is gone.
 fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
-    let (store, has_role) = (head.store(), |role: Role, branch: &str| {
-        role.migration_of(branch) == Some(name)
-    });
+    let store = head.store();
+    let has_role = |role: Role, branch: &str| role.migration_of(branch) == Some(name);
     let own = Record::read(store, head.branch(), name)?;
     let started = own
         .as_ref()
@@ -514,10 +507,8 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
         name: record.name.clone(),
     };
     let cutover @ [before, after] = &record.around_cutover()?.ok_or_else(unknown)?;
-    let (mut merged, mut later) = (
-        head.merged_branches(&|name| Role::Work.migration_of(name).is_some()),
-        Vec::new(),
-    );
+    let mut merged = head.merged_branches(&|name| Role::Work.migration_of(name).is_some());
+    let mut later = Vec::new();
     merged.sort();
     for work in merged
         .iter()

@@ -51,11 +51,11 @@ pub fn effect(
 ) -> Result<Effect> {
     let snapshots = cutover.iter().chain([head]).chain(later.iter().flatten());
     let dbs = snapshots.map(to_snapshot).collect::<Result<Vec<_>, _>>()?;
-    dbs.iter().try_for_each(|db| db.execute_batch("BEGIN"))?;
-    let (schemas, mut findings) = (
-        dbs.iter().map(definitions).collect::<Result<Vec<_>>>()?,
-        BTreeSet::new(),
-    );
+    for db in dbs.iter() {
+        db.execute_batch("BEGIN")?;
+    }
+    let schemas = dbs.iter().map(definitions).collect::<Result<Vec<_>>>()?;
+    let mut findings = BTreeSet::new();
     for name in schemas[BEFORE].keys().chain(schemas[AFTER].keys()) {
         findings.extend(classify(&Vec::from_iter(
             schemas.iter().map(|schema| schema.get(name)),
@@ -67,11 +67,12 @@ pub fn effect(
     }
     // The application's own writes can also restore rows, and a rename also removes a table.
     let is_as_before = || -> Result<bool> {
-        Ok(match changes_schema {
-            true => objects_of(&*schema_of(&cutover[BEFORE])?) == objects_of(&*schema_of(head)?),
-            false => ChangeFinder::new(cutover[BEFORE].clone())?
+        Ok(if changes_schema {
+            objects_of(&*schema_of(&cutover[BEFORE])?) == objects_of(&*schema_of(head)?)
+        } else {
+            ChangeFinder::new(cutover[BEFORE].clone())?
                 .advance(head)?
-                .is_some_and(|rows| rows.is_empty()),
+                .is_some_and(|rows| rows.is_empty())
         })
     };
     Ok(match Vec::from_iter(findings).as_slice() {
@@ -84,7 +85,9 @@ pub fn effect(
 
 /// Takes one thing's value in each database. Returns `None` if the cutover did not change it.
 fn classify<T: PartialEq>(values: &[Option<T>]) -> Option<Finding> {
-    let (before, after, head) = (&values[BEFORE], &values[AFTER], &values[HEAD]);
+    let before = &values[BEFORE];
+    let after = &values[AFTER];
+    let head = &values[HEAD];
     let without_later = values[HEAD + 1..].chunks(2).fold(head, |value, later| {
         if value != after && *value == later[AFTER] {
             &later[BEFORE]
@@ -128,7 +131,8 @@ fn compare_rows(
         .iter()
         .map(|db| Layout::read(db, table, false))
         .collect::<Result<Vec<_>>>()?;
-    let (mut columns, mut findings) = (layouts[BEFORE].values(), BTreeSet::new());
+    let mut columns = layouts[BEFORE].values();
+    let mut findings = BTreeSet::new();
     columns.retain(|column| layouts[AFTER].values().contains(column));
     if columns.is_empty() {
         return Ok(findings);
@@ -142,13 +146,12 @@ fn compare_rows(
             layout.key()
         }
     };
-    let (table, key_len, mut lookups) = (
-        quote_identifier(table),
-        key_of(&layouts[BEFORE]).len(),
-        Vec::new(),
-    );
+    let table = quote_identifier(table);
+    let key_len = key_of(&layouts[BEFORE]).len();
+    let mut lookups = Vec::new();
     for (db, layout) in dbs.iter().zip(&layouts) {
-        let (key, own) = (key_of(layout), layout.values());
+        let key = key_of(layout);
+        let own = layout.values();
         let values = Vec::from_iter(columns.iter().map(|name| {
             if own.contains(name) {
                 name
@@ -205,7 +208,7 @@ fn compare_row(
             .optional()
     };
     let before = read(&mut lookups[BEFORE])?;
-    if side == AFTER && before.is_some() || before == read(&mut lookups[AFTER])? {
+    if (side == AFTER && before.is_some()) || before == read(&mut lookups[AFTER])? {
         return Ok(None);
     }
     let mut rows = lookups
@@ -214,9 +217,9 @@ fn compare_row(
         .collect::<Result<Vec<_>, _>>()?;
     if let Some((before, after)) = before.zip(rows[AFTER].clone()) {
         for unchanged in (0..before.len()).filter(|n| before[*n] == after[*n]) {
-            rows.iter_mut()
-                .flatten()
-                .for_each(|row| row[unchanged].clear());
+            for row in rows.iter_mut().flatten() {
+                row[unchanged].clear();
+            }
         }
     }
     Ok(classify(&rows))

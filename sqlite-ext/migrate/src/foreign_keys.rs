@@ -82,7 +82,8 @@ impl CheckedKey {
         db: &Connection,
         tables: &BTreeSet<String>,
     ) -> Result<Vec<CheckedKey>> {
-        let (known, mut keys) = (CheckedKey::declared(other)?, CheckedKey::declared(db)?);
+        let known = CheckedKey::declared(other)?;
+        let mut keys = CheckedKey::declared(db)?;
         keys.retain(|key| {
             let is_involved =
                 tables.contains(&key.child.table) || tables.contains(&key.parent.table);
@@ -102,13 +103,12 @@ impl CheckedKey {
 
     /// Returns the referring columns as expressions that compare as the referenced ones do.
     fn operands(&self, db: &Connection) -> Option<Vec<String>> {
-        let (child, parent) = (
-            Definition::read(db, &self.child.table)?,
-            Definition::read(db, &self.parent.table)?,
-        );
+        let child = Definition::read(db, &self.child.table)?;
+        let parent = Definition::read(db, &self.parent.table)?;
         let is_numeric = |affinity| !matches!(affinity, Affinity::Text | Affinity::Blob);
         let operand = |(from, to): (&String, &String)| {
-            let (from, to) = (child.column(from)?, parent.column(to)?);
+            let from = child.column(from)?;
+            let to = parent.column(to)?;
             // A plus sign removes the column's own affinity, but also rules out its index.
             let sign = if from.affinity == to.affinity || is_numeric(to.affinity) {
                 ""
@@ -135,10 +135,8 @@ impl CheckedKey {
         let Some(operands) = self.operands(db).map(|all| all.join(", ")) else {
             return Ok(Vec::new());
         };
-        let (columns, parent) = (
-            column_list(&self.parent.columns),
-            quote_identifier(&self.parent.table),
-        );
+        let columns = column_list(&self.parent.columns);
+        let parent = quote_identifier(&self.parent.table);
         // The table has the affinities of the referenced columns.
         db.execute_batch(&format!(
             "CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"
@@ -150,11 +148,9 @@ impl CheckedKey {
             insert.execute(params_from_iter(values.iter().map(sql_value)))?;
         }
         let layout = Layout::read(db, &self.child.table, false)?;
-        let (stored, referring, child) = (
-            layout.values().join(", "),
-            column_list(&self.child.columns),
-            layout.quoted_name(),
-        );
+        let stored = layout.values().join(", ");
+        let referring = column_list(&self.child.columns);
+        let child = layout.quoted_name();
         let query = format!(
             "SELECT {stored}, {referring} FROM {child} WHERE ({operands}) IN temp.maniac_removed GROUP BY {operands}"
         );
@@ -260,7 +256,8 @@ impl<'p> References<'p> {
         for (n, key) in self.keys.iter().enumerate() {
             if let Some(values) = key.child.values(table, row) {
                 let balance = self.balance(n, values);
-                (balance.children, balance.child) = (balance.children + sign, table.describe(row));
+                balance.children = balance.children + sign;
+                balance.child = table.describe(row);
             }
             if let Some(values) = key.parent.values(table, row) {
                 self.balance(n, values).parents += sign;
@@ -279,7 +276,8 @@ impl<'p> References<'p> {
 
     /// Returns one row for each reference that the counted changes have left without a parent.
     pub fn orphans(self, db: &Connection) -> Result<Vec<Orphan<'p>>> {
-        let (mut orphans, mut removed) = (Vec::new(), BTreeMap::<usize, Vec<Key>>::new());
+        let mut orphans = Vec::new();
+        let mut removed = BTreeMap::<usize, Vec<Key>>::new();
         for (
             (n, _),
             Balance {

@@ -156,7 +156,8 @@ impl Layout {
         db: &'c Connection,
         positions: &[usize],
     ) -> rusqlite::Result<Statement<'c>> {
-        let (table, values) = (self.quoted_name(), self.values());
+        let table = self.quoted_name();
+        let values = self.values();
         let condition = is_exactly(&Vec::from_iter(
             positions.iter().map(|n| values[*n].clone()),
         ));
@@ -192,7 +193,8 @@ impl Layout {
         to: &Connection,
         keys: impl IntoIterator<Item = &'k Key>,
     ) -> rusqlite::Result<()> {
-        let (mut select, mut insert) = (self.select_by_key(from)?, self.insert(to)?);
+        let mut select = self.select_by_key(from)?;
+        let mut insert = self.insert(to)?;
         keys.into_iter().try_for_each(|key| {
             select
                 .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
@@ -205,10 +207,8 @@ impl Layout {
 
     /// Describes a row of [`Layout::select_all`] by its key, or by all values if it has none.
     pub fn describe(&self, row: &Row<'_>) -> String {
-        let (mut object, has_key) = (
-            maniac_base::JsonObject::default(),
-            self.columns.iter().any(|column| column.is_in_key),
-        );
+        let mut object = maniac_base::JsonObject::default();
+        let has_key = self.columns.iter().any(|column| column.is_in_key);
         for (n, column) in self
             .columns
             .iter()
@@ -241,14 +241,10 @@ fn is_exactly(columns: &[String]) -> String {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let (names, marks) = (
-        list(&|name, _| name.to_owned()),
-        list(&|_, n| format!("?{n}")),
-    );
-    let (exact, exact_marks) = (
-        list(&|name, _| format!("+{name} COLLATE BINARY, typeof({name})")),
-        list(&|_, n| format!("?{n}, typeof(?{n})")),
-    );
+    let names = list(&|name, _| name.to_owned());
+    let marks = list(&|_, n| format!("?{n}"));
+    let exact = list(&|name, _| format!("+{name} COLLATE BINARY, typeof({name})"));
+    let exact_marks = list(&|_, n| format!("?{n}, typeof(?{n})"));
     format!("({names}) IS ({marks}) AND ({exact}) IS ({exact_marks})")
 }
 

@@ -83,10 +83,8 @@ impl Selection {
             Extent::SmallestKey => format!("ORDER BY {} LIMIT 1", key.join(", ")),
             Extent::Largest(id) => format!("ORDER BY {} DESC LIMIT 1", quote_identifier(id)),
         };
-        let (columns, alias) = (
-            Vec::from_iter(keys.chain(renamed)).join(", "),
-            quote_identifier(&self.alias),
-        );
+        let columns = Vec::from_iter(keys.chain(renamed)).join(", ");
+        let alias = quote_identifier(&self.alias);
         let filter = if self.filters.is_empty() {
             "1".to_owned()
         } else {

@@ -83,10 +83,8 @@ impl Plan {
         }
         drop_temporary_tables(&scratch)?;
         analysis.finish(&scratch)?;
-        let (outputs, foreign_keys) = (
-            outputs(&scratch, &analysis)?,
-            CheckedKey::all(source, &scratch, &analysis.enforced)?,
-        );
+        let outputs = outputs(&scratch, &analysis)?;
+        let foreign_keys = CheckedKey::all(source, &scratch, &analysis.enforced)?;
         roll_back(&scratch)?;
         let Analysis {
             tables,
@@ -128,7 +126,8 @@ impl Plan {
     /// # Errors
     /// `Refused` if a statement needs too many rows at once.
     pub fn admit(&self, source: &Connection) -> Result<Vec<String>> {
-        let (mut warnings, mut warned) = (self.warnings.clone(), BTreeSet::new());
+        let mut warnings = self.warnings.clone();
+        let mut warned = BTreeSet::new();
         for Bounded {
             rows,
             statement,
@@ -136,8 +135,10 @@ impl Plan {
             is_routine,
         } in &self.bounded
         {
-            let (layout, statement) = (&self.inputs[&rows.table], statement.clone());
-            let (clauses, table) = (rows.clauses(layout), &layout.name);
+            let layout = &self.inputs[&rows.table];
+            let statement = statement.clone();
+            let clauses = rows.clauses(layout);
+            let table = &layout.name;
             if source
                 .prepare(&format!(
                     "SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"
@@ -176,19 +177,18 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
         let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else {
             continue;
         };
-        let (values, random) = (
-            layout.values(),
-            Vec::from_iter(
-                table
-                    .random_columns
-                    .iter()
-                    .map(|name| quote_identifier(name)),
-            ),
+        let values = layout.values();
+        let random = Vec::from_iter(
+            table
+                .random_columns
+                .iter()
+                .map(|name| quote_identifier(name)),
         );
         let repeatable = (0..values.len())
             .filter(|n| !random.contains(&values[*n].to_ascii_lowercase()))
             .collect();
-        let (is_filled, has_partial_counter) = (table.is_filled, table.has_partial_counter);
+        let is_filled = table.is_filled;
+        let has_partial_counter = table.has_partial_counter;
         outputs.insert(
             name.clone(),
             Output {
@@ -244,7 +244,8 @@ fn copy_schema(
     scratch.pragma_update(None, "encoding", encoding)?;
     // This creates sqlite_sequence.
     scratch.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE t")?;
-    let (mut unusable, mut rows) = (BTreeMap::new(), Vec::from_iter(schema.rows.iter()));
+    let mut unusable = BTreeMap::new();
+    let mut rows = Vec::from_iter(schema.rows.iter());
     // A virtual table comes first, because it creates its shadow tables.
     rows.sort_by_key(|row| {
         (

@@ -42,10 +42,8 @@ impl<'r> Replay<'r> {
     /// # Errors
     /// `Rejected` names a row that the script or a new constraint rejects.
     pub fn run(&self, changes: &Changes) -> Result<usize> {
-        let (snapshots, mut references) = (
-            [self.old, self.new],
-            References::new(&self.plan.foreign_keys),
-        );
+        let snapshots = [self.old, self.new];
+        let mut references = References::new(&self.plan.foreign_keys);
         let rows = affected(self.plan, snapshots, changes)?;
         let mut count = rows.count();
         for (name, keys) in changes
@@ -131,14 +129,12 @@ impl<'r> Replay<'r> {
         mut pending: RowSet<'r>,
         references: &mut References<'_>,
     ) -> Result<()> {
-        let (source, mut is_first) = (
-            if pass == Pass::DeleteOld {
-                self.old
-            } else {
-                self.new
-            },
-            true,
-        );
+        let source = if pass == Pass::DeleteOld {
+            self.old
+        } else {
+            self.new
+        };
+        let mut is_first = true;
         while is_first || pending.count() > 0 {
             let is_only = is_first && pending.count() <= MAX_ROWS;
             let rows = pending.rows().take(MAX_ROWS).collect();
@@ -179,7 +175,8 @@ impl<'r> Replay<'r> {
     }
 
     fn count_result(&self, source: &Connection, rows: &RowSet<'_>) -> Result<Counts<'r>> {
-        let (migrated, mut counts) = (Migrated::new(self.plan, source, rows)?, Counts::new());
+        let migrated = Migrated::new(self.plan, source, rows)?;
+        let mut counts = Counts::new();
         for table in self.plan.outputs.values().filter(|table| !table.is_whole) {
             for values in table
                 .layout
@@ -235,7 +232,8 @@ impl<'r> Replay<'r> {
                 repeatable(table, row).iter().map(sql_value),
             ))? != 1
             {
-                let (row, table) = (layout.describe(row), &layout.name);
+                let row = layout.describe(row);
+                let table = &layout.name;
                 let message = format!(
                     "the script gives another result than before for the row {row} of {table}"
                 );
@@ -281,7 +279,8 @@ pub fn copy_changes(
 ) -> Result<()> {
     let layout = Layout::read(from, name, true)?;
     layout.delete_keys(to, &keys.old)?;
-    let (mut select, mut insert) = (layout.select_by_key(from)?, layout.insert(to)?);
+    let mut select = layout.select_by_key(from)?;
+    let mut insert = layout.insert(to)?;
     for key in &keys.new {
         let mut rows = select.query(params_from_iter(key.iter().map(sql_value)))?;
         let row = rows.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;

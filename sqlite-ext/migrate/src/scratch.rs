@@ -20,9 +20,9 @@ impl<'p> Migrated<'p> {
     pub fn new(plan: &'p Plan, source: &Connection, slice: &RowSet<'_>) -> Result<Migrated<'p>> {
         plan.scratch.execute_batch("BEGIN")?;
         let scratch = Migrated(&plan.scratch);
-        plan.inputs
-            .iter()
-            .try_for_each(|(name, table)| table.copy_keys(source, &scratch, slice.keys(name)))?;
+        for (name, table) in plan.inputs.iter() {
+            table.copy_keys(source, &scratch, slice.keys(name))?;
+        }
         copy_settings(source, &scratch)?;
         for statement in &plan.statements {
             if statement.has_foreign_keys {
@@ -66,10 +66,9 @@ pub fn copy_settings(from: &Connection, to: &Connection) -> rusqlite::Result<()>
     if counters(to)?.is_some() {
         to.execute_batch("DELETE FROM main.sqlite_sequence")?;
         let mut insert = to.prepare("INSERT INTO main.sqlite_sequence VALUES (?, ?)")?;
-        counters(from)?
-            .into_iter()
-            .flatten()
-            .try_for_each(|counter| insert.execute(counter).map(drop))?;
+        for counter in counters(from)?.into_iter().flatten() {
+            insert.execute(counter).map(drop)?;
+        }
     }
     Ok(())
 }

@@ -135,13 +135,12 @@ pub fn with_actions<T>(
 pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
     let up = UpSection::of(file)?;
     let all = tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
-    let (mut statements, mut is_in_transaction, mut asks_for_foreign_keys) =
-        (Vec::new(), false, foreign_keys);
+    let mut statements = Vec::new();
+    let mut is_in_transaction = false;
+    let mut asks_for_foreign_keys = foreign_keys;
     for (index, tokens) in split(&up.sql, &all).into_iter().enumerate() {
-        let (sql, arena) = (
-            &up.sql[tokens[0].start..tokens[tokens.len() - 1].end()],
-            Bump::new(),
-        );
+        let sql = &up.sql[tokens[0].start..tokens[tokens.len() - 1].end()];
+        let arena = Bump::new();
         let statement = Statement {
             sql: sql.to_owned(),
             number: index + 1,
@@ -188,7 +187,8 @@ pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
 
 /// Returns the tokens of each statement, without its semicolon.
 fn split<'t>(script: &str, tokens: &'t [Token<'t>]) -> Vec<&'t [Token<'t>]> {
-    let (mut statements, mut start) = (Vec::new(), 0);
+    let mut statements = Vec::new();
+    let mut start = 0;
     for (n, token) in tokens.iter().enumerate() {
         if token.is_sign(";") && is_complete(&script[tokens[start].start..token.end()]) {
             statements.push(&tokens[start..n]);

@@ -22,7 +22,10 @@ impl UpSection {
     /// Reads a file of goose, dbmate or sql-migrate line by line, as they do. Any other file is one
     /// up section.
     pub fn of(file: &str) -> Result<UpSection> {
-        let (mut sql, mut is_up, mut has_up, mut opts_out) = (String::new(), None, false, false);
+        let mut sql = String::new();
+        let mut is_up = None;
+        let mut has_up = false;
+        let mut opts_out = false;
         for line in file.trim_start_matches('\u{feff}').split_inclusive('\n') {
             let comment = line
                 .trim()
@@ -32,7 +35,8 @@ impl UpSection {
             let was_outside = is_up.is_none();
             match Vec::from_iter(comment.split_whitespace()).as_slice() {
                 ["+goose" | "+migrate", "up", options @ ..] | ["migrate:up", options @ ..] => {
-                    (is_up, has_up) = (Some(true), true);
+                    is_up = Some(true);
+                    has_up = true;
                     opts_out |= options.contains(&"notransaction")
                         || options.contains(&"transaction:false");
                     sql.push_str(if was_outside { "" } else { ";" });

@@ -79,9 +79,9 @@ pub fn slice<'p>(
     mut rows: RowSet<'p>,
 ) -> Result<RowSet<'p>> {
     for db in snapshots {
-        plan.pinned
-            .iter()
-            .try_for_each(|pinned| select(plan, db, pinned, "1", &[], &mut rows))?;
+        for pinned in plan.pinned.iter() {
+            select(plan, db, pinned, "1", &[], &mut rows)?;
+        }
     }
     close(plan, snapshots, rows, |link| (&link.from, &link.to))
 }
@@ -93,7 +93,8 @@ pub fn affected<'p>(
     snapshots: [&Connection; 2],
     changes: &Changes,
 ) -> Result<RowSet<'p>> {
-    let (mut changed, mut dependents) = (RowSet::default(), RowSet::default());
+    let mut changed = RowSet::default();
+    let mut dependents = RowSet::default();
     for (name, keys) in changes {
         if let Some((name, _)) = plan.inputs.get_key_value(&name.to_ascii_lowercase()) {
             changed.extend(
@@ -130,7 +131,8 @@ fn relevant_changes<'k>(
     [old, new]: [&Connection; 2],
     changed: &'k RowSet<'_>,
 ) -> Result<Vec<&'k Key>> {
-    let (layout, keys) = (&plan.inputs[&link.to.table], changed.keys(&link.to.table));
+    let layout = &plan.inputs[&link.to.table];
+    let keys = changed.keys(&link.to.table);
     let Some(watched) = &link.watched else {
         return Ok(keys.collect());
     };
@@ -145,7 +147,9 @@ fn relevant_changes<'k>(
         layout.quoted_name(),
         layout.has_key()
     );
-    let (mut old, mut new, mut relevant) = (old.prepare(&sql)?, new.prepare(&sql)?, Vec::new());
+    let mut old = old.prepare(&sql)?;
+    let mut new = new.prepare(&sql)?;
+    let mut relevant = Vec::new();
     for key in keys {
         relevant.extend((record(&mut old, key)? != record(&mut new, key)?).then_some(key));
     }
@@ -177,17 +181,15 @@ fn close<'p>(
             .iter()
             .any(|link| direction(link).0.table == table)
     };
-    let (mut newest, given) = (
-        RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table))),
-        rows.count(),
-    );
+    let mut newest = RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table)));
+    let given = rows.count();
     while newest.count() > 0 {
         let mut found = RowSet::default();
         for ends in plan.links.iter().map(direction) {
             let keys = Vec::from_iter(newest.keys(&ends.0.table));
-            snapshots
-                .iter()
-                .try_for_each(|db| follow(plan, db, ends, &keys, &mut found))?;
+            for db in snapshots.iter() {
+                follow(plan, db, ends, &keys, &mut found)?;
+            }
             check_size(rows.count() - given, ends.1)?;
         }
         newest = found
@@ -241,7 +243,8 @@ fn select<'p>(
     keys: &[&Key],
     found: &mut RowSet<'p>,
 ) -> Result<()> {
-    let (layout, before) = (&plan.inputs[&selection.table], found.count());
+    let layout = &plan.inputs[&selection.table];
+    let before = found.count();
     let sql = format!(
         "SELECT {} {} AND {condition}",
         key_names(layout),

@@ -31,7 +31,9 @@ pub struct Undo<'u> {
 impl Undo<'_> {
     /// Returns the writes that cannot be kept. `changes` lead from `cutover` to `head`.
     pub fn run(&self, changes: &Changes) -> Result<Vec<Conflict>> {
-        let (mut lost, mut converted, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut converted = Vec::new();
+        let mut others = Vec::new();
         let foreign_keys = CheckedKey::all(self.head, self.target, &self.plan.changed)?;
         let mut references = References::new(&foreign_keys);
         // A row's result can depend on other tables, so the old rows are verified before all
@@ -92,10 +94,11 @@ impl Undo<'_> {
     /// Lists the rows that only the rollback would leave without a parent, because it brings back
     /// a row or a foreign key. `references` has counted the old versions of the changed rows.
     fn orphans(&self, changes: &Changes, mut references: References<'_>) -> Result<Vec<Conflict>> {
-        changes
-            .iter()
-            .try_for_each(|(name, keys)| references.count_keys(self.target, name, &keys.new, 1))?;
-        let (current, mut conflicts) = (CheckedKey::declared(self.head)?, Vec::new());
+        for (name, keys) in changes.iter() {
+            references.count_keys(self.target, name, &keys.new, 1)?;
+        }
+        let current = CheckedKey::declared(self.head)?;
+        let mut conflicts = Vec::new();
         for orphan in references.orphans(self.target)? {
             if !(current.contains(orphan.key) && orphan.is_also_in(self.head)?) {
                 let reason = format!(
@@ -120,15 +123,14 @@ impl Undo<'_> {
         output: &Layout,
         keys: &'k ChangedKeys,
     ) -> Result<Vec<&'k Key>> {
-        let (old, new): (HashSet<_>, HashSet<_>) = (
-            keys.old.iter().map(encoded).collect(),
-            keys.new.iter().map(encoded).collect(),
-        );
+        let old: HashSet<_> = keys.old.iter().map(encoded).collect();
+        let new: HashSet<_> = keys.new.iter().map(encoded).collect();
         input.delete_keys(
             self.target,
             keys.old.iter().filter(|key| !new.contains(&encoded(*key))),
         )?;
-        let (before, after) = (input.values(), output.values());
+        let before = input.values();
+        let after = output.values();
         // A column that has only changed its name is at the same position.
         let counterpart = |(n, name): (usize, &String)| {
             let renamed = after
@@ -150,10 +152,12 @@ impl Undo<'_> {
         } else {
             Vec::new()
         };
-        let (table, key_count) = (input.quoted_name(), input.key().len());
+        let table = input.quoted_name();
+        let key_count = input.key().len();
         let marks =
             Vec::from_iter((1..=to.len()).map(|n| format!("?{}", key_count + n))).join(", ");
-        let (to, columns) = (to.join(", "), [output.key(), from].concat().join(", "));
+        let to = to.join(", ");
+        let columns = [output.key(), from].concat().join(", ");
         let mut select = self.head.prepare(&format!(
             "SELECT {columns} FROM {table} WHERE {}",
             output.has_key()
@@ -185,7 +189,8 @@ impl Undo<'_> {
     /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of
     /// a dropped column would stay with the rowid.
     fn possibly_moved<'k>(&self, table: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
-        let (mut before, mut moved) = (HashMap::new(), Vec::new());
+        let mut before = HashMap::new();
+        let mut moved = Vec::new();
         for key in keys.old.iter().filter(|_| table.copies_rowid) {
             before.insert(encoded(key), table.describe_key(self.cutover, key)?);
         }
@@ -209,11 +214,9 @@ impl Undo<'_> {
         keys: &'k [Key],
         expected: &Connection,
     ) -> Result<Vec<&'k Key>> {
-        let (mut failed, name, mut wanted) = (
-            Vec::new(),
-            output.name.to_ascii_lowercase(),
-            output.select_by_key(expected)?,
-        );
+        let mut failed = Vec::new();
+        let name = output.name.to_ascii_lowercase();
+        let mut wanted = output.select_by_key(expected)?;
         for keys in keys.chunks(MAX_ROWS) {
             let rows = slice(
                 self.plan,
@@ -251,7 +254,8 @@ impl Undo<'_> {
     }
 
     fn list(&self, table: &str, mut keys: Vec<&Key>, reason: &str) -> Result<Vec<Conflict>> {
-        let (layout, mut seen) = (Layout::read(self.head, table, true)?, HashSet::new());
+        let layout = Layout::read(self.head, table, true)?;
+        let mut seen = HashSet::new();
         keys.retain(|key| seen.insert(encoded(*key)));
         let conflict = |key: &Key| {
             let key = layout

@@ -105,11 +105,9 @@ impl Decision {
         if let Some(reason) = program.store_rule() {
             return Ok(Decision::by_rule(reason, None));
         }
-        let (work, shape, is_hinted) = (
-            estimate_work(&program, &pages, parameters),
-            text.shape(),
-            text.hint().is_some(),
-        );
+        let work = estimate_work(&program, &pages, parameters);
+        let shape = text.shape();
+        let is_hinted = text.hint().is_some();
         let mut state = router.state.lock();
         if program.is_point_read() && !is_hinted {
             return Ok(Decision::by_rule(
@@ -166,7 +164,8 @@ impl Decision {
         else {
             return Ok(None);
         };
-        let (db, start) = (router.db, Instant::now());
+        let db = router.db;
+        let start = Instant::now();
         let outcome = match describe(db, sql, parameters) {
             Ok(Ok(query)) => {
                 // The first use of a time zone is slow, which says nothing about later queries.
@@ -262,15 +261,13 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
         while_reading(router.db, decide)
     }?;
     decision.ask_mirror(router, sql, parameters, true)?;
-    let (
-        Choice {
-            engine,
-            stage,
-            reason,
-            costs,
-        },
-        tier,
-    ) = (decision.choice, router.state.lock().client.tier());
+    let Choice {
+        engine,
+        stage,
+        reason,
+        costs,
+    } = decision.choice;
+    let tier = router.state.lock().client.tier();
     let rounded = |ms: f64| (ms * 1e3).round() / 1e3;
     let [store_ms, mirror_ms] = [0, 1].map(|engine| costs.map(|costs| rounded(costs[engine])));
     let object = json!({

@@ -116,7 +116,8 @@ pub fn describe(
     parameters: &[Cell],
 ) -> Result<Result<Query, &'static str>> {
     // A cached plan is good enough for costs, but ties are decided by the plan of this execution.
-    let (text, (program, names)) = (StatementText::new(sql), compile(db, sql, parameters)?);
+    let text = StatementText::new(sql);
+    let (program, names) = compile(db, sql, parameters)?;
     if let Some(reason) = program.store_rule() {
         return Ok(Err(reason));
     }

@@ -187,7 +187,8 @@ impl Call<'_> {
 
     /// Returns a closure that shows completed and total bytes, and returns false after an interrupt.
     pub fn progress(&self, verb: &'static str) -> impl Fn(u64, u64) -> bool {
-        let (should_continue, bar) = (self.should_continue(), Progress::new(verb));
+        let should_continue = self.should_continue();
+        let bar = Progress::new(verb);
         move |done, total| {
             bar.report(done, total);
             should_continue()

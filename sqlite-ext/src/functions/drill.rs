@@ -18,12 +18,11 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub fn verify(call: &Call<'_>) -> VfsResult<String> {
-    let (directory, report): (Option<String>, _) = (call.optional(0)?, call.progress("verified"));
+    let directory: Option<String> = call.optional(0)?;
+    let report = call.progress("verified");
     let store = &call.store()?;
-    let (file, remote) = (
-        store.followed_file().path()?,
-        store.upload_state().remote()?,
-    );
+    let file = store.followed_file().path()?;
+    let remote = store.upload_state().remote()?;
     if let Some(file) = &file
         && let Some(PageNo(no)) = maniac_follow::first_difference(store, file, &report)?
     {
@@ -50,10 +49,8 @@ pub fn verify(call: &Call<'_>) -> VfsResult<String> {
         }
         None => (store.refresh()?, 0),
     };
-    let (file, url) = (
-        file.map(|file| file.display().to_string()),
-        remote.map(|remote| remote.url),
-    );
+    let file = file.map(|file| file.display().to_string());
+    let url = remote.map(|remote| remote.url);
     Ok(json!({"version": version.0, "file": file, "url": url, "pages": pages}).to_string())
 }
 
@@ -64,7 +61,8 @@ fn restore_and_compare(
     directory: &Path,
     report: Progress<'_>,
 ) -> VfsResult<(Version, u64)> {
-    let (branches, version) = (store.refs().all_branches()?, store.refresh()?);
+    let branches = store.refs().all_branches()?;
+    let version = store.refresh()?;
     // The snapshots stay readable if their version is pruned during the restore.
     let mut originals = Vec::new();
     for branch in branches {
@@ -93,10 +91,8 @@ fn restore_and_compare(
         .log()
         .keys()
         .map_or(KeyChoice::None, |keys| keys.choice().clone());
-    let (copy, mut pages) = (
-        Store::open_with(&target, maniac_remote::open_options(), &key)?,
-        0,
-    );
+    let copy = Store::open_with(&target, maniac_remote::open_options(), &key)?;
+    let mut pages = 0;
     for (name, original) in &originals {
         if let Some(no) = first_difference(
             original,
@@ -154,11 +150,9 @@ fn copy_in(parent: &Path, store: &Store) -> PathBuf {
 /// Removes the copy that a killed drill has left in the store. Returns false if a drill is using
 /// it.
 pub fn remove_abandoned_copy(store: &Store) -> VfsResult<bool> {
-    let (disk, path, copy) = (
-        store.disk(),
-        store.path().join("VERIFY"),
-        copy_in(store.path(), store),
-    );
+    let disk = store.disk();
+    let path = store.path().join("VERIFY");
+    let copy = copy_in(store.path(), store);
     if disk.stat(&copy).is_ok() {
         let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
         if !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
@@ -180,7 +174,8 @@ struct Scratch<'s> {
 impl<'s> Scratch<'s> {
     /// Waits for other drills of the store, and checks that the copy leaves `min_free`.
     fn new(store: &'s Arc<Store>, parent: &Path, report: Progress<'_>) -> VfsResult<Scratch<'s>> {
-        let (disk, path) = (store.disk(), store.path().join("VERIFY"));
+        let disk = store.disk();
+        let path = store.path().join("VERIFY");
         let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
         while !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
             check_interrupt(report(0, 0))?;
@@ -191,16 +186,16 @@ impl<'s> Scratch<'s> {
             disk.remove_directory(&copy)
                 .map_err(StoreError::io(&copy, "remove"))?;
         }
-        let (status, space) = (
-            store.status()?,
-            disk.space(parent)
-                .map_err(StoreError::io(parent, "use the directory"))?,
-        );
+        let status = store.status()?;
+        let space = disk
+            .space(parent)
+            .map_err(StoreError::io(parent, "use the directory"))?;
         let needed = status.pack_bytes
             + status.log_bytes
             + status.history.min_free_bytes.min(space.total / 20);
         if space.total > 0 && space.free < needed {
-            let (parent, needed) = (parent.display(), needed.div_ceil(1_000_000));
+            let parent = parent.display();
+            let needed = needed.div_ceil(1_000_000);
             let message = format!(
                 "the restore needs {needed} MB of free space in {parent}: name a directory on another disk"
             );

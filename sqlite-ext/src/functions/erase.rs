@@ -57,16 +57,18 @@ fn item(kind: &str, name: &str, remedy: &str) -> Value {
 }
 
 fn holder(holder: &Holder) -> Value {
-    let remedy = match holder.is_dropped {
-        true => "it is dropped, but kept versions include it: erase all history",
-        false => "drop it, and then erase all history",
+    let remedy = if holder.is_dropped {
+        "it is dropped, but kept versions include it: erase all history"
+    } else {
+        "drop it, and then erase all history"
     };
     item(holder.kind, &holder.name, remedy)
 }
 
 fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
-    let (snapshot, mut count, mut found) =
-        (store.snapshot(BranchId::MAIN, first)?, [0; 4], Vec::new());
+    let snapshot = store.snapshot(BranchId::MAIN, first)?;
+    let mut count = [0; 4];
+    let mut found = Vec::new();
     if snapshot.page_count() > 0 {
         snapshot
             .read(PageNo(1), FREELIST_COUNT, &mut count)

@@ -22,7 +22,7 @@ pub fn store_of(call: &Call<'_>) -> VfsResult<Value> {
     let is_new = call.flag(1, "new")?;
     let file = path_from_bytes(call.raw(0).as_bytes().map_err(VfsError::input)?);
     let store = Some(maniac_follow::default_store(file))
-        .filter(|store| is_new || !file.is_dir() && store.is_dir());
+        .filter(|store| is_new || (!file.is_dir() && store.is_dir()));
     Ok(store.map_or(Value::Null, |store| {
         store
             .into_os_string()
@@ -33,7 +33,8 @@ pub fn store_of(call: &Call<'_>) -> VfsResult<Value> {
 
 /// Returns a closure that shows a bar for each phase, and returns false after an interrupt.
 fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
-    let (should_continue, mut current) = (call.should_continue(), None::<(Phase, Progress)>);
+    let should_continue = call.should_continue();
+    let mut current = None::<(Phase, Progress)>;
     move |phase, (done, total)| {
         let verb = match phase {
             Phase::Comparing => "compared",

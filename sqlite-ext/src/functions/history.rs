@@ -9,11 +9,12 @@ use super::call::Call;
 use crate::errors::{VfsError, VfsResult};
 
 fn check_not_reserved(name: &str) -> VfsResult<()> {
-    match name.starts_with(RESERVED_PREFIX) {
-        true => Err(VfsError::input(format!(
+    if name.starts_with(RESERVED_PREFIX) {
+        Err(VfsError::input(format!(
             "\"{name}\": names that begin with {RESERVED_PREFIX} are reserved for migrations and clones"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -27,15 +28,14 @@ pub fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
     const SLICE: Duration = Duration::from_millis(100);
     let after = call.point(0)?;
     let timeout = call.timeout(1)?;
-    let (should_continue, start) = (call.should_continue(), Instant::now());
+    let should_continue = call.should_continue();
+    let start = Instant::now();
     call.with_database(|database| {
         let after = after.version(database.store(), database.branch())?;
         loop {
-            let (store, branch, left) = (
-                database.store(),
-                database.branch(),
-                timeout.saturating_sub(start.elapsed()),
-            );
+            let store = database.store();
+            let branch = database.branch();
+            let left = timeout.saturating_sub(start.elapsed());
             let has_commit = || store.branch_head(branch).map_or(true, |head| head > after);
             let is_over = store.wait_until(Some(left.min(SLICE)), has_commit)?
                 || left <= SLICE
@@ -52,9 +52,11 @@ pub fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 pub fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
-    let (from, to) = (call.point(0)?, call.point(1)?);
+    let from = call.point(0)?;
+    let to = call.point(1)?;
     call.with_database(|database| {
-        let (store, branch) = (database.store(), database.branch());
+        let store = database.store();
+        let branch = database.branch();
         Ok(maniac_history::changeset(
             store,
             branch,
@@ -106,7 +108,8 @@ pub fn branch_drop(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn branch_rename(call: &Call<'_>) -> VfsResult<String> {
-    let (from, to): (String, String) = (call.get(0)?, call.get(1)?);
+    let from: String = call.get(0)?;
+    let to: String = call.get(1)?;
     check_not_reserved(&from).and(check_not_reserved(&to))?;
     call.store()?.refs().rename_branch(&from, &to)?;
     Ok(to)

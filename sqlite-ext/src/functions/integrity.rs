@@ -16,10 +16,8 @@ pub fn check_restored(path: &str) -> VfsResult<()> {
     let check = || -> VfsResult<()> {
         let store = Store::open(Path::new(path), maniac_remote::open_options())?;
         for branch in store.refs().all_branches()? {
-            let (name, (_, snapshot)) = (
-                format!("branch \"{}\"", branch.name),
-                store.newest_snapshot(branch.id)?,
-            );
+            let name = format!("branch \"{}\"", branch.name);
+            let (_, snapshot) = store.newest_snapshot(branch.id)?;
             for omission in check_snapshot(&snapshot).map_err(|error| error.context(&name))? {
                 print_warning(&format!("{name}: {omission}"));
             }

@@ -36,8 +36,9 @@ pub fn apply(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 pub fn merge(call: &Call<'_>) -> VfsResult<String> {
-    let (source, words, renames): (String, _, _) =
-        (call.get(0)?, call.optional(1)?, call.optional(2)?);
+    let source: String = call.get(0)?;
+    let words = call.optional(1)?;
+    let renames = call.optional(2)?;
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
     report(
@@ -48,7 +49,9 @@ pub fn merge(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn rule(call: &Call<'_>) -> VfsResult<i64> {
-    let (target, rule, db): (String, _, _) = (call.get(0)?, call.optional(1)?, call.db);
+    let target: String = call.get(0)?;
+    let rule = call.optional(1)?;
+    let db = call.db;
     if call.is_store_attached()? {
         return Err(VfsError::input(
             "maniac_merge_rule needs the store as the main database, and not attached",
@@ -58,7 +61,8 @@ pub fn rule(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 pub fn revert(call: &Call<'_>) -> VfsResult<String> {
-    let (version, words) = (call.get(0)?, call.optional(1)?);
+    let version = call.get(0)?;
+    let words = call.optional(1)?;
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?;
     report(
@@ -84,7 +88,8 @@ pub fn set_conflicts(db: &Connection, conflicts: Vec<Conflict>) -> VfsResult<()>
 
 /// Returns the fields of a merge's summary, and lists its conflicts. Fails if they prevented it.
 pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, Value)>> {
-    let (rows, count) = (merged.outcome(), merged.applied.conflicts.len());
+    let rows = merged.outcome();
+    let count = merged.applied.conflicts.len();
     set_conflicts(db, merged.applied.conflicts)?;
     let mut fields = vec![
         (
@@ -102,8 +107,9 @@ pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, V
     ];
     for (name, rows) in moved.into_iter().filter(|(_, rows)| !rows.is_empty()) {
         let mut tables = json!({});
-        rows.iter()
-            .for_each(|row| tables[&row.table][row.old.to_string()] = json!(row.new));
+        for row in rows.iter() {
+            tables[&row.table][row.old.to_string()] = json!(row.new);
+        }
         fields.push((name, tables));
     }
     if !merged.applied.unchecked.is_empty() {

@@ -15,7 +15,8 @@ fn observe<T>(
     call: &Call<'_>,
     step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>,
 ) -> VfsResult<T> {
-    let (name, bar): (String, _) = (call.get(0)?, Progress::new("migrated"));
+    let name: String = call.get(0)?;
+    let bar = Progress::new("migrated");
     let report = |state: State, percent| bar.report_percent(state.name(), percent);
     let observer = Observer {
         should_continue: &call.should_continue(),
@@ -57,10 +58,8 @@ pub fn cutover(call: &Call<'_>) -> VfsResult<i64> {
 
 pub fn rollback(call: &Call<'_>) -> VfsResult<i64> {
     observe(call, |branch, name, observer| {
-        let (db, outcome) = (
-            call.db,
-            Migration::open(branch, name, observer)?.roll_back(),
-        );
+        let db = call.db;
+        let outcome = Migration::open(branch, name, observer)?.roll_back();
         match &outcome {
             Ok(_) => set_conflicts(db, Vec::new())?,
             Err(MigrateError::LostWrites(lost)) => set_conflicts(db, lost.clone())?,

@@ -36,11 +36,9 @@ impl Progress {
     /// Updates a bar that has a phase instead of a rate.
     pub fn report_percent(&self, phase: &'static str, percent: u8) {
         self.update(PERCENT_TEMPLATE, percent.into(), 100);
-        self.bar
-            .get()
-            .iter()
-            .filter(|bar| bar.prefix() != phase)
-            .for_each(|bar| bar.set_prefix(phase));
+        for bar in self.bar.get().iter().filter(|bar| bar.prefix() != phase) {
+            bar.set_prefix(phase);
+        }
     }
 
     /// Shows only the time, for work whose amount is unknown.

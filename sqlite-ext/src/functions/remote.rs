@@ -30,7 +30,9 @@ pub fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
 }
 
 pub fn lease(call: &Call<'_>) -> VfsResult<String> {
-    let (url, store, action): (String, String, String) = (call.get(0)?, call.get(1)?, call.get(2)?);
+    let url: String = call.get(0)?;
+    let store: String = call.get(1)?;
+    let action: String = call.get(2)?;
     let store = std::path::absolute(store)
         .map_err(|_| VfsError::input("_maniac_remote_lease needs the path of a store"))?;
     let should_continue = call.should_continue();
@@ -120,7 +122,8 @@ pub fn probe(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn last_writer(call: &Call<'_>) -> VfsResult<i64> {
-    let (url, store): (String, String) = (call.get(0)?, call.get(1)?);
+    let url: String = call.get(0)?;
+    let store: String = call.get(1)?;
     let bucket = Bucket::open(&url, &call.optional(2)?.unwrap_or_default())?;
     Ok(maniac_remote::is_last_writer(&bucket, Path::new(&store), &call.should_continue())?.into())
 }
@@ -214,7 +217,8 @@ pub fn wait(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 pub fn restore(call: &Call<'_>) -> VfsResult<i64> {
-    let (url, path): (String, String) = (call.get(0)?, call.get(1)?);
+    let url: String = call.get(0)?;
+    let path: String = call.get(1)?;
     let at = call.version_ref(2)?;
     let options = call.optional(3)?.unwrap_or_default();
     let report = call.progress("restored");

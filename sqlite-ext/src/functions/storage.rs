@@ -41,10 +41,8 @@ pub fn retain(call: &Call<'_>) -> VfsResult<String> {
     let retention = text_argument(call, 0)?
         .map(|text| Retention::parse(&text))
         .transpose()?;
-    let (max_size, min_free) = (
-        size_argument(call, 1, "max_size")?,
-        size_argument(call, 2, "min_free")?,
-    );
+    let max_size = size_argument(call, 1, "max_size")?;
+    let min_free = size_argument(call, 2, "min_free")?;
     let store = &call.store()?;
     let settings = store.settings();
     let before = settings.size_limits()?;
@@ -78,11 +76,14 @@ fn text_argument(call: &Call<'_>, index: usize) -> VfsResult<Option<String>> {
 /// Parses a size limit. The outer `None` keeps the current limit, and the inner one selects the
 /// default.
 fn size_argument(call: &Call<'_>, index: usize, name: &str) -> VfsResult<Option<Option<u64>>> {
-    let parse = |text: String| match text.trim().eq_ignore_ascii_case("default") {
-        true => Ok(None),
-        false => size::parse(&text)
-            .map(Some)
-            .map_err(|reason| VfsError::input(format!("maniac_retain: {name}: {reason}"))),
+    let parse = |text: String| {
+        if text.trim().eq_ignore_ascii_case("default") {
+            Ok(None)
+        } else {
+            size::parse(&text)
+                .map(Some)
+                .map_err(|reason| VfsError::input(format!("maniac_retain: {name}: {reason}")))
+        }
     };
     text_argument(call, index)?.map(parse).transpose()
 }

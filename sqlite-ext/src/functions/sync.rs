@@ -26,7 +26,9 @@ fn progress(verb: &'static str) -> impl Fn(u64, u64) {
 }
 
 pub fn clone(call: &Call<'_>) -> VfsResult<i64> {
-    let (url, path, options): (String, String, _) = (call.get(0)?, call.get(1)?, call.optional(2)?);
+    let url: String = call.get(0)?;
+    let path: String = call.get(1)?;
+    let options = call.optional(2)?;
     check_is_path(&path)?;
     let location = Location::new(&url, &options.unwrap_or_default())?;
     let version = maniac_sync::clone(
@@ -40,14 +42,13 @@ pub fn clone(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 pub fn pull(call: &Call<'_>) -> VfsResult<String> {
-    let (words, renames) = (call.optional(0)?, call.optional(1)?);
+    let words = call.optional(0)?;
+    let renames = call.optional(1)?;
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-    let (main, should_continue, progress) = (
-        only_main(branch)?,
-        call.should_continue(),
-        progress("pulled"),
-    );
+    let main = only_main(branch)?;
+    let should_continue = call.should_continue();
+    let progress = progress("pulled");
     let origin = Origin::open(
         &PROCESS,
         &main.store,
@@ -65,18 +66,17 @@ pub fn pull(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn push(call: &Call<'_>) -> VfsResult<String> {
-    let (url, options) = (call.optional(0)?, call.optional(1)?);
+    let url = call.optional(0)?;
+    let options = call.optional(1)?;
     if url.is_none() && options.is_some() {
         return Err(VfsError::input(
             "maniac_push takes options only together with a URL",
         ));
     }
     let branch = call.branch()?;
-    let (main, should_continue, progress) = (
-        only_main(branch)?,
-        call.should_continue(),
-        progress("pushed"),
-    );
+    let main = only_main(branch)?;
+    let should_continue = call.should_continue();
+    let progress = progress("pushed");
     let location = url.as_ref().map_or_else(
         || Location::of(&main.store),
         |url| Location::new(url, &options.unwrap_or_default()),
@@ -107,7 +107,8 @@ pub fn push(call: &Call<'_>) -> VfsResult<String> {
 }
 
 pub fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
-    let (interval, words) = (call.optional(0)?, call.optional(1)?);
+    let interval = call.optional(0)?;
+    let words = call.optional(1)?;
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?;
     if options.is_dry_run {

@@ -94,7 +94,8 @@ pub fn import(call: &Call<'_>) -> VfsResult<i64> {
 
 /// Writes this connection's snapshot to a new plain file, and returns its size in bytes.
 pub fn export(call: &Call<'_>) -> VfsResult<i64> {
-    let (path, store) = (&call.get::<String>(0)?, call.store()?);
+    let path = &call.get::<String>(0)?;
+    let store = call.store()?;
     check_is_path(path)?;
     let folder = Path::new(".")
         .join(path)
@@ -190,7 +191,8 @@ fn copy(
     should_continue: &dyn Fn() -> bool,
 ) -> rusqlite::Result<()> {
     let page_size: u32 = from.pragma_query_value(None, "page_size", |row| row.get(0))?;
-    let (backup, began) = (Backup::new(from, to)?, Instant::now());
+    let backup = Backup::new(from, to)?;
+    let began = Instant::now();
     let reporter = Progress::new("imported");
     while should_continue() {
         match backup.step(PAGES_PER_STEP)? {

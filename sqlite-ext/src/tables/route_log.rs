@@ -39,7 +39,8 @@ fn route_log(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
                 .costs
                 .map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
             let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
-            let (id, elapsed_ms) = (Field::Integer(id), Field::Real(elapsed_ms));
+            let id = Field::Integer(id);
+            let elapsed_ms = Field::Real(elapsed_ms);
             Ok(vec![
                 id,
                 Field::Text(sql),

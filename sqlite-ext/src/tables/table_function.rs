@@ -190,7 +190,8 @@ unsafe impl<'t> VTab<'t> for Table {
                 *slot = Some(at);
             }
         }
-        let (mut plan, mut used) = (0, 0);
+        let mut plan = 0;
+        let mut used = 0;
         for (n, at) in chosen.iter().enumerate() {
             if let Some(at) = at {
                 used += 1;
@@ -233,7 +234,8 @@ struct Cursor<'t> {
 // SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
 unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, plan: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
-        let (function, mut values) = (self.table.function, values.iter());
+        let function = self.table.function;
+        let mut values = values.iter();
         self.arguments.values = (0..function.arguments.len() + function.filters.len())
             .map(|n| {
                 (plan & 1 << n != 0)
@@ -267,7 +269,8 @@ unsafe impl VTabCursor for Cursor<'_> {
     }
 
     fn column(&self, context: &mut Context, n: c_int) -> Result<()> {
-        let (n, columns) = (n as usize, self.table.function.relation.columns.len());
+        let n = n as usize;
+        let columns = self.table.function.relation.columns.len();
         match n.checked_sub(columns) {
             None => context.set_result(
                 &self

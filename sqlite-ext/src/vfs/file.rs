@@ -391,7 +391,8 @@ unsafe extern "C" fn file_control(
                     let text = *texts.add(n);
                     (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
                 };
-                let (name, value) = (text(1).unwrap_or_default(), text(2));
+                let name = text(1).unwrap_or_default();
+                let value = text(2);
                 let (code, answer) =
                     match session.database.pragma(&name, value.as_deref(), autocommit) {
                         Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),

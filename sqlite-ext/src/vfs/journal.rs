@@ -72,7 +72,8 @@ impl Journal {
             out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
         while done < in_memory.len() {
-            let (block, at) = ((offset + done) / Self::BLOCK, (offset + done) % Self::BLOCK);
+            let block = (offset + done) / Self::BLOCK;
+            let at = (offset + done) % Self::BLOCK;
             let n = (in_memory.len() - done).min(Self::BLOCK - at);
             in_memory[done..done + n].copy_from_slice(&self.blocks[block][at..at + n]);
             done += n;
@@ -98,9 +99,11 @@ impl Journal {
             bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
         while done < in_memory.len() {
-            let (block, at) = ((offset + done) / Self::BLOCK, (offset + done) % Self::BLOCK);
+            let block = (offset + done) / Self::BLOCK;
+            let at = (offset + done) % Self::BLOCK;
             let n = (in_memory.len() - done).min(Self::BLOCK - at);
-            let (bytes, block) = (&in_memory[done..done + n], self.extend_to(block, at));
+            let bytes = &in_memory[done..done + n];
+            let block = self.extend_to(block, at);
             let overwritten = n.min(block.len() - at);
             block[at..at + overwritten].copy_from_slice(&bytes[..overwritten]);
             block.extend_from_slice(&bytes[overwritten..]);
@@ -216,7 +219,9 @@ mod tests {
         let mut journal = Journal::new(directory.path().into(), true, Journalled::default());
         let piece: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();
         let pieces = Journal::MEMORY / piece.len() + 20;
-        (0..pieces).for_each(|n| journal.write(&piece, n * piece.len()).unwrap());
+        for n in 0..pieces {
+            journal.write(&piece, n * piece.len()).unwrap();
+        }
         let mut out = vec![0; piece.len()];
         for n in 0..pieces {
             assert_eq!(

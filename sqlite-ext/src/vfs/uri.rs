@@ -172,7 +172,8 @@ impl<'a> PlainName<'a> {
             .filter(|(_, byte)| **byte == b'?')
             .map(|(at, _)| at);
         marks.chain([name.len()]).find_map(|at| {
-            let (path, query) = (path(&name[..at]), &name[at..]);
+            let path = path(&name[..at]);
+            let query = &name[at..];
             is_store(&path).then_some(PlainName { path, query })
         })
     }

@@ -70,7 +70,8 @@ pub fn run(context: &Context, command: Cluster) -> Result {
             "is the leader",
         ),
         Cluster::Recover { store, target } => {
-            let (database, session) = (context.locate(&store)?, Session::without_store(context)?);
+            let database = context.locate(&store)?;
+            let session = Session::without_store(context)?;
             // Only this call reports why a store cannot be opened.
             let _open = database.branch("main")?;
             let version = session.value(

@@ -15,7 +15,8 @@ use crate::output::text;
 
 pub fn run(context: &Context, args: &Erase) -> Result {
     let database = context.locate_current(&args.store)?;
-    let (session, store) = (Session::new(database.branch("main")?), database.path());
+    let session = Session::new(database.branch("main")?);
+    let store = database.path();
     let sql = if args.yes {
         "SELECT maniac_erase(?)"
     } else {

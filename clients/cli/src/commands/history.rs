@@ -35,12 +35,13 @@ pub fn sql(context: &Context, args: Sql) -> Result {
         indexes.check(&session, &statement)?;
         session.run(context.output, routed(&session, statement)?)?;
     }
-    match session.connection().is_autocommit() {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if session.connection().is_autocommit() {
+        Ok(())
+    } else {
+        Err(Failure::new(
             Kind::Input,
             "the script ends inside a transaction, which was rolled back: add COMMIT",
-        )),
+        ))
     }
 }
 

@@ -45,28 +45,32 @@ pub fn run(context: &Context, args: &Log) -> Result {
     };
     let mut head = session.head()?;
     // The log can only be read forwards, so ever longer ranges are read, from the head backwards.
-    let (mut versions, mut up_to, mut span) = (Vec::new(), head, i64::from(args.max_count));
+    let mut versions = Vec::new();
+    let mut up_to = head;
+    let mut span = i64::from(args.max_count);
     while let missing @ 1.. = i64::from(args.max_count) - versions.len() as i64
         && up_to > 0
     {
         versions.extend(read(&args.since, (up_to - span).max(0), up_to, missing)?);
-        (up_to, span) = (up_to - span, MAX_SPAN.min(2 * span));
+        up_to = up_to - span;
+        span = MAX_SPAN.min(2 * span);
     }
     let mut terminal = Terminal::new();
     if !args.follow {
         if context.output.json || versions.is_empty() {
             return context.output.done("No version matches.", &versions.into());
         }
-        versions
-            .iter()
-            .try_for_each(|version| print(&mut terminal, version, head))?;
+        for version in versions.iter() {
+            print(&mut terminal, version, head)?;
+        }
         return terminal.flush();
     }
     loop {
         for version in versions.iter().rev() {
-            match context.output.json {
-                true => writeln!(stdout(), "{version}")?,
-                false => print(&mut terminal, version, head)?,
+            if context.output.json {
+                writeln!(stdout(), "{version}")?
+            } else {
+                print(&mut terminal, version, head)?
             }
         }
         terminal.flush()?;
@@ -78,7 +82,8 @@ pub fn run(context: &Context, args: &Log) -> Result {
             .value("SELECT maniac_wait_commit(?, '1 second')", [head])?
             .as_i64()
             .unwrap_or(head);
-        (versions, head) = (read(&None, head, newest, -1)?.collect(), newest.max(head));
+        versions = read(&None, head, newest, -1)?.collect();
+        head = newest.max(head);
     }
 }
 
@@ -102,13 +107,14 @@ fn nested(mut row: JsonObject) -> Value {
 
 /// Prints one version, with its number aligned to that of `head`.
 pub fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
-    let (digits, time) = (head.to_string().len(), text(&row["time"]));
+    let digits = head.to_string().len();
+    let time = text(&row["time"]);
     let mut spans = vec![
         (Style::Bold, format!("{:>digits$}", text(&row["version"]))),
         (Style::Plain, format!("  {time}")),
     ];
     let changes = changes(row);
-    if changes.is_empty() || row["kind"] != "transaction" && row["kind"] != "schema" {
+    if changes.is_empty() || (row["kind"] != "transaction" && row["kind"] != "schema") {
         spans.push((Style::Bold, format!("  ({})", text(&row["kind"]))));
     }
     spans.extend(changes);

@@ -33,10 +33,8 @@ pub fn status(context: &Context, args: &Store) -> Result {
             .sum();
         format!("{:.1} MB", bytes / 1e6)
     };
-    let (oldest, since) = (
-        field("store", "oldest_version"),
-        field("store", "oldest_time"),
-    );
+    let oldest = field("store", "oldest_version");
+    let since = field("store", "oldest_time");
     let has_bucket = source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket
         || !status["remote"].is_null();
     let older = if has_bucket && status["store"]["oldest_version"] != 0 {
@@ -152,11 +150,10 @@ pub fn fsck(context: &Context, args: &Store) -> Result {
             .iter()
             .map(|issue| Ok(issue.values().cloned().collect())),
     )?;
-    let advice = match is_node(database.path()) {
-        true => {
-            "if the other nodes are healthy, stop this one, delete its store, and let it join again"
-        }
-        false => "try SELECT maniac_rebuild(), or restore a backup",
+    let advice = if is_node(database.path()) {
+        "if the other nodes are healthy, stop this one, delete its store, and let it join again"
+    } else {
+        "try SELECT maniac_rebuild(), or restore a backup"
     };
     Err(Failure::new(
         FailureKind::Problem,

@@ -27,22 +27,22 @@ fn open(
     branch: Option<&str>,
     flags: &Undo,
 ) -> Result<(Session, PathBuf)> {
-    let (mut session, mut path, beside) = (
-        context.write(store, branch)?,
-        store.to_owned(),
-        store.with_extension(""),
-    );
+    let mut session = context.write(store, branch)?;
+    let mut path = store.to_owned();
+    let beside = store.with_extension("");
     let is_namesake = |file: String| Path::new(&file).file_name() == beside.file_name();
     if store.is_dir() && beside.is_file() && undo::followed_file(&session)?.is_some_and(is_namesake)
     {
-        (session, path) = (context.write(&beside, branch)?, beside);
+        session = context.write(&beside, branch)?;
+        path = beside;
     }
     extensions::load_everywhere(session.connection(), &flags.load)?;
     Ok((session, path))
 }
 
 pub fn merge(context: &Context, args: &Merge) -> Result {
-    let (flags, done) = (&args.undo, &format!("Merged {}", args.source));
+    let flags = &args.undo;
+    let done = &format!("Merged {}", args.source);
     let (session, store) = &open(context, &args.store, args.into.as_deref(), flags)?;
     if undo::followed_file(session)?.is_some() {
         let request = json!({"merge": args.source});
@@ -140,10 +140,11 @@ fn refuse<T>(
 }
 
 pub fn revert(context: &Context, args: &Revert) -> Result {
-    let (flags, done) = (&args.undo, &format!("Reverted {}", args.version));
+    let flags = &args.undo;
+    let done = &format!("Reverted {}", args.version);
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
     let is_preview =
-        !flags.sql && (flags.dry_run || !flags.apply && undo::followed_file(session)?.is_some());
+        !flags.sql && (flags.dry_run || (!flags.apply && undo::followed_file(session)?.is_some()));
     let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
     let command = UndoCommand {
         context,
@@ -165,9 +166,10 @@ pub fn revert(context: &Context, args: &Revert) -> Result {
             kind: FailureKind::Shared(Kind::Input),
             message,
         }) if is_preview && needs_confirmation()? == 1 => {
-            match context.output.json {
-                true => eprintln!("{}", json!({"warning": message})),
-                false => eprintln!("maniac: warning: {message}"),
+            if context.output.json {
+                eprintln!("{}", json!({"warning": message}))
+            } else {
+                eprintln!("maniac: warning: {message}")
             }
             UndoCommand {
                 is_confirmed: true,
@@ -192,7 +194,8 @@ struct UndoCommand<'c> {
 
 impl UndoCommand<'_> {
     fn request(&self, policy: &Policy) -> String {
-        let (mut request, flags) = (self.request.clone(), self.flags);
+        let mut request = self.request.clone();
+        let flags = self.flags;
         request["on_conflict"] = policy
             .with(&[
                 (flags.renumber, "renumber"),
@@ -200,8 +203,8 @@ impl UndoCommand<'_> {
                 (flags.force, "force"),
             ])
             .into();
-        (request["renames"], request["foreign_keys"]) =
-            (flags.renames.to_json(), json!(!flags.ignore_foreign_keys));
+        request["renames"] = flags.renames.to_json();
+        request["foreign_keys"] = json!(!flags.ignore_foreign_keys);
         request.to_string()
     }
 
@@ -214,7 +217,8 @@ impl UndoCommand<'_> {
             flags,
             ..
         } = *self;
-        let (request, file) = (self.request(policy), undo::followed_file(session)?);
+        let request = self.request(policy);
+        let file = undo::followed_file(session)?;
         if flags.sql {
             return undo::print_sql(context, session, &request);
         } else if !flags.dry_run && (flags.apply || file.is_none()) {
@@ -297,10 +301,9 @@ fn print_resolved(context: &Context, session: &Session) -> Result {
             true,
         );
     }
-    conflicts
-        .0
-        .iter()
-        .for_each(|conflict| eprintln!("{}", json!({"resolved": conflict})));
+    for conflict in conflicts.0.iter() {
+        eprintln!("{}", json!({"resolved": conflict}));
+    }
     Ok(())
 }
 

@@ -61,10 +61,8 @@ fn read_script(path: &Path) -> std::io::Result<(String, String)> {
         let name = format!("script-{:016x}", maniac_base::checksum(script.as_bytes()));
         return Ok((script, name));
     }
-    let (stem, absolute) = (
-        path.file_stem().unwrap_or_default(),
-        std::path::absolute(path)?,
-    );
+    let stem = path.file_stem().unwrap_or_default();
+    let absolute = std::path::absolute(path)?;
     // Prisma and Diesel give each migration a folder, and all scripts the same name.
     let folder = absolute
         .parent()

@@ -68,9 +68,10 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
             .follow(&args.store)?;
     }
     let session = context.open(&args.store, &Selection::default())?;
-    let version = match is_url(&args.destination) {
-        true => upload(&session, args)?,
-        false => session.value("SELECT maniac_backup(?)", [&args.destination])?,
+    let version = if is_url(&args.destination) {
+        upload(&session, args)?
+    } else {
+        session.value("SELECT maniac_backup(?)", [&args.destination])?
     };
     context.output.done(
         &format!("{} has version {version}.", args.destination),

@@ -79,7 +79,7 @@ pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
     let risk = "The file is not in WAL mode, or is locked exclusively, so a writer may lack POSIX locks (nolock=1, \
                 unix-dotfile, unix-flock, sql.js), and a second writer would corrupt it. If the application is \
                 stopped or uses SQLite's default locks, add --assume-locks";
-    Ok((!is_wal || exists("-wal") && !exists("-shm")).then(|| risk.to_owned()))
+    Ok((!is_wal || (exists("-wal") && !exists("-shm"))).then(|| risk.to_owned()))
 }
 
 /// The output may be piped to a client, so it never has the text of conflicting rows.

@@ -25,7 +25,8 @@ pub fn enable_wal(file: &Path) -> Result {
             ),
         ))
     };
-    let (path, mut header) = (file.canonicalize().map_err(at_path(file))?, Vec::new());
+    let path = file.canonicalize().map_err(at_path(file))?;
+    let mut header = Vec::new();
     File::open(&path)
         .and_then(|opened| opened.take(21).read_to_end(&mut header))
         .map_err(at_path(file))?;

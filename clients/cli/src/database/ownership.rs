@@ -245,7 +245,8 @@ impl Ownership {
             self.url
         );
         log(&self.context, "warning", &self.url, &message);
-        self.lease(session, LeaseAction::Confirm).map(drop)
+        self.lease(session, LeaseAction::Confirm)?;
+        Ok(())
     }
 
     /// Makes a store that was exchanged the prefix's history. This is for a store that the

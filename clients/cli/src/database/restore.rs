@@ -57,7 +57,9 @@ pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<V
             Err(Failure::new(Kind::Busy, message))
         }
         _ => {
-            let (store, url, file) = (store.display(), &args.source, args.target.display());
+            let store = store.display();
+            let url = &args.source;
+            let file = args.target.display();
             let message = format!(
                 "{store} has commits that {url} lacks, and does not continue that history. To restore from the \
                      bucket, move the store away. To restore from the store, run `maniac restore {store} {file}`"
@@ -182,7 +184,8 @@ impl Bucket<'_> {
         let file = StagedFile::begin(self.context, &self.args.target)?;
         let staging = self.stage_newest(store)?;
         let version = file.export(&staging.path(STORE), None, &self.args.source)?;
-        file.publish_with(&staging, store).map(|()| version)
+        file.publish_with(&staging, store)?;
+        Ok(version)
     }
 
     /// Restores a version to the file. `new_store` gets the newest version, on top of which a

@@ -161,7 +161,8 @@ impl DatabaseSettings {
         } else {
             "SELECT maniac_follow(?)"
         };
-        session.value(sql, [utf8(file)?]).map(drop)
+        session.value(sql, [utf8(file)?])?;
+        Ok(())
     }
 
     /// Like `record`, but ignores a failure if the capture keeps trying and may overcome it.
@@ -207,9 +208,8 @@ impl DatabaseSettings {
             options_text(Some(&node)),
             context.database(&self.directory()?).uri(None, None),
         );
-        Session::without_key()?
-            .value("SELECT maniac_cluster_start(?, ?)", arguments)
-            .map(drop)
+        Session::without_key()?.value("SELECT maniac_cluster_start(?, ?)", arguments)?;
+        Ok(())
     }
 
     /// Sets the retention.
@@ -228,11 +228,10 @@ impl DatabaseSettings {
         let Some(url) = &self.remote else {
             return Ok(());
         };
-        session
-            .value(
-                "SELECT maniac_remote(?, ?)",
-                (url, options_text(self.remote_options.as_ref())),
-            )
-            .map(drop)
+        session.value(
+            "SELECT maniac_remote(?, ?)",
+            (url, options_text(self.remote_options.as_ref())),
+        )?;
+        Ok(())
     }
 }

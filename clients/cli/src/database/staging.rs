@@ -48,16 +48,16 @@ impl Staging {
             }
             _ => {}
         }
-        let (found, path) = (
-            directory.symlink_metadata().map_err(at_path(&directory))?,
-            directory.join(LOCK),
-        );
+        let found = directory.symlink_metadata().map_err(at_path(&directory))?;
+        let path = directory.join(LOCK);
         let is_empty = || {
             directory
                 .read_dir()
                 .is_ok_and(|mut entries| entries.next().is_none())
         };
-        if !found.is_dir() || found.uid() != process_access().user || !path.exists() && !is_empty()
+        if !found.is_dir()
+            || found.uid() != process_access().user
+            || (!path.exists() && !is_empty())
         {
             let message = format!(
                 "{} is not from a restore by this user: move it away",
@@ -101,7 +101,8 @@ impl Staging {
 
     /// Removes a complete download. It is renamed first, so that a part never passes for the whole.
     pub fn remove_store(&self) -> Result {
-        let (store, removed) = (self.path(STORE), self.path("removed"));
+        let store = self.path(STORE);
+        let removed = self.path("removed");
         match fs::rename(&store, &removed).and_then(|()| fs::remove_dir_all(&removed)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(at_path(&store)(error)),
             _ => Ok(()),

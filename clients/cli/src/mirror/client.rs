@@ -81,7 +81,8 @@ impl Mirror {
 
     /// Waits until the mirror has the store's newest commit.
     pub fn wait(&self) -> Result {
-        let (socket, name) = (&self.socket, self.name());
+        let socket = &self.socket;
+        let name = self.name();
         with_progress(
             || socket.progress(name),
             || {

@@ -36,10 +36,8 @@ pub fn find_program() -> Result<PathBuf> {
             ),
         ),
         None => {
-            let (bundled, path) = (
-                duckdb_extension()?.with_file_name("duckdb"),
-                env::var_os("PATH").unwrap_or_default(),
-            );
+            let bundled = duckdb_extension()?.with_file_name("duckdb");
+            let path = env::var_os("PATH").unwrap_or_default();
             let directories = [bundled]
                 .into_iter()
                 .chain(env::split_paths(&path).filter(|path| path.is_absolute()));
@@ -74,7 +72,8 @@ impl DuckDb {
         block_bytes: Option<u32>,
         configure: impl FnOnce(&mut Command),
     ) -> Result<DuckDb> {
-        let (program, (output, writer)) = (find_program()?, io::pipe()?);
+        let program = find_program()?;
+        let (output, writer) = io::pipe()?;
         let mut command = Command::new(&program);
         command.args([
             "-unsigned",
@@ -141,14 +140,14 @@ impl DuckDb {
         // DuckDB first replays its write-ahead log, for which each MiB adds a second.
         let wal = database.and_then(|path| path.with_added_extension("wal").metadata().ok());
         let timeout = ANSWER_TIMEOUT + Duration::from_secs(wal.map_or(0, |wal| wal.len() >> 20));
-        duckdb
-            .wait_until_listening(output, timeout)
-            .map(|()| duckdb)
+        duckdb.wait_until_listening(output, timeout)?;
+        Ok(duckdb)
     }
 
     /// Waits until the shell prints the socket's name. Its later output goes to standard error.
     fn wait_until_listening(&self, output: io::PipeReader, timeout: Duration) -> Result {
-        let ((sender, lines), mut printed) = (mpsc::channel(), String::new());
+        let (sender, lines) = mpsc::channel();
+        let mut printed = String::new();
         threads::spawn("maniac-duckdb", move || {
             for line in BufReader::new(output)
                 .split(b'\n')
@@ -161,10 +160,8 @@ impl DuckDb {
                 }
             }
         })?;
-        let (start, mut problem) = (
-            Instant::now(),
-            format!("is not ready after {} s", timeout.as_secs()),
-        );
+        let start = Instant::now();
+        let mut problem = format!("is not ready after {} s", timeout.as_secs());
         while start.elapsed() < timeout {
             match lines.recv_timeout(POLL_INTERVAL) {
                 // A warning leaves the escape sequence that ends its colour at the start of the

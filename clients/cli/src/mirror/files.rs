@@ -59,10 +59,8 @@ pub fn is_encrypted(store: &Path) -> bool {
 /// Returns the directory beside the store in which this user keeps mirrors. Users do not share it,
 /// because opening a DuckDB file means trusting its author.
 pub fn directory_of(store: &Path) -> io::Result<PathBuf> {
-    let (mut path, user) = (
-        store.canonicalize()?.into_os_string(),
-        process_access().user,
-    );
+    let mut path = store.canonicalize()?.into_os_string();
+    let user = process_access().user;
     path.push(if fs::metadata(store)?.uid() == user {
         "-mirrors".into()
     } else {

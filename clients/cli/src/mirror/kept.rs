@@ -91,10 +91,8 @@ pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
             })
             .map_err(at_path(path))
     };
-    let (own, prefix) = (
-        directory_of(store).map_err(at_path(store))?,
-        format!("{}-mirrors", resolved(store).display()),
-    );
+    let own = directory_of(store).map_err(at_path(store))?;
+    let prefix = format!("{}-mirrors", resolved(store).display());
     let mut left = list(own.parent().unwrap_or(store))?;
     left.retain(|path| path.to_string_lossy().starts_with(&prefix));
     if !left.contains(&own) || create_private(&own).is_err() {
@@ -133,7 +131,8 @@ fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     }
     let store = resolved(store);
     let mut cache = lock_cache(&store, branch)?;
-    let (name, keyfile) = (default_name(&store, branch), context.keyfile.clone());
+    let name = default_name(&store, branch);
+    let keyfile = context.keyfile.clone();
     let label = Label {
         name,
         branch: branch.into(),
@@ -170,10 +169,8 @@ fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     })?;
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
     let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile, "timeout": "1 day"});
-    let (socket, statement) = (
-        &duckdb.socket,
-        call("maniac_attach", Some(utf8(&label.store)?), &options),
-    );
+    let socket = &duckdb.socket;
+    let statement = call("maniac_attach", Some(utf8(&label.store)?), &options);
     with_progress(
         || socket.progress(&label.name),
         || socket.execute(&statement),

@@ -79,12 +79,12 @@ impl Quack {
             );
             return Err(Failure::new(Kind::Input, message));
         }
-        ["httpfs", "quack"]
-            .into_iter()
-            .try_for_each(|name| duckdb.load(name))?;
-        RESTRICTIONS
-            .into_iter()
-            .try_for_each(|sql| duckdb.socket.execute(sql))?;
+        for name in ["httpfs", "quack"] {
+            duckdb.load(name)?;
+        }
+        for sql in RESTRICTIONS {
+            duckdb.socket.execute(sql)?;
+        }
         duckdb.socket.execute(&self.serve())
     }
 

@@ -43,10 +43,8 @@ pub fn run(context: &Context, args: &Query) -> Result {
         .clone()
         .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
     // Only a file gets the result at once, because a pager would block the mirror.
-    let (mut file, mut buffer) = (
-        File::from(stdout().as_fd().try_clone_to_owned()?),
-        Vec::new(),
-    );
+    let mut file = File::from(stdout().as_fd().try_clone_to_owned()?);
+    let mut buffer = Vec::new();
     let out: &mut dyn Write = if format != Format::Rows && file.metadata()?.is_file() {
         &mut file
     } else {
@@ -64,9 +62,9 @@ pub fn run(context: &Context, args: &Query) -> Result {
                 failure
             }
         })?;
-    warnings
-        .iter()
-        .for_each(|warning| log(context, "warning", &args.store.to_string_lossy(), warning));
+    for warning in warnings.iter() {
+        log(context, "warning", &args.store.to_string_lossy(), warning);
+    }
     if format != Format::Rows {
         return Ok(file.write_all(&buffer)?);
     }
@@ -124,7 +122,8 @@ fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
         return Ok(context.locate(path)?.path().to_owned());
     }
     let store = store_of(path)?.map_or_else(|| default_store(path), Ok)?;
-    let (is_new, session) = (!store.exists(), context.create_for(path, &store)?);
+    let is_new = !store.exists();
+    let session = context.create_for(path, &store)?;
     let file = utf8(path)?;
     let followed = with_progress(
         || Some(format!("reading {file}")),
@@ -133,5 +132,6 @@ fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
     if followed.is_err() && is_new {
         session.discard_if_empty(&store);
     }
-    followed.map(|_| store)
+    followed?;
+    Ok(store)
 }

@@ -131,7 +131,7 @@ impl MirrorSettings {
         self.branch = self.branch.take().or(named);
         let is_pattern = given.to_string_lossy().contains(['*', '?', '['])
             && !self.directory.join(&given).exists();
-        self.has_tenants = is_pattern && self.is_local() || self.options.contains_key("branches");
+        self.has_tenants = (is_pattern && self.is_local()) || self.options.contains_key("branches");
         let paths = [
             &mut self.file,
             &mut self.keyfile,

@@ -34,8 +34,8 @@ impl Socket {
 
     /// Runs a statement, however long it takes.
     pub fn execute(&self, sql: &str) -> Result {
-        self.request(&Command::Execute(sql.into()), Duration::MAX)
-            .map(drop)
+        self.request(&Command::Execute(sql.into()), Duration::MAX)?;
+        Ok(())
     }
 
     /// Returns the result of a request that takes no time.
@@ -66,7 +66,8 @@ impl Socket {
         timeout: Duration,
         out: &mut dyn Write,
     ) -> Result<Value> {
-        let (start, mut status) = (Instant::now(), Ok(()));
+        let start = Instant::now();
+        let mut status = Ok(());
         let outcome =
             exchange::<CommandOutcome>(&self.0, request, POLL_INTERVAL, &mut |progress| {
                 status = signals::check().and_then(|()| match progress {

@@ -99,9 +99,8 @@ impl Conflicts {
 fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
     let [key, ours, theirs] = ["key", "current", "new"]
         .map(|name| serde_json::from_str::<JsonObject>(conflict[name].as_str()?).ok());
-    let (key, show) = (key.unwrap_or_default(), |value: &Value| {
-        abbreviate(value, 0, VALUE_WIDTH)
-    });
+    let key = key.unwrap_or_default();
+    let show = |value: &Value| abbreviate(value, 0, VALUE_WIDTH);
     let mut spans = vec![format!(
         "  {}",
         conflict["table_name"].as_str().unwrap_or_default()
@@ -116,7 +115,8 @@ fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
                 .filter_map(|(name, here)| Some((name, here, theirs.get(name)?))),
         );
         let differs = shared.iter().any(|(_, here, there)| here != there);
-        shared.retain(|(name, here, there)| here != there || !differs && !key.contains_key(*name));
+        shared
+            .retain(|(name, here, there)| here != there || (!differs && !key.contains_key(*name)));
         for (name, here, there) in shared {
             spans.extend([
                 format!("  {name}: ours {},", show(here)),

@@ -273,7 +273,8 @@ pub fn abbreviate(value: &Value, start: usize, width: usize) -> String {
         Some(_) => format!("x'{}'", &part[..part.len() & !1]),
         None => Value::from(part).to_string(),
     };
-    let (content, width) = (digits.unwrap_or(string), width.max(32));
+    let content = digits.unwrap_or(string);
+    let width = width.max(32);
     if content.len() <= 4 * width && width_of(&quoted(content)) <= width {
         return quoted(content);
     }

@@ -40,7 +40,8 @@ impl Output {
         let mut out = BufWriter::new(stdout().lock());
         if self.json {
             // A query that fails at once prints nothing.
-            let (first, mut separator) = (rows.next().transpose()?, "");
+            let first = rows.next().transpose()?;
+            let mut separator = "";
             write!(out, "[")?;
             for row in first.map(Ok).into_iter().chain(rows) {
                 write!(out, "{separator}{}", Value::Object(object(columns, row?)))?;
@@ -51,7 +52,8 @@ impl Output {
         }
         let cells =
             |row: Result<Vec<Value>>| row.map(|row| row.iter().map(text).collect::<Vec<_>>());
-        let (mut first, mut bytes) = (vec![columns.to_vec()], 0);
+        let mut first = vec![columns.to_vec()];
+        let mut bytes = 0;
         while first.len() <= MEASURED_ROWS
             && bytes < MEASURED_BYTES
             && let Some(row) = rows.next().map(cells).transpose()?

@@ -7,12 +7,13 @@ use serde_json::json;
 use crate::context::Context;
 
 pub fn log(context: &Context, level: &str, subject: &str, message: &str) {
-    let line = match context.output.json {
-        true => format!(
+    let line = if context.output.json {
+        format!(
             "{}\n",
             json!({"level": level, "store": subject, "message": message})
-        ),
-        false => format!("maniac: {level}: {subject}: {message}\n"),
+        )
+    } else {
+        format!("maniac: {level}: {subject}: {message}\n")
     };
     // A service must outlive the reader of its log.
     let _ = std::io::stderr().write_all(line.as_bytes());

@@ -51,28 +51,29 @@ impl Terminal {
     /// Writes a line, with control characters escaped. What does not fit continues after `indent`
     /// spaces, and a span is split only if it is longer than such a line.
     pub fn line(&mut self, indent: usize, spans: impl IntoIterator<Item = Span>) -> Result {
-        let (mut used, indent) = (
-            0,
-            if indent + MIN_WIDTH / 2 > self.width {
-                2
-            } else {
-                indent
-            },
-        );
+        let mut used = 0;
+        let indent = if indent + MIN_WIDTH / 2 > self.width {
+            2
+        } else {
+            indent
+        };
         for (style, text) in spans {
             let text = crate::output::text(&text.into());
             let mut rest = text.as_str();
             while !rest.is_empty() {
                 if used > indent && used + width_of(prefix(rest, self.width)) > self.width {
                     write!(self.out, "\n{:indent$}", "")?;
-                    (used, rest) = (indent, rest.trim_start());
+                    used = indent;
+                    rest = rest.trim_start();
                 }
                 let part = prefix(rest, self.width - used);
-                match self.has_colour && style != Style::Plain {
-                    true => write!(self.out, "\x1b[{}m{part}\x1b[0m", style as u8)?,
-                    false => write!(self.out, "{part}")?,
+                if self.has_colour && style != Style::Plain {
+                    write!(self.out, "\x1b[{}m{part}\x1b[0m", style as u8)?
+                } else {
+                    write!(self.out, "{part}")?
                 }
-                (used, rest) = (used + width_of(part), &rest[part.len()..]);
+                used = used + width_of(part);
+                rest = &rest[part.len()..];
             }
         }
         Ok(writeln!(self.out)?)

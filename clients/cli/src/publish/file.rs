@@ -152,7 +152,8 @@ impl Lines {
 
     /// Returns true if the topic of the last line is `name`, or starts with it and a dot.
     fn ends_with_event_of(&self, name: &str) -> io::Result<bool> {
-        let (length, prefix) = (self.file.metadata()?.len(), format!("{LINE_START}{name}"));
+        let length = self.file.metadata()?.len();
+        let prefix = format!("{LINE_START}{name}");
         let start = self.end_of_last_line(length - 1)?;
         let head = self.read(start, length.min(start + prefix.len() as u64 + 1))?;
         Ok(matches!(
@@ -199,7 +200,8 @@ impl Lines {
 
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; (end - start) as usize];
-        self.file.read_exact_at(&mut bytes, start).map(|()| bytes)
+        self.file.read_exact_at(&mut bytes, start)?;
+        Ok(bytes)
     }
 }
 

@@ -63,7 +63,8 @@ impl Display for Servers {
 
 impl Broker for Servers {
     fn open(&self, name: &str) -> Result<Opened> {
-        let (executor, servers) = (Executor::new()?, self.0.as_str());
+        let executor = Executor::new()?;
+        let servers = self.0.as_str();
         let open = async {
             let builder = Kafka::builder(servers)
                 .client_id("maniac")
@@ -195,9 +196,12 @@ impl Topics {
             .await?;
         consumer.assign(&self.offsets, vec![0]).await?;
         let (first, end) = consumer.fetch_watermarks(&self.offsets, 0).await?;
-        let (mut start, mut length, mut position) = (end, 16, None);
+        let mut start = end;
+        let mut length = 16;
+        let mut position = None;
         while position.is_none() && start > first {
-            (start, length) = (first.max(end - length), length * 8);
+            start = first.max(end - length);
+            length = length * 8;
             position = self.last_position(&consumer, start, end).await?;
         }
         consumer.close().await?;
@@ -218,7 +222,8 @@ impl Topics {
         end: i64,
     ) -> krafka::Result<Option<String>> {
         consumer.seek(&self.offsets, 0, start).await?;
-        let (mut position, deadline) = (None, Instant::now() + READ_TIMEOUT);
+        let mut position = None;
+        let deadline = Instant::now() + READ_TIMEOUT;
         while consumer
             .position(&self.offsets, 0)
             .await
@@ -251,10 +256,8 @@ impl Topics {
             self.create(&event.topic).await?;
         }
         self.producer.begin()?;
-        let (tables, mut deliveries) = (
-            format!("{}.main.", self.name),
-            Vec::with_capacity(events.len()),
-        );
+        let tables = format!("{}.main.", self.name);
+        let mut deliveries = Vec::with_capacity(events.len());
         let mut refused = None;
         for Event {
             topic,

@@ -31,7 +31,8 @@ use crate::failure::Result;
 use crate::signals;
 
 pub fn run(context: &Context, args: &Publish) -> Result {
-    let (destination, progress) = (Destination::parse(&args.url)?, Progress::new(context, None));
+    let destination = Destination::parse(&args.url)?;
+    let progress = Progress::new(context, None);
     match Publisher::open(context, args, progress.clone(), None)?.run(&destination) {
         Err(_) if !args.once && signals::check().is_err() => Ok(()),
         Ok(()) if !matches!(destination, Destination::Stdout) => {

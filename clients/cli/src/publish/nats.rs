@@ -271,7 +271,8 @@ impl EventStream {
     }
 
     async fn publish(&mut self, events: impl Iterator<Item = Event>) -> Result {
-        let (mut acknowledgements, mut refused) = (Vec::new(), None);
+        let mut acknowledgements = Vec::new();
+        let mut refused = None;
         for (
             previous,
             Event {
@@ -284,9 +285,10 @@ impl EventStream {
         {
             let id = |sequence: u64| format!("{}{sequence}", self.id_prefix);
             let message = PublishMessage::build().message_id(id(previous + 1));
-            let message = match acknowledgements.is_empty() {
-                true => message.expected_last_sequence(previous),
-                false => message.expected_last_message_id(id(previous)),
+            let message = if acknowledgements.is_empty() {
+                message.expected_last_sequence(previous)
+            } else {
+                message.expected_last_message_id(id(previous))
             };
             let message = if key.len() <= MAX_KEY_BYTES {
                 message.header(KEY_HEADER, key)

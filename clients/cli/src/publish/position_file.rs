@@ -61,7 +61,8 @@ impl PositionFile {
 
     /// Returns the position, unless it is that of another name.
     pub fn read(&self, name: &str) -> Result<Option<String>> {
-        let (mut file, mut line) = (&self.file, String::new());
+        let mut file = &self.file;
+        let mut line = String::new();
         io::Seek::rewind(&mut file)
             .and_then(|()| BufReader::new(file).read_line(&mut line))
             .map_err(at_path(&self.path))?;

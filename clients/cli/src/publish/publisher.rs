@@ -216,15 +216,15 @@ impl<'a> Publisher<'a> {
                 &args.replace_by,
             ))
             .map_err(explain)?;
-        let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut complete = 0;
         loop {
             let next = rows.next().and_then(|row| row.map(read).transpose());
             let (is_due, outcome) = match next {
                 Ok(Some((of, is_last, event))) => {
-                    (*version, bytes) = (
-                        of.max(*version),
-                        bytes + event.value.as_ref().map_or(0, String::len),
-                    );
+                    *version = of.max(*version);
+                    bytes = bytes + event.value.as_ref().map_or(0, String::len);
                     batch.push(event);
                     complete = of - i64::from(!is_last);
                     if batch.len() == 1 {
@@ -241,10 +241,12 @@ impl<'a> Publisher<'a> {
                 end => (true, Some(end.map(drop).map_err(explain))),
             };
             if is_due && let Some(last) = batch.last() {
-                let (last, count) = (last.position.clone(), batch.len());
+                let last = last.position.clone();
+                let count = batch.len();
                 sink.send(std::mem::take(&mut batch))
                     .inspect_err(|failure| *is_fenced = failure.is(Kind::Busy))?;
-                (*position, bytes) = (Some(last), 0);
+                *position = Some(last);
+                bytes = 0;
                 progress.counters().events += count;
                 progress.counters().version = Some(complete);
                 if *mode == "always" {

@@ -154,13 +154,15 @@ impl Application {
     /// Ends the application and its process group, so that nothing commits after the last upload.
     /// Returns its exit code.
     pub fn stop(mut self) -> Result<u8> {
-        let (id, start) = (Pid::from_child(&self.child), Instant::now());
+        let id = Pid::from_child(&self.child);
+        let start = Instant::now();
         if self.child.try_wait()?.is_none() {
             kill_process(id, Signal::TERM).map_err(io::Error::from)?;
         }
         while !self.poll()? && start.elapsed() < STOP_TIMEOUT {}
         self.child.kill()?;
-        let (status, start) = (self.child.wait()?, Instant::now());
+        let status = self.child.wait()?;
+        let start = Instant::now();
         if kill_process_group(id, Signal::TERM).is_ok() {
             while test_kill_process_group(id).is_ok() && start.elapsed() < LEFTOVER_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);

@@ -71,9 +71,9 @@ impl Leases {
 
     /// Releases all leases. The last worker must have ended.
     pub fn release(&self) {
-        self.all()
-            .drain(..)
-            .for_each(|ownership| ownership.release());
+        for ownership in self.all().drain(..) {
+            ownership.release();
+        }
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Arc<Ownership>>> {

@@ -29,7 +29,8 @@ const MAX_DEATHS: u32 = 3;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn run(context: &Context, args: &Run) -> Result<u8> {
-    let (assignment, leases) = (Assignment::first(args)?, Arc::new(Leases::new(context)));
+    let assignment = Assignment::first(args)?;
+    let leases = Arc::new(Leases::new(context));
     let dashboard = DashboardProxy::default();
     // The worker and the ports are closed before a successor can have the leases.
     let code = Parent {
@@ -69,16 +70,19 @@ impl Parent<'_> {
             .listen(self.context, &config)
             .and_then(|()| check_ports(&config))?;
         let mut application = Application::start(&args.command, hidden_variables(&config))?;
-        (self.assignment.has_started, self.assignment.checks_stores) = (true, false);
+        self.assignment.has_started = true;
+        self.assignment.checks_stores = false;
         // If the worker has died, the next one learns of the start from its assignment.
         let _ = started.send(());
-        let (watched, code) = (self.watch(&session, &mut application), application.stop());
+        let watched = self.watch(&session, &mut application);
+        let code = application.stop();
         self.drive(true).and(watched).and(code)
     }
 
     /// Runs workers until one has finished, or has prepared the databases and awaits the start.
     fn drive(&mut self, stops: bool) -> Result<Option<Sender<()>>> {
-        let (mut deaths, mut is_stopping) = (0, false);
+        let mut deaths = 0;
+        let mut is_stopping = false;
         loop {
             let worker = self.worker()?;
             if !is_stopping && (stops || signals::check().is_err()) {
@@ -99,7 +103,8 @@ impl Parent<'_> {
                 }
                 Some(Event::Died { failure, is_fault }) => {
                     self.discard_worker(&failure, is_fault);
-                    (deaths, is_stopping) = (deaths + 1, false);
+                    deaths = deaths + 1;
+                    is_stopping = false;
                 }
                 None => {}
             }
@@ -110,7 +115,8 @@ impl Parent<'_> {
     /// instance has taken over.
     fn watch(&mut self, session: &Session, application: &mut Application) -> Result {
         let mut refusals = ProblemLog::new(self.context, "handover".into());
-        let (mut start_at, mut backoff) = (Instant::now(), BACKOFF);
+        let mut start_at = Instant::now();
+        let mut backoff = BACKOFF;
         while !application.poll()? {
             if start_at <= Instant::now() && !self.poll_worker() {
                 if start_at.elapsed() > MAX_RESTART_DELAY {
@@ -172,7 +178,8 @@ impl Parent<'_> {
             "process",
             &format!("{}; restarting the worker", failure.message),
         );
-        (self.worker, self.assignment.checks_stores) = (None, is_fault);
+        self.worker = None;
+        self.assignment.checks_stores = is_fault;
     }
 }
 

@@ -133,9 +133,9 @@ impl Takeover {
             result => result?,
         };
         let warnings = result["warnings"].as_array().into_iter().flatten();
-        warnings
-            .filter_map(Value::as_str)
-            .for_each(|warning| self.log("warning", warning));
+        for warning in warnings.filter_map(Value::as_str) {
+            self.log("warning", warning);
+        }
         Ok(true)
     }
 
@@ -181,7 +181,8 @@ impl Takeover {
     /// Before a handover, that includes a restore, which is kept if it is still current afterwards.
     pub fn check(&self, session: &Session, is_handover: bool) -> Result {
         let compare = || {
-            let (key_id, current) = (self.key_id(session)?, self.current_history(session));
+            let key_id = self.key_id(session)?;
+            let current = self.current_history(session);
             self.unless_defective(current.is_err(), || self.check_local_copy(key_id, current?))
         };
         self.retry(|| match (compare()?, &self.rebuilder) {
@@ -190,7 +191,8 @@ impl Takeover {
             _ => Ok(()),
         })
         .map_err(|failure| self.with_advice(failure))?;
-        session.value("SELECT maniac_key(NULL)", []).map(drop)
+        session.value("SELECT maniac_key(NULL)", [])?;
+        Ok(())
     }
 
     /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first.
@@ -349,7 +351,8 @@ impl Takeover {
             .and_then(|()| self.write_file())
             .map_err(|failure| self.with_advice(failure))?;
         // The next database may have another key, or none.
-        session.value("SELECT maniac_key(NULL)", []).map(drop)
+        session.value("SELECT maniac_key(NULL)", [])?;
+        Ok(())
     }
 
     fn claim(&self, session: &Session) -> Result {

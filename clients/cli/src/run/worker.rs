@@ -32,10 +32,8 @@ pub fn run(context: &Context, args: &Run) -> Result {
         stop: Stop::default(),
         serving: OnceLock::new(),
     });
-    let (stream, answering) = (
-        io::stdin().as_fd().try_clone_to_owned()?.into(),
-        worker.clone(),
-    );
+    let stream = io::stdin().as_fd().try_clone_to_owned()?.into();
+    let answering = worker.clone();
     #[allow(
         clippy::disallowed_methods,
         reason = "nothing may upload after the lease's holder has ended"
@@ -65,10 +63,9 @@ impl Worker {
             is_owner: false,
         };
         if !assignment.has_started {
-            config
-                .database
-                .iter_mut()
-                .for_each(|service| service.rebuild = options);
+            for service in config.database.iter_mut() {
+                service.rebuild = options;
+            }
             assignment.is_offline = self.stop.enter(|| self.prepare(&config, args))?;
             parent.call::<()>(
                 ToParent::Prepared {
@@ -112,21 +109,22 @@ impl Worker {
     /// Returns true if a database starts without an answer from its bucket.
     fn prepare(&self, config: &Config, args: &Run) -> Result<bool> {
         let session = Session::without_key()?;
-        let (all, mut online) = (self.takeovers(config)?, Vec::new());
+        let all = self.takeovers(config)?;
+        let mut online = Vec::new();
         for takeover in &all {
             if takeover.probe(&session, args.start_offline)? {
                 online.push(takeover);
             }
         }
-        online
-            .iter()
-            .try_for_each(|takeover| takeover.check(&session, args.handover))?;
-        online
-            .iter()
-            .try_for_each(|takeover| takeover.acquire(&session, args.handover))?;
-        online
-            .iter()
-            .try_for_each(|takeover| takeover.restore(&session))?;
+        for takeover in online.iter() {
+            takeover.check(&session, args.handover)?;
+        }
+        for takeover in online.iter() {
+            takeover.acquire(&session, args.handover)?;
+        }
+        for takeover in online.iter() {
+            takeover.restore(&session)?;
+        }
         Ok(online.len() < all.len())
     }
 

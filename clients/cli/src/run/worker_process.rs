@@ -50,10 +50,12 @@ pub struct WorkerProcess {
 
 impl WorkerProcess {
     pub fn start(assignment: Assignment, leases: Arc<Leases>) -> Result<WorkerProcess> {
-        let ((ours, theirs), (sender, events), calls) =
-            (UnixStream::pair()?, mpsc::channel(), Stop::default());
+        let (ours, theirs) = UnixStream::pair()?;
+        let (sender, events) = mpsc::channel();
+        let calls = Stop::default();
         ours.set_write_timeout(Some(WRITE_TIMEOUT))?;
-        let (stop, closed) = (calls.clone(), sender.clone());
+        let stop = calls.clone();
+        let closed = sender.clone();
         let report = move |event| drop(sender.send(Some(event)));
         let answer = move |call| match call {
             ToParent::Assignment => Ok(json!(assignment)),

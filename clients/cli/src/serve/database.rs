@@ -38,7 +38,8 @@ fn upload_once(
 ) -> Result<i64> {
     let directory = service.directory()?;
     let mut ownership = service.ownership(context)?;
-    let (is_new, session) = (!directory.exists(), service.open(context)?);
+    let is_new = !directory.exists();
+    let session = service.open(context)?;
     let started = service
         .record(&session)
         .and_then(|()| service.configure(&session));
@@ -115,7 +116,8 @@ impl DatabaseService {
         if !rebuilder.is_needed()? {
             return Ok(());
         }
-        (self.session, self.stage) = (None, Stage::Opening);
+        self.session = None;
+        self.stage = Stage::Opening;
         match &mut self.ownership {
             Some(ownership) => ownership.forget_comparison(),
             None => self.ownership = self.service.ownership(&self.context)?,
@@ -177,9 +179,9 @@ impl DatabaseService {
         {
             self.ownership = self.service.ownership(&self.context)?;
         }
-        self.ownership
-            .iter()
-            .try_for_each(|ownership| check_history(session, ownership, &mut self.rebuilder))?;
+        for ownership in self.ownership.iter() {
+            check_history(session, ownership, &mut self.rebuilder)?;
+        }
         let connected = self.start_uploads(session, is_last);
         match &connected {
             Ok(is_uploading) => self.set_owner(*is_uploading),
@@ -244,7 +246,8 @@ impl DatabaseService {
             self.store.set_failure(ServedPart::Backup, failure);
         }
         self.connect(session, false)?;
-        (self.stage, self.service.replaces) = (Stage::Running, false);
+        self.stage = Stage::Running;
+        self.service.replaces = false;
         self.store.clear_failure();
         release_cache(session)?;
         if let Value::String(warning) =
@@ -257,10 +260,8 @@ impl DatabaseService {
                 &warning,
             );
         }
-        let (error, version) = (
-            "SELECT max(last_error) FROM maniac_capture",
-            session.head()?,
-        );
+        let error = "SELECT max(last_error) FROM maniac_capture";
+        let version = session.head()?;
         match (&self.service.file, session.value(error, [])?) {
             (Some(_), Value::String(error)) => self.log.set(vec![error]),
             (Some(file), _) => self.log.started(&format!(
@@ -308,10 +309,8 @@ impl DatabaseService {
         let Some(session) = &self.session else {
             return Ok(());
         };
-        let (status, follows) = (
-            describe(session, &self.service.directory()?)?,
-            self.service.file.is_some(),
-        );
+        let status = describe(session, &self.service.directory()?)?;
+        let follows = self.service.file.is_some();
         if let Some(rebuilder) = &mut self.rebuilder
             && rebuilder.explains(store_errors(&status))?
         {
@@ -351,11 +350,10 @@ impl DatabaseService {
 
     /// Records and uploads the last commits, on a connection that the stop does not interrupt.
     fn try_finish(&mut self) -> Result {
-        let (service, missing) = (&self.service, self.service.missing_file());
-        let (has_file, has_store) = (
-            service.file.is_some() && missing.is_none(),
-            service.directory()?.exists(),
-        );
+        let service = &self.service;
+        let missing = self.service.missing_file();
+        let has_file = service.file.is_some() && missing.is_none();
+        let has_store = service.directory()?.exists();
         if !has_file && !has_store && (self.session.is_none() || service.is_match) {
             return Ok(());
         }
@@ -591,7 +589,8 @@ fn store_errors(status: &StoreStatus) -> impl Iterator<Item = &str> {
 
 /// Closes a store, and logs messages while its last checkpoint or upload takes long.
 fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
-    let (context, store) = (context.clone(), directory.display().to_string());
+    let context = context.clone();
+    let store = directory.display().to_string();
     let (_closing, closed) = mpsc::channel::<()>();
     // Without the thread, only the messages are missing.
     let _ = threads::spawn("maniac-closing", move || {
@@ -609,5 +608,6 @@ fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
 
 /// Frees the page cache that SQLite preallocates, which is much of an idle database's memory.
 fn release_cache(session: &Session) -> Result {
-    session.records("PRAGMA shrink_memory", []).map(drop)
+    session.records("PRAGMA shrink_memory", [])?;
+    Ok(())
 }

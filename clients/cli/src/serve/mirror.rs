@@ -96,7 +96,8 @@ impl MirrorService {
     }
 
     fn attach(&self, duckdb: &DuckDb) -> Result {
-        let (settings, socket) = (&self.settings, &duckdb.socket);
+        let settings = &self.settings;
+        let socket = &duckdb.socket;
         let MirrorSettings {
             name,
             store,
@@ -123,20 +124,16 @@ impl MirrorService {
                 duckdb.load_if_provided(extension)?;
             }
         }
-        settings
-            .setup
-            .iter()
-            .try_for_each(|sql| socket.execute(sql))?;
-        settings
-            .lake
-            .iter()
-            .try_for_each(|lake| self.attach_lake(duckdb, lake))?;
+        for sql in settings.setup.iter() {
+            socket.execute(sql)?;
+        }
+        for lake in settings.lake.iter() {
+            self.attach_lake(duckdb, lake)?;
+        }
         socket.ask(&Command::SetLabel(json!(label).to_string()))?;
-        settings
-            .file
-            .iter()
-            .chain([&settings.store])
-            .try_for_each(|path| listen_for_queries(socket, path))?;
+        for path in settings.file.iter().chain([&settings.store]) {
+            listen_for_queries(socket, path)?;
+        }
         let options = Value::from(settings.arguments());
         let function = if settings.has_tenants {
             "maniac_attach_all"
@@ -147,19 +144,17 @@ impl MirrorService {
         if let Some(catalog) = &settings.iceberg_catalog {
             socket.execute(&call("maniac_iceberg_serve", None, &json!(catalog)))?;
         }
-        settings
-            .quack
-            .iter()
-            .try_for_each(|quack| quack.start(duckdb))?;
-        socket
-            .ask(&Command::SetLabel(
-                json!(Label {
-                    is_ready: true,
-                    ..label
-                })
-                .to_string(),
-            ))
-            .map(drop)
+        for quack in settings.quack.iter() {
+            quack.start(duckdb)?;
+        }
+        socket.ask(&Command::SetLabel(
+            json!(Label {
+                is_ready: true,
+                ..label
+            })
+            .to_string(),
+        ))?;
+        Ok(())
     }
 
     /// Attaches the lake with absolute paths, which readers in other directories can use.
@@ -413,12 +408,14 @@ impl Observer for MirrorObserver {
         let ProcessState {
             failure, restarts, ..
         } = self.state().clone();
-        let mut rows = match status.is_null() || failure.is_some() {
-            true => vec![json!({"mirror": self.name, "state": "Down", "last_error": failure})],
-            false => rows(&status["mirrors"]),
+        let mut rows = if status.is_null() || failure.is_some() {
+            vec![json!({"mirror": self.name, "state": "Down", "last_error": failure})]
+        } else {
+            rows(&status["mirrors"])
         };
-        rows.iter_mut()
-            .for_each(|row| row["restarts"] = restarts.into());
+        for row in rows.iter_mut() {
+            row["restarts"] = restarts.into();
+        }
         rows
     }
 

@@ -110,7 +110,8 @@ pub fn run_observed(
             &format!("cannot raise the limit of open files: {error}"),
         );
     }
-    let (observers, matches) = (Observers::default(), list_matches(&config, &[]));
+    let observers = Observers::default();
+    let matches = list_matches(&config, &[]);
     let mut supervisor = Supervisor::new(context, observers.clone());
     supervisor.update(services(context, &config, &matches)?);
     observe(observers.clone())?;
@@ -127,7 +128,9 @@ pub fn run_observed(
 
 /// Returns a service for each section of the configuration, and for each file of a pattern.
 fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<Services> {
-    let (mut services, mut stores, mut files) = (Services::new(), HashSet::new(), HashSet::new());
+    let mut services = Services::new();
+    let mut stores = HashSet::new();
+    let mut files = HashSet::new();
     let named = config
         .database
         .iter()
@@ -239,7 +242,8 @@ impl ActiveConfig<'_> {
                 }
             }
         }
-        (self.config, self.matches) = (config, matches);
+        self.config = config;
+        self.matches = matches;
         Ok(services)
     }
 
@@ -266,10 +270,8 @@ struct FailedListing {
 
 impl FailedListing {
     fn new(context: &Context, pattern: &Path, cause: Failure) -> FailedListing {
-        let (name, store) = (
-            location(pattern),
-            ServedStore::new(context.database(pattern), false),
-        );
+        let name = location(pattern);
+        let store = ServedStore::new(context.database(pattern), false);
         let failure = Failure::new(
             cause.kind,
             format!("cannot list the files of the pattern: {}", cause.message),

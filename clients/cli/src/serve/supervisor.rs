@@ -115,21 +115,24 @@ impl Supervisor {
                 self.waiting.push(service);
             }
         }
-        obsolete.values().for_each(|old| old.stop.request());
+        for old in obsolete.values() {
+            old.stop.request();
+        }
         self.observers.replace(observers);
     }
 
     /// Runs until the stop, and returns the first failure to finish a service. `changes` returns new
     /// services for `update`. It is called at each check, and once more after the stop.
     pub fn run(mut self, mut changes: impl FnMut() -> Option<Services>) -> Result {
-        let (mut checked_at, mut is_stopping) = (Instant::now(), false);
+        let mut checked_at = Instant::now();
+        let mut is_stopping = false;
         loop {
             if !is_stopping && (self.stop.is_requested() || checked_at.elapsed() >= CHECK_INTERVAL)
             {
                 is_stopping = self.stop.is_requested();
-                changes()
-                    .into_iter()
-                    .for_each(|services| self.update(services));
+                for services in changes() {
+                    self.update(services);
+                }
                 self.receive(Duration::ZERO);
                 self.check()?;
                 checked_at = Instant::now();
@@ -248,7 +251,8 @@ fn without_panic(work: impl FnOnce() -> Result) -> Result {
 
 /// Returns when the service has started or is stopped. `failure` is that of its last check.
 fn start_with_retries(service: &mut dyn Supervised, failure: Option<Failure>) -> Result {
-    let (mut failure, mut backoff) = (failure.inspect(|_| service.close()), BACKOFF);
+    let mut failure = failure.inspect(|_| service.close());
+    let mut backoff = BACKOFF;
     while signals::check().is_ok() {
         if let Some(failure) = failure {
             service.report(failure)?;

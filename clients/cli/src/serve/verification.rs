@@ -96,16 +96,12 @@ impl Supervised for Schedule {
             .filter_map(|marker| marker.metadata().ok()?.modified().ok())
             .min();
         self.status.lock().0 = success;
-        let (interval, age) = (
-            self.settings.interval,
-            success.and_then(|time| time.elapsed().ok()),
-        );
-        let (mut delay, mut backoff) = (
-            interval
-                .saturating_sub(age.unwrap_or(interval))
-                .max(START_DELAY),
-            BACKOFF,
-        );
+        let interval = self.settings.interval;
+        let age = success.and_then(|time| time.elapsed().ok());
+        let mut delay = interval
+            .saturating_sub(age.unwrap_or(interval))
+            .max(START_DELAY);
+        let mut backoff = BACKOFF;
         while signals::sleep(delay.min(interval)).is_ok() {
             let mut drill = Drill::new(self.settings.directory.as_deref());
             drill.configuration(&self.context, &self.config);
@@ -121,7 +117,8 @@ impl Supervised for Schedule {
                 .for_each(|marker| drop(fs::write(marker, "\n")));
             *self.status.lock() = (Some(SystemTime::now()), None);
             log(&self.context, "info", "verify", "passed");
-            (delay, backoff) = (interval, BACKOFF);
+            delay = interval;
+            backoff = BACKOFF;
         }
         Ok(())
     }

@@ -106,10 +106,9 @@ impl<'a> Drill<'a> {
                 }
             });
         }
-        config
-            .mirror
-            .iter()
-            .for_each(|settings| self.attempt(|drill| drill.served(settings)));
+        for settings in config.mirror.iter() {
+            self.attempt(|drill| drill.served(settings));
+        }
     }
 
     /// Fails if a check has failed, or none was possible.

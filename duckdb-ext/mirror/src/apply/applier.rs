@@ -340,7 +340,8 @@ impl Applier {
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.
-            (self.state.version, self.in_doubt) = (version, InDoubt::Configuration);
+            self.state.version = version;
+            self.in_doubt = InDoubt::Configuration;
             if let Some(mapper) = Mapper::read(session, target)? {
                 self.state.mapper = mapper;
             }
@@ -367,7 +368,8 @@ impl Applier {
                 rejects::has_mismatch(&self.state.tables, changes, |column| !column.is_inferred())
             })
         };
-        let (mut count, mut total) = (0, WriteStats::default());
+        let mut count = 0;
+        let mut total = WriteStats::default();
         for part in recovery::split(commits, &error, has_mismatch) {
             let (applied, stats) = match self.apply(part) {
                 Ok(applied) => applied,
@@ -455,7 +457,8 @@ impl Applier {
     /// Finds out whether a batch whose outcome is unknown has brought the sink to `version`.
     fn has_committed(&mut self, version: Version) -> Result<bool> {
         self.mark_in_doubt();
-        self.reconcile().map(|()| self.state.version == version)
+        self.reconcile()?;
+        Ok(self.state.version == version)
     }
 
     /// Replaces the configuration. In one transaction, reloads the tables whose mappings change,
@@ -601,7 +604,8 @@ impl Applier {
             .inspect_err(|_| self.mark_in_doubt())?;
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
-        self.recompute_stale_views(true).map(|()| repaired)
+        self.recompute_stale_views(true)?;
+        Ok(repaired)
     }
 
     /// Builds the indexes that have become worthwhile, until `is_cancelled` returns true.

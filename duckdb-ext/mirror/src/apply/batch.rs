@@ -88,7 +88,8 @@ pub fn write(
         return Ok(WriteStats::default());
     };
     let at = last.version;
-    let (before, mapper) = (cx.state.tables.clone(), cx.state.mapper.clone());
+    let before = cx.state.tables.clone();
+    let mapper = cx.state.mapper.clone();
     let mut stats = WriteStats::default();
     let previous = [cx.state.version]
         .into_iter()
@@ -185,9 +186,9 @@ pub fn write(
             commits,
             at,
         )? || is_unfollowed
-            || !has_drifted
+            || (!has_drifted
                 && cx.sink.is_bloated(&cx.state.tables[index], &changes)?
-                && !records::copy_in_background(cx.sink, cx.state, index)?;
+                && !records::copy_in_background(cx.sink, cx.state, index)?);
 
         let row_changes = RowChanges {
             index,
@@ -320,8 +321,10 @@ fn apply_schema_changes<'c>(
     commits: &'c [Commit],
     recovery: &Recovery,
 ) -> Result<RowPlan<'c>> {
-    let (mut nets, mut unfollowed) = (Nets::default(), HashSet::new());
-    let (mut copies, mut altered) = (HashSet::new(), false);
+    let mut nets = Nets::default();
+    let mut unfollowed = HashSet::new();
+    let mut copies = HashSet::new();
+    let mut altered = false;
     for commit in commits {
         let mut changes = selected_changes(
             &cx.options.selection,
@@ -364,18 +367,20 @@ fn apply_schema_changes<'c>(
             unfollowed.remove(before);
         }
         altered |= !steps.is_empty();
-        steps
-            .iter()
-            .try_for_each(|step| apply_step(cx.sink, cx.state, cx.rejects, step))?;
+        for step in steps.iter() {
+            apply_step(cx.sink, cx.state, cx.rejects, step)?;
+        }
         before.map_or(Ok(()), |before| {
             remap::record_renames(cx.sink, cx.state, &before, successors)
         })?;
         let is_copied = |name: &str| copies.contains(&name.to_ascii_lowercase());
-        commit
+        for changes in commit
             .tables
             .iter()
             .filter(|changes| !is_copied(&changes.table))
-            .for_each(|changes| nets.add(changes));
+        {
+            nets.add(changes);
+        }
         unfollowed.extend(
             commit
                 .unfollowed()
@@ -431,9 +436,9 @@ fn apply_step(
     rejects: &Rejects,
     step: &Step,
 ) -> Result<()> {
-    step.changed()
-        .into_iter()
-        .for_each(|table| state.views.table_reloaded(table));
+    for table in step.changed() {
+        state.views.table_reloaded(table);
+    }
     if let Step::Drop { table } = step {
         rejects.delete(sink.connection(), table)?;
     }

@@ -29,11 +29,10 @@ pub fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Ev
     {
         number += 1;
     }
-    let (table, keep_ms) = (
-        table.to_string(),
-        keep.as_millis().try_into().unwrap_or(i64::MAX),
-    );
-    let (stage, mapping) = (Stage::Building, Mapping::default());
+    let table = table.to_string();
+    let keep_ms = keep.as_millis().try_into().unwrap_or(i64::MAX);
+    let stage = Stage::Building;
+    let mapping = Mapping::default();
     Evolution {
         number,
         table,

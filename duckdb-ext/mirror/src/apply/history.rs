@@ -102,14 +102,13 @@ pub fn record(
     let Connection {
         session, target, ..
     } = sink.connection();
-    let (now, history) = (target.table(&table.name), target.table(name));
+    let now = target.table(&table.name);
+    let history = target.table(name);
     let projected = delta::columns_of(&table);
     let keys = table.key_list();
     let compare = |now: &Sql, valid: &Sql| {
-        let (now, valid) = (
-            sql!("SELECT {projected} FROM {now}"),
-            sql!("SELECT {projected} FROM {valid}"),
-        );
+        let now = sql!("SELECT {projected} FROM {now}");
+        let valid = sql!("SELECT {projected} FROM {valid}");
         session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {CHANGED} AS SELECT {keys}, bool_or(_maniac_new) AS _maniac_new FROM \
                  (SELECT {keys}, false AS _maniac_new FROM ({valid} EXCEPT {now}) \
@@ -128,14 +127,12 @@ pub fn record(
             })
         })?,
     };
-    let (same, repeats, time) = (
-        has_same_key(&table),
-        repeats_values(&table),
-        time_of(sink.connection(), &state.mapper, at)?,
-    );
+    let same = has_same_key(&table);
+    let repeats = repeats_values(&table);
+    let time = time_of(sink.connection(), &state.mapper, at)?;
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
-    let statements = match has_versions {
-        true => vec![
+    let statements = if has_versions {
+        vec![
             sql!(
                 "UPDATE {history} AS t SET valid_to = ifnull(t.valid_to, {time}), to_version = ifnull(t.to_version, {at}), \
                      is_last = NOT k._maniac_new FROM {CHANGED} AS k WHERE t.is_last AND {same}"
@@ -143,8 +140,9 @@ pub fn record(
             sql!(
                 "INSERT INTO {history} ({projected}, valid_from, from_version, is_last) SELECT t.*, {time}, {at}, true {new}"
             ),
-        ],
-        false => vec![
+        ]
+    } else {
+        vec![
             sql!(
                 "DELETE FROM {history} AS t USING (SELECT t.* {new}) AS k \
                      WHERE {same} AND (t.deleted_at IS NULL OR {repeats})"
@@ -154,7 +152,7 @@ pub fn record(
                      WHERE NOT k._maniac_new AND t.deleted_at IS NULL AND {same}"
             ),
             sql!("INSERT INTO {history} ({projected}) SELECT t.* {new}"),
-        ],
+        ]
     };
     let write = || {
         statements
@@ -249,20 +247,20 @@ fn close_rows(
     history: &History,
     at: Version,
 ) -> Result<()> {
-    let (name, (ended, version)) = (&history.name, end_of(history));
+    let name = &history.name;
+    let (ended, version) = end_of(history);
     let Connection {
         session, target, ..
     } = connection;
     if target.columns(session, name).is_none() {
         return Ok(());
     }
-    session
-        .run(&sql!(
-            "UPDATE {} SET {ended} = {}, {version} = {at} WHERE {ended} IS NULL",
-            target.table(name),
-            time_of(connection, mapper, at)?
-        ))
-        .map(drop)
+    session.run(&sql!(
+        "UPDATE {} SET {ended} = {}, {version} = {at} WHERE {ended} IS NULL",
+        target.table(name),
+        time_of(connection, mapper, at)?
+    ))?;
+    Ok(())
 }
 
 /// Returns the commit time of a version. It is the current time for the version that a branch
@@ -354,10 +352,10 @@ fn create_or_alter(
     };
     let is_taken = |other: &MirrorTable| {
         other.name.eq_ignore_ascii_case(name)
-            || other.source != table.source
+            || (other.source != table.source
                 && other
                     .history()
-                    .is_some_and(|its| its.name.eq_ignore_ascii_case(name))
+                    .is_some_and(|its| its.name.eq_ignore_ascii_case(name)))
     };
     let qualified = target.table(name);
     let projected = table.output_columns();
@@ -487,7 +485,8 @@ pub fn copy_from(
     } = sink.connection();
     sink.connection()
         .with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
-    let (original, copy) = (from.table(&history.name), target.table(&history.name));
+    let original = from.table(&history.name);
+    let copy = target.table(&history.name);
     let shape = |of: &Target| of.columns(session, &history.name);
     let statements = match earlier.filter(|_| shape(from) == shape(target)) {
         None => {

@@ -110,8 +110,8 @@ pub fn record(
     };
     state
         .views
-        .around_history(connection, &table, &keys, write)
-        .map(|()| true)
+        .around_history(connection, &table, &keys, write)?;
+    Ok(true)
 }
 
 /// The changes of one table, commit by commit.
@@ -132,11 +132,13 @@ impl RowVersions {
     ) -> Result<RowVersions> {
         let net_of = |commit: &Commit| {
             let mut nets = Nets::default();
-            commit
+            for changes in commit
                 .tables
                 .iter()
                 .filter(|changes| changes.table == table.source)
-                .for_each(|changes| nets.add(changes));
+            {
+                nets.add(changes);
+            }
             nets.finish()
                 .pop()
                 .map_or(Vec::new(), |(_, net)| net.changes)
@@ -231,10 +233,8 @@ impl RowVersions {
              _maniac_is_new BOOLEAN, _maniac_exists BOOLEAN)",
             typed.joined(", ")
         ))?;
-        let ((_keys, keys), (_rows, rows)) = (
-            register_keys(session, table, self.keys),
-            rows.register(session),
-        );
+        let (_keys, keys) = register_keys(session, table, self.keys);
+        let (_rows, rows) = rows.register(session);
         let rows = numbered
             .projection
             .as_ref()
@@ -304,8 +304,9 @@ fn with_ordinal(table: &MirrorTable) -> MirrorTable {
     table.columns.push(integer_column(ORDINAL));
     if let Some(projection) = table.projection.as_mut().map(Arc::make_mut) {
         projection.inputs.push(ORDINAL.to_string());
-        let (name, expression, data_type) =
-            (ORDINAL.to_string(), Sql::new(ORDINAL), Sql::new("BIGINT"));
+        let name = ORDINAL.to_string();
+        let expression = Sql::new(ORDINAL);
+        let data_type = Sql::new("BIGINT");
         projection.outputs.push(OutputColumn {
             name,
             expression,
@@ -325,8 +326,9 @@ fn find_changes(
     history: &History,
     keys: &[&[Value]],
 ) -> Result<()> {
-    let (projected, key, (ended, _)) =
-        (delta::columns_of(table), table.key_list(), end_of(history));
+    let projected = delta::columns_of(table);
+    let key = table.key_list();
+    let (ended, _) = end_of(history);
     upsert::of_keys(
         session,
         target,
@@ -379,13 +381,11 @@ fn find_changes(
 
 /// Returns the statements that apply `CHANGES` to the history table `name`.
 fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
-    let (projected, same, repeats) = (
-        delta::columns_of(table),
-        has_same_key(table),
-        repeats_values(table),
-    );
-    match history.has_versions {
-        true => vec![
+    let projected = delta::columns_of(table);
+    let same = has_same_key(table);
+    let repeats = repeats_values(table);
+    if history.has_versions {
+        vec![
             sql!(
                 "UPDATE {name} AS t SET valid_to = ifnull(t.valid_to, k._maniac_time), \
                  to_version = ifnull(t.to_version, k._maniac_version), is_last = k._maniac_last_version IS NULL \
@@ -396,8 +396,9 @@ fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
                  SELECT {projected}, _maniac_time, _maniac_next_time, _maniac_version, _maniac_next_version, \
                  _maniac_version = _maniac_last_version FROM {CHANGES} WHERE _maniac_exists ORDER BY _maniac_version"
             ),
-        ],
-        false => vec![
+        ]
+    } else {
+        vec![
             sql!(
                 "DELETE FROM {name} AS t WHERE EXISTS (FROM {CHANGES} AS k WHERE {same} AND k._maniac_exists \
                  AND (t.deleted_at IS NULL AND k._maniac_is_first OR {repeats}))"
@@ -412,6 +413,6 @@ fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
                  WHERE _maniac_exists AND NOT _maniac_is_updated AND NOT EXISTS (FROM {CHANGES} AS k \
                  WHERE {same} AND k._maniac_exists AND k._maniac_version > t._maniac_version AND {repeats})"
             ),
-        ],
+        ]
     }
 }

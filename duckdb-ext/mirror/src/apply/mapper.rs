@@ -265,7 +265,7 @@ impl Mapper {
         let has_any = self.gaps().iter().any(is_affected);
         if has_any {
             self.gaps_mut().retain_mut(|gap| {
-                !is_affected(gap) || !is_new && *gap.until.insert(at.0) > gap.after + 1
+                !is_affected(gap) || (!is_new && *gap.until.insert(at.0) > gap.after + 1)
             });
         }
         has_any
@@ -283,7 +283,8 @@ impl Mapper {
 
     pub fn set_history_start(&mut self, histories_at: u64, resynced_ms: i64) {
         let stored = self.edit();
-        (stored.histories_at, stored.resynced_ms) = (histories_at, resynced_ms);
+        stored.histories_at = histories_at;
+        stored.resynced_ms = resynced_ms;
     }
 
     /// Returns the latest evolution (online change of a mapping or query) of each table or view,

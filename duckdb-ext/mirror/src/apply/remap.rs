@@ -36,7 +36,8 @@ pub fn apply_mappings(
     cx.sink.check_owner()?;
     let stored = cx.state.tables.clone();
     let former = std::mem::replace(cx.state.mapper.mappings_mut(), mappings);
-    let (mut to_load, sources) = (Vec::new(), cx.selected_tables(cx.state.version)?);
+    let mut to_load = Vec::new();
+    let sources = cx.selected_tables(cx.state.version)?;
     start_lineage(cx, cx.state.version)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &sources)?;
     for source in sources {
@@ -283,10 +284,8 @@ pub fn record_renames<S: AsRef<str>>(
                 .map_or(target.unwrap_or(source), |index| &tables[index].name)
                 .to_string()
         };
-        let (from, to) = (
-            name(before, old.as_ref()),
-            name(&state.tables, new.as_ref()),
-        );
+        let from = name(before, old.as_ref());
+        let to = name(&state.tables, new.as_ref());
         if from != to {
             state.views.table_renamed(sink, &from, &to)?;
         }

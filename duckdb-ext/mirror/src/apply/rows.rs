@@ -96,7 +96,8 @@ impl RowChanges {
             keeps_schema,
         } = self;
         find_numeric_times(cx, index, changes);
-        let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
+        let table = &cx.state.tables[index];
+        let on_mismatch = cx.options.on_mismatch;
         complete(
             cx.source,
             table,

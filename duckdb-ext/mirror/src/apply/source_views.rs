@@ -209,7 +209,8 @@ impl SourceViews {
                 reason: None,
             })
         });
-        let (mut views, mut current) = (views.collect::<Vec<_>>(), BTreeSet::new());
+        let mut views = views.collect::<Vec<_>>();
+        let mut current = BTreeSet::new();
         let find = |definition: &Table| {
             let name = &definition.name;
             Err(Untranslatable(
@@ -229,7 +230,8 @@ impl SourceViews {
                 },
             ))
         };
-        let (source, is_in_lake) = (&*sink.connection().source.clone(), sink.target().lake);
+        let source = &*sink.connection().source.clone();
+        let is_in_lake = sink.target().lake;
         let inputs = ViewInputs {
             source,
             version: state.version,
@@ -277,9 +279,9 @@ impl SourceViews {
             .filter(|key| !current.contains(*key))
             .cloned()
             .collect();
-        stale
-            .iter()
-            .for_each(|key| self.drop_view(sink, state, key));
+        for key in stale.iter() {
+            self.drop_view(sink, state, key);
+        }
         self.statuses = [views, self.refresh_aliases(sink, state)].concat();
         Some(self.list())
     }
@@ -297,7 +299,8 @@ impl SourceViews {
         let Connection {
             session, target, ..
         } = sink.connection();
-        let (key, qualified) = (name.to_ascii_lowercase(), target.table(name));
+        let key = name.to_ascii_lowercase();
+        let qualified = target.table(name);
         let existing = self.created.get(&key);
         if existing.is_some_and(|(_, known)| *known == comment)
             && session.bind(&sql!("FROM {qualified} LIMIT 0")).is_ok()
@@ -351,8 +354,10 @@ impl SourceViews {
         let wanted = live.chain(stopped).filter_map(|(source, name)| {
             alias_of(sink.target(), state.mapper.mappings().get(source)?, name)
         });
-        let (wanted, created) = (wanted.collect::<BTreeSet<_>>(), self.aliases.clone());
-        let (target, mut refused) = (sink.target().clone(), Vec::new());
+        let wanted = wanted.collect::<BTreeSet<_>>();
+        let created = self.aliases.clone();
+        let target = sink.target().clone();
+        let mut refused = Vec::new();
         for alias @ (schema, name) in created.difference(&wanted) {
             let statement = drop_statement(&target.with_schema(schema), name);
             if commit_ddl(
@@ -367,10 +372,8 @@ impl SourceViews {
             }
         }
         for alias @ (schema, name) in wanted.difference(&created) {
-            let (other, sql) = (
-                target.with_schema(schema),
-                sql!("SELECT * FROM {}", target.table_in_view(name)),
-            );
+            let other = target.with_schema(schema);
+            let sql = sql!("SELECT * FROM {}", target.table_in_view(name));
             let statements = [
                 sql!("CREATE SCHEMA IF NOT EXISTS {}", other.schema_name()),
                 sql!("CREATE VIEW {} AS {sql}", other.table(name)),
@@ -422,9 +425,9 @@ fn commit_ddl(
     let outcome = repeat_aborted(|| {
         in_transaction(sink, |sink| {
             sink.check_owner()?;
-            statements
-                .iter()
-                .try_for_each(|statement| sink.session().run(statement).map(drop))?;
+            for statement in statements.iter() {
+                sink.session().run(statement).map(drop)?;
+            }
             sink.set_commit_message(change, Some(version))
         })
     });

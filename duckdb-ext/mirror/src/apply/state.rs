@@ -96,9 +96,10 @@ impl MirrorState {
 
     /// Reserves the name that a mapping gives to its table, or fails if the name is in use.
     pub fn claim(&mut self, form: MirrorTable) -> Result<MirrorTable> {
-        match self.tables.names().claim(&form.name) == form.name {
-            true => Ok(form),
-            false => Err(name_taken(form)),
+        if self.tables.names().claim(&form.name) == form.name {
+            Ok(form)
+        } else {
+            Err(name_taken(form))
         }
     }
 

@@ -88,10 +88,8 @@ impl ViewProfiles {
         if std::mem::replace(&mut self.version, at) != at {
             self.columns.clear();
         }
-        let (key, column_type) = (
-            (table.source.clone(), index),
-            table.columns[index].column_type,
-        );
+        let key = (table.source.clone(), index);
+        let column_type = table.columns[index].column_type;
         if self
             .columns
             .get(&key)
@@ -120,9 +118,9 @@ impl ViewProfiles {
             }
             let before = profile.representation();
             for row in commit.rows_of(table) {
-                row.new_value(*index)
-                    .into_iter()
-                    .for_each(|value| profile.add(value));
+                for value in row.new_value(*index) {
+                    profile.add(value);
+                }
                 if !profile.is_lossless() && row.removes(*index) {
                     self.rescan.schedule();
                 }

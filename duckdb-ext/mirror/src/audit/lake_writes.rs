@@ -13,7 +13,8 @@ pub fn by_clients(
         session, target, ..
     }: &Connection,
 ) -> Result<HashSet<String>> {
-    let (catalog, schema) = (target.metadata(), literal(&target.schema));
+    let catalog = target.metadata();
+    let schema = literal(&target.schema);
     let names = session.query(&sql!(
         "WITH others AS MATERIALIZED (SELECT snapshot_id, changes_made FROM {catalog}.ducklake_snapshot_changes \
            WHERE author IS DISTINCT FROM '{AUTHOR}') \

@@ -99,7 +99,8 @@ impl Audit {
                 .filter(|view| is_suspect(&view.name))
                 .map(|view| (u64::MAX, Subject::View(view.name))),
         );
-        let (mut audit, mut total) = (Audit::default(), 0_u64);
+        let mut audit = Audit::default();
+        let mut total = 0_u64;
         for (cost, subject) in costs {
             total = total.saturating_add(cost);
             match written.is_some() || total <= ATTACH_VALUES {
@@ -158,7 +159,8 @@ impl Audit {
 
     /// Cancels the running probe, so that other mirrors can have its slot. It starts again later.
     pub fn suspend(&mut self) {
-        (self.probe, self.wait) = (None, None);
+        self.probe = None;
+        self.wait = None;
     }
 }
 

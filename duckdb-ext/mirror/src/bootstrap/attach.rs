@@ -50,7 +50,8 @@ pub fn attach(
     mut options: MirrorOptions,
     progress: Progress,
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
-    let (source, target) = (mirror.source.clone(), mirror.target.clone());
+    let source = mirror.source.clone();
+    let target = mirror.target.clone();
     let _span =
         tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
@@ -61,12 +62,11 @@ pub fn attach(
         .transpose()?;
     let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
-    options
-        .link
-        .iter()
-        .filter(|_| !found.missing.is_empty())
-        .for_each(|link| link.record_loss(true));
-    let (schema_exists, state) = (found.schema_exists, &found.state);
+    for link in options.link.iter().filter(|_| !found.missing.is_empty()) {
+        link.record_loss(true);
+    }
+    let schema_exists = found.schema_exists;
+    let state = &found.state;
     let predecessor = (!found.has_mirror() && options.over.is_none())
         .then(|| Predecessor::find(&session, &target, &source.identity()));
     let predecessor = predecessor.transpose()?.flatten();
@@ -136,9 +136,10 @@ pub fn attach(
         && state
             .as_ref()
             .is_some_and(|state| state.on_mismatch == on_mismatch);
-    let loaded = match found.has_mirror() {
-        true => bootstrap.reopen(&mut applier, &found, options)?,
-        false => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
+    let loaded = if found.has_mirror() {
+        bootstrap.reopen(&mut applier, &found, options)?
+    } else {
+        bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?
     };
     let cx = applier.context();
     cx.sink.reload(&cx.state.tables)?;
@@ -197,7 +198,8 @@ pub fn reattach(
     former: &MirrorState,
     reason: Discontinuity,
 ) -> Result<()> {
-    let (link, publishes) = (mirror.lake_tier_link(), pipeline.iceberg.is_some());
+    let link = mirror.lake_tier_link();
+    let publishes = pipeline.iceberg.is_some();
     let applier = &mut pipeline.applier;
     let StoredOptions {
         selection,
@@ -256,9 +258,10 @@ pub fn reattach(
         is_lake_tier: link.is_some(),
         progress: &|_, _| (),
     };
-    match found.has_mirror() {
-        true => bootstrap.reopen(applier, &found, options)?,
-        false => bootstrap.create(applier, found.schema_exists, None, options)?,
+    if found.has_mirror() {
+        bootstrap.reopen(applier, &found, options)?
+    } else {
+        bootstrap.create(applier, found.schema_exists, None, options)?
     };
     if !applier.state().views.has_same_definitions(&former.views) {
         applier.change_views("views restored", "", |cx| {
@@ -277,8 +280,8 @@ pub fn reattach(
         hot,
         mirror.listing.clone(),
     )?;
-    (pipeline.lake_tier, pipeline.migration) =
-        (link.cloned().map(LakeTier::new), Default::default());
+    pipeline.lake_tier = link.cloned().map(LakeTier::new);
+    pipeline.migration = Default::default();
     mirror.update(|report| report.repaired += found.missing.len() as u64);
     Ok(())
 }

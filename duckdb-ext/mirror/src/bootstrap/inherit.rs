@@ -39,7 +39,8 @@ pub fn definition(
         return Ok(start);
     }
     inherit_views(sink, state, &definition.views)?;
-    let (source, version) = (&sink.connection().source, Version(definition.version));
+    let source = &sink.connection().source;
+    let version = Version(definition.version);
     if state.mapper.has_histories() {
         state.mapper.gaps_mut().clone_from(&definition.gaps);
         if !source.is_cached(version) {

@@ -28,7 +28,7 @@ pub fn check_options(
         &mappings,
     )?;
     let inherits = options.selection.is_all();
-    if mappings.is_empty() || inherits && stored.is_none() && options.over.is_some() {
+    if mappings.is_empty() || (inherits && stored.is_none() && options.over.is_some()) {
         return Ok(());
     }
     let selection = stored.filter(|_| inherits).unwrap_or(&options.selection);
@@ -52,7 +52,8 @@ fn check_names(
         return Ok(());
     }
     let head = source.head()?;
-    let (schema, tables) = (source.schema(head)?, source.tables(head)?);
+    let schema = source.schema(head)?;
+    let tables = source.tables(head)?;
     let selected: Vec<_> = tables
         .iter()
         .filter(|table| selection.has_table(&table.name, table.is_virtual))
@@ -132,11 +133,10 @@ pub fn check_selected(source: &dyn Source, selection: &Selection, mapped: &[&str
     else {
         return Ok(());
     };
-    let advice = match selection.has(&name) {
-        true => {
-            format!("a virtual table must be named, so attach again with tables := ['*', '{name}']")
-        }
-        false => "attach again with other tables or exclude_tables".to_string(),
+    let advice = if selection.has(&name) {
+        format!("a virtual table must be named, so attach again with tables := ['*', '{name}']")
+    } else {
+        "attach again with other tables or exclude_tables".to_string()
     };
     Err(Error::input(format!(
         "table {name}: the mirror does not include it: {advice}, or do not map it"

@@ -117,7 +117,8 @@ impl Overlay {
             )));
         }
         let options = applier.options_mut();
-        (options.selection, options.on_mismatch) = (forked.selection.clone(), forked.on_mismatch);
+        options.selection = forked.selection.clone();
+        options.on_mismatch = forked.on_mismatch;
         let cx = applier.context();
         let head = cx.source.head()?;
         let renamed = cx.source.renamed((&forked.of, forked.version), head)?;
@@ -173,11 +174,13 @@ impl Overlay {
             return Ok(None);
         };
         let mut nets = Nets::default();
-        differing
+        for changes in differing
             .tables
             .iter()
             .filter(|changes| changes.table == table.source)
-            .for_each(|changes| nets.add(changes));
+        {
+            nets.add(changes);
+        }
         let mut changes = nets
             .finish()
             .pop()
@@ -200,12 +203,11 @@ impl Overlay {
         if !changes.changes.iter().all(fits) {
             return Ok(None);
         }
-        let (mut count, mut gone) = (
-            fork.rows + changes.inserted() as u64,
-            changes.deleted() as u64,
-        );
+        let mut count = fork.rows + changes.inserted() as u64;
+        let mut gone = changes.deleted() as u64;
         let table = tables.table(index);
-        (table.columns, table.projection) = (base.columns.clone(), base.projection.clone());
+        table.columns = base.columns.clone();
+        table.projection = base.projection.clone();
         sink.create_overlay(fork, table)?;
         let handle = transform(
             sink.connection(),
@@ -223,7 +225,8 @@ impl Overlay {
             .as_ref()
             .is_some_and(|projection| projection.condition.is_some())
         {
-            (count, gone) = (sink.session().count(&sink.target().table(&table.name))?, 0);
+            count = sink.session().count(&sink.target().table(&table.name))?;
+            gone = 0;
         }
         Ok(Some(WriteStats {
             rows: count - gone,
@@ -245,10 +248,9 @@ fn is_compatible(base: &MirrorTable, table: &MirrorTable) -> bool {
     // The overlay takes the base's types, which may be wider than the declared ones.
     let unbound = |table: &MirrorTable| {
         let mut projection = table.projection.as_deref()?.clone();
-        projection
-            .outputs
-            .iter_mut()
-            .for_each(|column| column.data_type = "".into());
+        for column in projection.outputs.iter_mut() {
+            column.data_type = "".into();
+        }
         Some(projection)
     };
     table.key_is_rowid == base.key_is_rowid

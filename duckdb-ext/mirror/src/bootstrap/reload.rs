@@ -25,13 +25,14 @@ pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
         .filter(|table| !table.is_virtual)
         .map(|table| table.name)
         .collect();
-    match names.is_empty() {
-        true => Ok(()),
-        false => Err(Error::input(format!(
+    if names.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::input(format!(
             "tables := ... and exclude_tables := ... choose none of the tables of {} ({}): name one of them, or a pattern such as '*'",
             source.identity().location,
             names.join(", ")
-        ))),
+        )))
     }
 }
 
@@ -45,7 +46,8 @@ pub fn plan_tables(
 ) -> Result<Tables> {
     cx.source.check_readable(at, table_filter(cx.options))?;
     let reserved = cx.sink.target().reserved_names();
-    let (mut forms, mut others) = (Vec::new(), Vec::new());
+    let mut forms = Vec::new();
+    let mut others = Vec::new();
     for source in cx.selected_tables(at)? {
         if let Some(reason) = failed.get(&source.name.to_ascii_lowercase()) {
             cx.state.stop(&source.name, &source.name, reason);
@@ -132,11 +134,9 @@ pub fn replace_tables(
     failed: &FailedMappings,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
-    let (at, before, mapper) = (
-        cx.source.head()?,
-        cx.state.tables.clone(),
-        cx.state.mapper.clone(),
-    );
+    let at = cx.source.head()?;
+    let before = cx.state.tables.clone();
+    let mapper = cx.state.mapper.clone();
     tracing::info!(version = at.0, "reloading all tables");
     cx.source_views.clear(cx.sink.connection())?;
     // A lake keeps the tables of its views, so that their change feeds continue.

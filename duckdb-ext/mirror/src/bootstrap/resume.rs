@@ -240,9 +240,10 @@ fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
             .mappings()
             .iter()
             .any(|(_, mapping)| !mapping.indexes.is_empty());
-    match may_have_any && applier.sink().target().has_indexes() {
-        true => indexes::drop_untrusted(applier.connection(), &views),
-        false => Ok(Vec::new()),
+    if may_have_any && applier.sink().target().has_indexes() {
+        indexes::drop_untrusted(applier.connection(), &views)
+    } else {
+        Ok(Vec::new())
     }
 }
 
@@ -266,10 +267,8 @@ pub fn configure_ahead(
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     let cx = applier.context();
-    let (present, newest) = (
-        cx.selected_tables(cx.state.version)?,
-        cx.selected_tables(cx.source.head()?)?,
-    );
+    let present = cx.selected_tables(cx.state.version)?;
+    let newest = cx.selected_tables(cx.source.head()?)?;
     for source in newest.iter().filter(|source| !present.contains(source)) {
         let Connection {
             session, target, ..
@@ -298,7 +297,8 @@ pub fn configure_ahead(
             continue;
         };
         let mut mapping = mappings.get(&source.name).cloned().unwrap_or_default();
-        let (was, is) = (former.chosen(), mapping.chosen());
+        let was = former.chosen();
+        let is = mapping.chosen();
         let names = source.columns.iter().map(|column| &column.name);
         mapping
             .exclude
@@ -324,21 +324,21 @@ fn divergence(
     version: Version,
 ) -> Result<String> {
     if state.store == identity.store && state.branch_id == identity.branch_id {
-        let (head, location) = (source.head()?, &identity.location);
-        return Ok(match version > head {
-            true => format!(
+        let head = source.head()?;
+        let location = &identity.location;
+        return Ok(if version > head {
+            format!(
                 "shows version {version} and {location} is at {head}: the store is older than its mirror"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "shows a version {version} that {location} does not have: the store went back to a backup, and has \
                  another history"
-            ),
+            )
         });
     }
-    let (was, now) = (
-        (&state.branch, &state.location),
-        (&identity.branch, &identity.location),
-    );
+    let was = (&state.branch, &state.location);
+    let now = (&identity.branch, &identity.location);
     let which = match (was == now, state.store == identity.store) {
         (true, true) => {
             format!(

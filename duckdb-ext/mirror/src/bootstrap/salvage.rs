@@ -88,9 +88,9 @@ impl Inspection {
                     session.run(&sql!("DROP TABLE {}", target.table(table)))?;
                 }
             }
-            DEFINITION_TABLES
-                .iter()
-                .try_for_each(|table| give_up(&mut found.missing, table))?;
+            for table in DEFINITION_TABLES.iter() {
+                give_up(&mut found.missing, table)?;
+            }
             if !found.missing.is_empty() {
                 // If the stored mappings are lost, only the given ones name the histories.
                 let stored = Definition::read(session, target, Default::default())?.mappings;
@@ -194,7 +194,7 @@ pub fn rebuild(
 pub fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles) -> Result<()> {
     let views = applier.state().views.tables();
     let is_derived = |table: &&String| {
-        views.contains(table) || table.starts_with("_maniac_") && *table != STATE_TABLE
+        views.contains(table) || (table.starts_with("_maniac_") && *table != STATE_TABLE)
     };
     let tables: Vec<&String> = missing.keys().filter(is_derived).collect();
     if tables.is_empty() {

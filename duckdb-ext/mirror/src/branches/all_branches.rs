@@ -88,7 +88,8 @@ impl BoundQuery for AllBranchesQuery {
                 )));
             }
         }
-        let (mut names, mut types) = (Names::default(), BTreeMap::new());
+        let mut names = Names::default();
+        let mut types = BTreeMap::new();
         for (branch, query) in &branches {
             for row in session.query(&sql!(
                 "SELECT column_name, column_type FROM (DESCRIBE FROM {query})"

@@ -112,10 +112,8 @@ impl BranchDifference {
         let BranchDifference {
             from, to, table, ..
         } = self;
-        let ((before, old), (after, new)) = (
-            version_and_tables(session, from)?,
-            version_and_tables(session, to)?,
-        );
+        let (before, old) = version_and_tables(session, from)?;
+        let (after, new) = version_and_tables(session, to)?;
         let old = self.table_of(from, &old, |old| {
             old.name.eq_ignore_ascii_case(table) || old.source == *table
         })?;
@@ -168,9 +166,10 @@ fn rows_of<T>(
         .copied()
         .filter(|key| key.iter().zip(&table.key).all(fits))
         .collect();
-    match keys.is_empty() {
-        true => read(&no_row(mirror, table)),
-        false => upsert::of_keys(session, &mirror.target, table, &keys, |rows| read(rows)),
+    if keys.is_empty() {
+        read(&no_row(mirror, table))
+    } else {
+        upsert::of_keys(session, &mirror.target, table, &keys, |rows| read(rows))
     }
 }
 
@@ -190,7 +189,8 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
             .map(|column| ident(&column.name))
             .collect()
     };
-    let (old_key, new_key) = (key_of(old), key_of(new));
+    let old_key = key_of(old);
+    let new_key = key_of(new);
     let is_text = |table: &MirrorTable, at: usize| {
         table.columns[table.key[at]].column_type.physical() == ColumnType::Varchar
     };
@@ -209,10 +209,9 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
         });
     let same = same.joined(" AND ");
     let mut names = Names::default();
-    old.output_columns()
-        .into_iter()
-        .chain(new.output_columns())
-        .for_each(|(name, _)| names.keep(name));
+    for (name, _) in old.output_columns().into_iter().chain(new.output_columns()) {
+        names.keep(name);
+    }
     let change_type = ident(&names.claim("change_type"));
     let part = |rows: &'static str,
                 other: &'static str,
@@ -229,12 +228,15 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
             .iter()
             .zip(&new_key)
             .zip(new.key_columns())
-            .map(|((one, other), column)| match one == other {
-                true => one.clone(),
-                false => sql!(
-                    "if({is_old}, TRY_CAST({one} AS {0}), TRY_CAST({other} AS {0}))",
-                    column.column_type
-                ),
+            .map(|((one, other), column)| {
+                if one == other {
+                    one.clone()
+                } else {
+                    sql!(
+                        "if({is_old}, TRY_CAST({one} AS {0}), TRY_CAST({other} AS {0}))",
+                        column.column_type
+                    )
+                }
             });
     sql!(
         "WITH _maniac_old AS MATERIALIZED (SELECT t.* FROM {old_rows}), \

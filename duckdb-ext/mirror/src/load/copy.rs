@@ -84,7 +84,8 @@ impl CopyJob {
     ) -> CopyJob {
         let findings = table.columns.iter().map(|_| Findings::default()).collect();
         let (counter, rounded, failure) = Default::default();
-        let (table, output) = (table.clone(), CopyOutput::Rows);
+        let table = table.clone();
+        let output = CopyOutput::Rows;
         CopyJob {
             scan,
             table,
@@ -127,10 +128,8 @@ impl CopyJob {
         index: usize,
         mut values: impl Iterator<Item = BorrowedValue<'v>>,
     ) {
-        let (column, flag) = (
-            &self.table.columns[index],
-            &self.findings[index].has_numeric_times,
-        );
+        let column = &self.table.columns[index];
+        let flag = &self.findings[index].has_numeric_times;
         if column.column_type.is_temporal()
             && !flag.load(Ordering::Relaxed)
             && values.any(|value| column.is_numeric_time(&value))
@@ -188,12 +187,13 @@ impl CopyJob {
         if let Some(activity) = &self.activity {
             activity.add_loaded_rows(rows);
         }
-        match self.counter.is_cancelled.load(Ordering::Relaxed) {
-            true => self.abort(Error::input(format!(
+        if self.counter.is_cancelled.load(Ordering::Relaxed) {
+            self.abort(Error::input(format!(
                 "the mirror was detached while table {} was copied: attach it again to start over",
                 self.table.source
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -290,10 +290,8 @@ pub fn copy_table(
         let filled = writer.fill(table, &fill);
         job.take_failure()?;
         copied.rows = filled?;
-        let (rejected, widened) = (
-            job.columns_with(|findings| &findings.has_rejects),
-            job.columns_to_widen(),
-        );
+        let rejected = job.columns_with(|findings| &findings.has_rejects);
+        let widened = job.columns_to_widen();
         if widened.is_empty() {
             for (column, findings) in table.columns.iter_mut().zip(&job.findings) {
                 column.has_numeric_times = findings.has_numeric_times.load(Ordering::Relaxed);

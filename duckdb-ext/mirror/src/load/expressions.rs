@@ -191,11 +191,9 @@ pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Resu
         }
     };
     let mut projection = Projection::clone(projection);
-    projection
-        .outputs
-        .iter_mut()
-        .zip(types)
-        .for_each(|(column, data_type)| column.data_type = Sql::unchecked(data_type));
+    for (column, data_type) in projection.outputs.iter_mut().zip(types) {
+        column.data_type = Sql::unchecked(data_type);
+    }
     let refused = projection
         .outputs
         .iter()

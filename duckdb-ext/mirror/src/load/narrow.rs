@@ -69,10 +69,8 @@ pub fn narrowed(
     };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
     // An untyped column of texts is a VARCHAR either way, so only numbers are worth a reload.
-    let (mut profile, mut fits) = (
-        ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index),
-        !column.is_inferred(),
-    );
+    let mut profile = ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index);
+    let mut fits = !column.is_inferred();
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     reader.read_while(&mut |rows| {
         for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
@@ -80,10 +78,10 @@ pub fn narrowed(
                 || OnMismatch::Widen.rejects(table, index, &value);
             profile.count(&value);
         }
-        fits || is_text && !profile.is_decided()
+        fits || (is_text && !profile.is_decided())
     })?;
     Ok(
-        (fits || is_text && profile.next_type(&column, false) != ColumnType::Varchar)
+        (fits || (is_text && profile.next_type(&column, false) != ColumnType::Varchar))
             .then_some(column),
     )
 }

@@ -89,7 +89,8 @@ impl Rejects {
         if !self.is_stale.get() {
             return Ok(false);
         }
-        let (mut columns, rejects) = (HashMap::<_, HashSet<_>>::new(), target.table(REJECTS_TABLE));
+        let mut columns = HashMap::<_, HashSet<_>>::new();
+        let rejects = target.table(REJECTS_TABLE);
         let query = sql!(
             "SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"
         );
@@ -153,7 +154,9 @@ impl Rejects {
         to: &str,
     ) -> Result<()> {
         if self.may_have(from) && exists(session, target)? {
-            let (rejects, old, new) = (target.table(REJECTS_TABLE), literal(from), literal(to));
+            let rejects = target.table(REJECTS_TABLE);
+            let old = literal(from);
+            let new = literal(to);
             session.run(&sql!(
                 "UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"
             ))?;
@@ -414,10 +417,8 @@ fn add(
             continue;
         };
         let value = std::mem::take(slot);
-        let (key, reason) = (
-            table.key_text(key.iter().cloned()),
-            reason(&value, shape.column_type),
-        );
+        let key = table.key_text(key.iter().cloned());
+        let reason = reason(&value, shape.column_type);
         let text = fit(&value, ColumnType::Varchar);
         writer.push([
             Cell::Integer(at.0 as i64),

@@ -34,9 +34,10 @@ pub fn complete(
             *net = Net::Replace(row);
         }
     }
-    match !table.key_is_rowid && (is_composite || table.projection.is_some()) {
-        true => complete_by_scan(source, table, changes, at),
-        false => Ok(()),
+    if !table.key_is_rowid && (is_composite || table.projection.is_some()) {
+        complete_by_scan(source, table, changes, at)
+    } else {
+        Ok(())
     }
 }
 

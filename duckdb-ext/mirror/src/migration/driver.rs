@@ -93,13 +93,11 @@ impl Migration {
         functions: Arc<Functions>,
         keep: Duration,
     ) -> Result<()> {
-        let (name, new) = (
-            asked.name,
-            Evolution {
-                is_view: true,
-                ..begin_evolution(applier, asked.name, keep)?
-            },
-        );
+        let name = asked.name;
+        let new = Evolution {
+            is_view: true,
+            ..begin_evolution(applier, asked.name, keep)?
+        };
         let view = applier
             .materialized_views()
             .into_iter()
@@ -261,7 +259,7 @@ impl Migration {
             records::is_overlay(applier.sink(), &applier.state().tables, &evolution.table)
                 && applier.state().mapper.mapping_of(&evolution.table) == evolution.mapping
         };
-        if evolution.stage == Stage::Kept || evolution.is_copy && !is_wanted() {
+        if evolution.stage == Stage::Kept || (evolution.is_copy && !is_wanted()) {
             return self.end(applier, evolution, Stage::Done).map(|()| false);
         }
         let built = if evolution.is_view {
@@ -326,7 +324,8 @@ impl Migration {
 
     /// Runs one step for a view, and returns true if that was the swap.
     fn build_view(&mut self, applier: &mut Applier, evolution: &Evolution) -> Result<bool> {
-        let (shadow, check) = (evolution.shadow_name(), self.view_check.take());
+        let shadow = evolution.shadow_name();
+        let check = self.view_check.take();
         let Connection {
             session, target, ..
         } = applier.connection();
@@ -378,11 +377,9 @@ impl Migration {
         evolution: &Evolution,
         shadow: &MirrorTable,
     ) -> Result<()> {
-        let (source, at, rolls_back) = (
-            &shadow.source,
-            applier.version(),
-            evolution.exchanged.is_some(),
-        );
+        let source = &shadow.source;
+        let at = applier.version();
+        let rolls_back = evolution.exchanged.is_some();
         let mapping = applier.state().mapper.mapping_of(source);
         let next = Evolution {
             mapping,
@@ -425,10 +422,13 @@ impl Migration {
                 .mappings_mut()
                 .set(source, evolution.mapping.clone());
             remap::start_lineage(cx, at)?;
-            cx.selected_tables(at)?
+            for table in cx
+                .selected_tables(at)?
                 .iter()
                 .filter(|table| table.name == *source)
-                .for_each(|table| cx.state.mapper.accept(table));
+            {
+                cx.state.mapper.accept(table);
+            }
             remap::record_renames(cx.sink, cx.state, &stored, [(source, source)])?;
             cx.write_tables(&stored)?;
             cx.finish_views(true).map(drop)
@@ -461,7 +461,8 @@ impl Migration {
             cx.state.mapper.write(cx.sink)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))
         })?;
-        (self.failures, self.view_check) = (0, None);
+        self.failures = 0;
+        self.view_check = None;
         tracing::info!(
             table = evolution.table,
             is_swapped = evolution.exchanged.is_some(),

@@ -138,7 +138,8 @@ impl Shadow {
 
     /// Reads the rows for one step. An empty result marks the end of the table.
     fn read(&mut self, reader: &mut dyn Reader) -> Result<NetTable> {
-        let (began, mut changes) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut changes = Vec::new();
         reader.read_while(&mut |rows| {
             for n in 0..rows.len() {
                 let row: Row = (0..self.table.columns.len())
@@ -191,8 +192,8 @@ impl Shadow {
             &mut self.table,
             &columns,
             self.on_mismatch,
-        )
-        .map(|()| false)
+        )?;
+        Ok(false)
     }
 
     fn fill(
@@ -213,7 +214,8 @@ impl Shadow {
             let Connection {
                 session, target, ..
             } = sink.connection();
-            let (table, job) = (&self.table, RowsJob::take(&self.table, &mut rows));
+            let table = &self.table;
+            let job = RowsJob::take(&self.table, &mut rows);
             reject_failed_rows(
                 sink.connection(),
                 table,
@@ -249,11 +251,10 @@ impl Shadow {
         };
         let name = target.table(&self.table.name);
         prefer_order(session, true)?;
-        session
-            .run(&sql!(
-                "CREATE OR REPLACE TABLE {name} AS FROM {name}{order}"
-            ))
-            .map(drop)
+        session.run(&sql!(
+            "CREATE OR REPLACE TABLE {name} AS FROM {name}{order}"
+        ))?;
+        Ok(())
     }
 
     fn follow(
@@ -315,9 +316,10 @@ impl Shadow {
                 )));
             }
         }
-        self.phase = match has_all && !is_checked {
-            true => Phase::Checking(self.reader()?, Checksum::default()),
-            false => Phase::Following { is_checked },
+        self.phase = if has_all && !is_checked {
+            Phase::Checking(self.reader()?, Checksum::default())
+        } else {
+            Phase::Following { is_checked }
         };
         Ok(if has_all && is_checked {
             StepOutcome::Ready
@@ -330,7 +332,8 @@ impl Shadow {
     fn commits(&self, applied: Version) -> Result<(Vec<Commit>, bool)> {
         let name = self.table.source.clone();
         let wanted = Arc::new(move |table: &str, _: bool| table.eq_ignore_ascii_case(&name));
-        let (began, mut commits) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut commits = Vec::new();
         let mut stream = self.source.commits(self.version, wanted.clone())?;
         while let Some(commit) = stream.next(&mut |_, table, extent| {
             wanted(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES
@@ -365,7 +368,8 @@ impl Shadow {
         }
         let found = self.checksum(session, &target.table(&self.table.name))?;
         if found != expected {
-            let (name, version) = (&self.table.name, self.version);
+            let name = &self.table.name;
+            let version = self.version;
             return Err(Error::source(format!(
                 "the {} rows of {name} are not the {} that the source has at version {version}",
                 found.0, expected.0

@@ -38,7 +38,8 @@ impl Executor {
     pub fn new(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<Executor, Error> {
         let (version, tables) = mirror
             .with_applier(|applier| Ok((applier.version(), applier.state().tables.clone())))?;
-        let (mut profiles, schema) = (Profiles::default(), mirror.source.schema(version)?);
+        let mut profiles = Profiles::default();
+        let schema = mirror.source.schema(version)?;
         profiles.advance(&*mirror.source, version);
         for table in tables.iter().filter(|table| table.projection.is_none()) {
             schema
@@ -64,10 +65,11 @@ impl Executor {
     /// Waits for the request's version, and translates its query. Only a table scan for a missing
     /// profile continues after `deadline`.
     pub fn prepare(&self, request: &Request, deadline: Instant) -> Result<PreparedQuery, Refusal> {
-        let (mirror, version, start) = (&*self.mirror, Version(request.version), Instant::now());
-        let (source, unavailable) = (&*mirror.source, |reason: &str| {
-            Refusal::Unavailable(reason.into())
-        });
+        let mirror = &*self.mirror;
+        let version = Version(request.version);
+        let start = Instant::now();
+        let source = &*mirror.source;
+        let unavailable = |reason: &str| Refusal::Unavailable(reason.into());
         let failed = |error: Error| unavailable(&error.summary());
         // This fails if the store has been replaced.
         source.head().map_err(failed)?;

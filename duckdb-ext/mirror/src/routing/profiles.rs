@@ -32,10 +32,8 @@ impl TableProfile {
         table: &MirrorTable,
         definition: &Table,
     ) -> Result<TableProfile> {
-        let (start, mut columns) = (
-            Instant::now(),
-            Vec::from_iter(table.types().into_iter().map(ColumnProfile::new)),
-        );
+        let start = Instant::now();
+        let mut columns = Vec::from_iter(table.types().into_iter().map(ColumnProfile::new));
         let mut reader = source
             .scan(at, &table.source)?
             .reader(&Vec::from_iter(0..columns.len()));
@@ -54,10 +52,9 @@ impl TableProfile {
             self.may_be_repaired |= change.removes(index)
                 && !column.is_lossless()
                 && !matches!(column.column_type(), ColumnType::Vector(_));
-            change
-                .new_value(index)
-                .into_iter()
-                .for_each(|value| column.add(value));
+            for value in change.new_value(index) {
+                column.add(value);
+            }
         }
     }
 
@@ -103,7 +100,9 @@ impl Profiles {
         });
         for changes in &commit.tables {
             if let Some(profile) = tables.get_mut(&changes.table) {
-                changes.rows.iter().for_each(|change| profile.apply(change));
+                for change in changes.rows.iter() {
+                    profile.apply(change);
+                }
             }
         }
         self.tables = tables;

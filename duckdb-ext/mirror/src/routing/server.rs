@@ -147,11 +147,12 @@ impl Shared {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let request: Request = receive(stream)?;
         let _running = self.running.read();
-        let outcome = match self.queries.fetch_add(1, Ordering::AcqRel) < MAX_CONCURRENT_QUERIES
+        let outcome = if self.queries.fetch_add(1, Ordering::AcqRel) < MAX_CONCURRENT_QUERIES
             && !self.is_stopping()
         {
-            true => self.supervise(stream, &request),
-            false => send(stream, &unavailable("the mirror is busy")),
+            self.supervise(stream, &request)
+        } else {
+            send(stream, &unavailable("the mirror is busy"))
         };
         self.queries.fetch_sub(1, Ordering::AcqRel);
         outcome
@@ -161,10 +162,8 @@ impl Shared {
     /// query when the router has left.
     fn supervise(&self, stream: &LocalStream, request: &Request) -> io::Result<()> {
         let deadline = Instant::now() + request.max_wait.min(IO_TIMEOUT) + HEARTBEAT_INTERVAL;
-        let (start, shape) = (
-            Instant::now(),
-            StatementText::new(&request.query.sql).shape(),
-        );
+        let start = Instant::now();
+        let shape = StatementText::new(&request.query.sql).shape();
         let limit = request.time_limit.unwrap_or(Duration::MAX);
         if self.slow_queries.lock().would_exceed(shape, limit, start) {
             return send(
@@ -172,11 +171,9 @@ impl Shared {
                 &unavailable("it has recently taken too long in the mirror"),
             );
         }
-        let (activity, prepared_at, (sender, receiver)) = (
-            &Arc::<Activity>::default(),
-            &OnceLock::new(),
-            mpsc::channel(),
-        );
+        let activity = &Arc::<Activity>::default();
+        let prepared_at = &OnceLock::new();
+        let (sender, receiver) = mpsc::channel();
         let work = move || {
             threads::report_panics();
             let prepared = self.executor.prepare(request, deadline);

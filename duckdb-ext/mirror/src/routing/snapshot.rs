@@ -32,10 +32,8 @@ impl MirrorSnapshot {
         // The first lookup in a database's catalog fixes the transaction's snapshot.
         let first_read = sql!("SELECT 1 FROM {}", mirror.target.table(STATE_TABLE));
         // The command holds the connection weakly, so that a timeout returns it to the pool.
-        let ((sender, receiver), lease) = (
-            mpsc::channel(),
-            Arc::new(parking_lot::Mutex::new(sessions.lease()?)),
-        );
+        let (sender, receiver) = mpsc::channel();
+        let lease = Arc::new(parking_lot::Mutex::new(sessions.lease()?));
         let weak = Arc::downgrade(&lease);
         mirror.submit(Box::new(move |pipeline: &mut Pipeline| {
             let (Some(lease), state) = (weak.upgrade(), pipeline.applier.state()) else {

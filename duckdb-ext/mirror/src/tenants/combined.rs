@@ -261,10 +261,8 @@ impl CombinedViews {
 
     /// Each input selects `*`, so that the view stays valid when a tenant adds or drops a column.
     fn union(&self, inputs: &[(&Member, &Table)], watched: &mut BTreeSet<String>) -> Sql {
-        let (mut types, mut names) = (
-            BTreeMap::<String, BTreeMap<&str, usize>>::new(),
-            Names::default(),
-        );
+        let mut types = BTreeMap::<String, BTreeMap<&str, usize>>::new();
+        let mut names = Names::default();
         for (_, table) in inputs {
             for (name, data_type) in &table.columns {
                 let known = types.entry(name.to_ascii_lowercase()).or_default();
@@ -280,9 +278,10 @@ impl CombinedViews {
             .collect();
         let renamed = ident(&names.claim(TENANT_COLUMN));
         let select = |(member, table): &(&Member, &Table)| {
-            let mut rows = match member.target.catalog == self.target.catalog {
-                true => member.target.table_in_view(&table.name),
-                false => member.target.table(&table.name),
+            let mut rows = if member.target.catalog == self.target.catalog {
+                member.target.table_in_view(&table.name)
+            } else {
+                member.target.table(&table.name)
             };
             let casts = table.columns.iter().filter_map(|(name, data_type)| {
                 let common = types[&name.to_ascii_lowercase()]
@@ -366,10 +365,8 @@ fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
             .iter()
             .map(|name| format!(r"\Q{}\E", name.replace(r"\E", r"\E\\E\Q"))),
     );
-    let (pattern, message) = (
-        format!("(?i)^(?:{})$", quoted.join("|")),
-        "a tenant's column is changing its type: run the query again",
-    );
+    let pattern = format!("(?i)^(?:{})$", quoted.join("|"));
+    let message = "a tenant's column is changing its type: run the query again";
     sql!(
         "FROM ({union}) WHERE if(typeof(COLUMNS({})) = 'VARCHAR', error({}), true)",
         literal(&pattern),
@@ -393,7 +390,9 @@ fn cast_blank(name: &str, common: &str) -> Sql {
     let message = literal(&format!(
         "a tenant's column {name} is changing its type: run the query again"
     ));
-    let (column, expected, common) = (ident(name), literal(common), Sql::unchecked(common));
+    let column = ident(name);
+    let expected = literal(common);
+    let common = Sql::unchecked(common);
     sql!(
         "CASE WHEN {column} IS NULL OR typeof({column}) = {expected} THEN {column}::{common} ELSE error({message}) END"
     )
@@ -401,7 +400,9 @@ fn cast_blank(name: &str, common: &str) -> Sql {
 
 /// Converts a column to the type of the combined view. A value that this would change fails.
 fn cast(tenant: &str, name: &str, own: &str, common: &str) -> Sql {
-    let (column, from, to) = (ident(name), Sql::unchecked(own), Sql::unchecked(common));
+    let column = ident(name);
+    let from = Sql::unchecked(own);
+    let to = Sql::unchecked(common);
     let message = literal(&format!(
         "the column {name} of the tenant {tenant} is {own}, with a value that another tenant's {common} cannot hold: \
          repair the value, cast the column in the tenants' mapping, or attach with on_mismatch := 'null' and call \
@@ -431,7 +432,8 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
             .filter_map(|stopped| stopped.table.clone()),
     );
     let describe = |name: String| {
-        let (columns, mut blank) = (target.describe(session, &name)?, Vec::new());
+        let columns = target.describe(session, &name)?;
+        let mut blank = Vec::new();
         for column in tables
             .iter()
             .filter(|table| table.name == name)

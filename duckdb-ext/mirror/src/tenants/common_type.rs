@@ -27,7 +27,8 @@ pub fn common_type(one: &str, other: &str) -> Option<String> {
         (T::Boolean | T::BigInt, T::Boolean | T::BigInt) => T::BigInt,
         (T::Double, number) | (number, T::Double) => number.is_number().then_some(T::Double)?,
         (one, other) => {
-            let (one, other) = (digits(one)?, digits(other)?);
+            let one = digits(one)?;
+            let other = digits(other)?;
             let scale = one.1.max(other.1);
             T::Decimal {
                 width: (one.0.max(other.0) + scale).min(38),

@@ -215,12 +215,13 @@ impl TenantSet {
         self.stopped.notify_all();
         self.host.close();
         // A thread that panicked has ended too.
-        self.threads
-            .lock()
-            .drain(..)
-            .for_each(|thread| drop(thread.join()));
+        for thread in self.threads.lock().drain(..) {
+            drop(thread.join());
+        }
         let _scanning = self.scanning.lock();
-        self.tenants().iter().for_each(|tenant| self.detach(tenant));
+        for tenant in self.tenants().iter() {
+            self.detach(tenant);
+        }
     }
 
     /// Lists the tenants, and attaches or detaches the ones that differ.
@@ -254,7 +255,8 @@ impl TenantSet {
         let gone: Vec<(String, Tenant)> = inner.tenants.extract_if(.., is_gone).collect();
         inner.changes += (gone.len() + listed.len()) as u64;
         for (name, address) in listed {
-            let (mirror_name, retry) = (format!("{}__{name}", self.name()), Backoff::default());
+            let mirror_name = format!("{}__{name}", self.name());
+            let retry = Backoff::default();
             let mirror = TenantMirror::Pending;
             inner.tenants.insert(
                 name,
@@ -277,11 +279,14 @@ impl TenantSet {
         };
         let mut due: Vec<Tenant> = inner.tenants.values().filter(is_due).cloned().collect();
         drop(inner);
-        gone.iter().for_each(|(_, tenant)| self.detach(tenant));
+        for (_, tenant) in gone.iter() {
+            self.detach(tenant);
+        }
         // A failure may take seconds, and must not delay the new tenants.
         let has_failed = |tenant: &Tenant| matches!(tenant.mirror, TenantMirror::Failed(..));
         due.sort_by_key(|tenant| (has_failed(tenant), tenant.attempt));
-        let (start, cache) = (Instant::now(), CatalogCache::default());
+        let start = Instant::now();
+        let cache = CatalogCache::default();
         let is_in_time = |tenant: &&Tenant| match scan {
             Scan::Background => !has_failed(tenant) || start.elapsed() < SCAN_INTERVAL,
             Scan::Complete | Scan::Current => true,
@@ -351,9 +356,10 @@ impl TenantSet {
         };
         match &attached {
             Ok(mirror) => {
-                (tenant.mirror, tenant.attempt) =
-                    (TenantMirror::Attached(mirror.clone()), inner.changes);
-                (tenant.retry, tenant.is_released) = (Backoff::default(), false);
+                tenant.mirror = TenantMirror::Attached(mirror.clone());
+                tenant.attempt = inner.changes;
+                tenant.retry = Backoff::default();
+                tenant.is_released = false;
             }
             // A resync can fail before it has stopped the mirror.
             Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) =>
@@ -366,10 +372,8 @@ impl TenantSet {
                         "cannot attach a tenant"
                     );
                 }
-                (tenant.mirror, tenant.attempt) = (
-                    TenantMirror::Failed(error.kind(), error.to_string()),
-                    inner.changes,
-                );
+                tenant.mirror = TenantMirror::Failed(error.kind(), error.to_string());
+                tenant.attempt = inner.changes;
                 tenant.retry.take_due();
                 tenant.retry.schedule();
             }
@@ -422,8 +426,8 @@ impl TenantSet {
         }
         let outcome = views.refresh(&self.members());
         let mut inner = self.inner.lock();
-        (inner.views_error, inner.combined) =
-            (describe(&outcome), changes.filter(|_| outcome.is_ok()));
+        inner.views_error = describe(&outcome);
+        inner.combined = changes.filter(|_| outcome.is_ok());
         outcome
     }
 

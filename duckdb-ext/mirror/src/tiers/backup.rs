@@ -48,16 +48,14 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
     let current = Definition::read(session, hot, state::read(session, hot)?.version)?;
     let saved = Definition::read(session, target, state.version)?;
     let histories = current.histories(session, hot);
-    let (since, is_same) = (
-        saved.version,
-        Definition {
-            version: current.version,
-            ..saved
-        } == current,
-    );
+    let since = saved.version;
+    let is_same = Definition {
+        version: current.version,
+        ..saved
+    } == current;
     if is_same
         && (histories.is_empty()
-            || since == current.version && Definition::backup(session, target)?.is_some())
+            || (since == current.version && Definition::backup(session, target)?.is_some()))
     {
         return Ok(false);
     }
@@ -75,8 +73,8 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
         }
     }
     state::write_document(sink.connection(), BACKUP_TABLE, &current)?;
-    sink.set_commit_message("hot tier backed up", Some(state.version))
-        .map(|()| true)
+    sink.set_commit_message("hot tier backed up", Some(state.version))?;
+    Ok(true)
 }
 
 /// Returns the tables that make up the backup.

@@ -50,12 +50,10 @@ impl LakeTier {
     ) -> Result<()> {
         applier.reconcile()?;
         let connection = applier.connection();
-        let (
-            Connection {
-                session, target, ..
-            },
-            link,
-        ) = (connection, &self.link);
+        let Connection {
+            session, target, ..
+        } = connection;
+        let link = &self.link;
         let snapshot = snapshot_at_version(connection, applier.version())?;
         let CatalogFiles {
             mut files,
@@ -81,10 +79,8 @@ impl LakeTier {
                 &mut sums.by_flushes
             };
             *sum += written.get(&table.name).unwrap_or(&0);
-            let (files, has_rejects) = (
-                files.remove(&table.name).unwrap_or_default(),
-                applier.rejects().may_have(&table.name),
-            );
+            let files = files.remove(&table.name).unwrap_or_default();
+            let has_rejects = applier.rejects().may_have(&table.name);
             let lake = LakeTable {
                 table: (**table).clone(),
                 has_rejects,

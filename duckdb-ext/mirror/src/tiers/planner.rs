@@ -72,7 +72,9 @@ impl TierPlanner {
         link: &TierLink,
         lake: &LakeTable,
     ) -> Result<Ranges> {
-        let (rules, name, now) = (&link.rules, &lake.table.name, now_ms());
+        let rules = &link.rules;
+        let name = &lake.table.name;
+        let now = now_ms();
         let young_ms = now - rules.hot.as_millis() as i64;
         let time = rules.age_column.get(name).map(|column| {
             time_column(&lake.table, column).ok_or_else(|| {
@@ -158,9 +160,10 @@ impl TierPlanner {
         {
             return Ok(keys.clone());
         }
-        let condition = match time == now {
-            true => Sql::unchecked(&rule.condition),
-            false => condition_at(&connection.session, &rule.condition, time)?,
+        let condition = if time == now {
+            Sql::unchecked(&rule.condition)
+        } else {
+            condition_at(&connection.session, &rule.condition, time)?
         };
         let keys = ranges_where(connection, lake, tiering_key, &condition)?;
         self.warm_ranges.insert(name.clone(), (keys.clone(), now));
@@ -178,7 +181,8 @@ fn ranges_where(
     tiering_key: TieringKey,
     condition: &Sql,
 ) -> Result<Ranges> {
-    let (table, bits) = (&lake.table, lake.slice_bits());
+    let table = &lake.table;
+    let bits = lake.slice_bits();
     let key = tiering_key.position(table);
     let rows = session.query(&sql!(
         "SELECT min({key})::VARCHAR, max({key})::VARCHAR FROM {} WHERE ({condition}\n) GROUP BY {key} >> {bits} ORDER BY min({key})",

@@ -28,13 +28,16 @@ pub struct PastQuery {
 
 impl BoundQuery for PastQuery {
     fn execute(&self, _: Fetch) -> Result<QueryResult> {
-        let (mirror, session) = (&self.mirror, self.sessions.lease()?);
+        let mirror = &self.mirror;
+        let session = self.sessions.lease()?;
         // Do not take the lake's lock: the worker may hold it while it binds a view that calls
         // this.
         let mut tables = PastTables::of(&session, mirror, self.at)?;
         let (sql, references) = self.without_views(&session)?;
         loop {
-            let (mut read, mut handles, mut sources) = (Vec::new(), Vec::new(), Vec::new());
+            let mut read = Vec::new();
+            let mut handles = Vec::new();
+            let mut sources = Vec::new();
             for reference in &references {
                 let Some(name) = self.name_of(reference) else {
                     continue;
@@ -49,7 +52,9 @@ impl BoundQuery for PastQuery {
                     if reference.schema.is_empty() && !tables.is_present(name) {
                         continue;
                     }
-                    let (names, at, mirror) = (tables.names(), self.at, &mirror.name);
+                    let names = tables.names();
+                    let at = self.at;
+                    let mirror = &mirror.name;
                     let others = "; write the schema of a table that is not the mirror's";
                     let others = if reference.schema.is_empty() {
                         others
@@ -78,9 +83,9 @@ impl BoundQuery for PastQuery {
             }
             if !widened {
                 if let Ok(answer) = &mut answer {
-                    handles
-                        .iter()
-                        .for_each(|(_, call, name)| answer.rename(call, name));
+                    for (_, call, name) in handles.iter() {
+                        answer.rename(call, name);
+                    }
                     if read.len() == references.len() {
                         answer.mark_final();
                     }
@@ -94,7 +99,8 @@ impl BoundQuery for PastQuery {
 impl PastQuery {
     /// Inlines the materialized views, and returns the query with its table references.
     fn without_views(&self, session: &Session) -> Result<(String, Vec<Reference>)> {
-        let (mut sql, views) = (self.sql.clone(), self.mirror.report().materialized_views);
+        let mut sql = self.sql.clone();
+        let views = self.mirror.report().materialized_views;
         // The loop terminates because a view can read only earlier views.
         loop {
             let references = references(session, &sql)?;

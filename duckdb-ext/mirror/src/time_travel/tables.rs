@@ -60,11 +60,11 @@ impl PastTables {
     /// Applies the mirror's current column types and mappings to the source tables at `at`. Omits
     /// the tables that their mappings do not fit.
     pub fn of(session: &Session, mirror: &Mirror, at: Version) -> Result<PastTables> {
-        let (source, target, report) = (&mirror.source, &mirror.target, mirror.report());
-        let (state, now) = (
-            state::read(session, target)?,
-            state::read_tables(session, target)?,
-        );
+        let source = &mirror.source;
+        let target = &mirror.target;
+        let report = mirror.report();
+        let state = state::read(session, target)?;
+        let now = state::read_tables(session, target)?;
         let reserved = target.reserved_names();
         let mut tables = Tables::default();
         let mut chosen: Vec<_> = source
@@ -127,9 +127,9 @@ impl PastTables {
                 Ok(Some(form)) => form,
                 Ok(None) => {
                     let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
-                    former
-                        .into_iter()
-                        .for_each(|former| keep_widened(former, &mut past));
+                    for former in former {
+                        keep_widened(former, &mut past);
+                    }
                     past
                 }
                 Err(Error::Mapping { .. }) => continue,
@@ -160,7 +160,8 @@ impl PastTables {
             ))
         };
         let histories = now.iter().filter_map(with_history).collect();
-        let (source, target) = (source.clone(), target.clone());
+        let source = source.clone();
+        let target = target.clone();
         Ok(PastTables {
             source,
             target,
@@ -188,7 +189,8 @@ impl PastTables {
         let table = named(|table| &table.name).or_else(|| {
             named(|table| &table.source).filter(|_| self.history_named(name).is_none())
         })?;
-        let (table, source) = ((**table).clone(), self.source.clone());
+        let table = (**table).clone();
+        let source = self.source.clone();
         Some(Arc::new(PastTable {
             table,
             source,

@@ -51,7 +51,8 @@ impl BatchReader {
         let mut left_out = HashSet::new();
         self.copy_costs
             .begin(behind, applier.sink().capabilities().costs);
-        let (source, applied) = (applier.source(), applier.version());
+        let source = applier.source();
+        let applied = applier.version();
         if behind
             && !applier.state().mapper.has_histories()
             && !source.is_cached(applied)
@@ -97,9 +98,9 @@ impl BatchReader {
             {
                 left_out.extend(commit.left_out.iter().cloned());
                 for table in &commit.left_out {
-                    batch
-                        .iter_mut()
-                        .for_each(|earlier| earlier.leave_out(table));
+                    for earlier in batch.iter_mut() {
+                        earlier.leave_out(table);
+                    }
                 }
                 memory = batch.iter().map(Commit::memory).sum::<usize>() + more;
             }
@@ -176,10 +177,10 @@ impl BatchReader {
             Some(commit) => self.count(commit),
             None => {
                 self.copy_costs.each = head;
-                self.copy_costs
-                    .tables
-                    .values_mut()
-                    .for_each(|table| (table.size, table.copied) = (None, false));
+                for table in self.copy_costs.tables.values_mut() {
+                    table.size = None;
+                    table.copied = false;
+                }
             }
         }
         Ok(squashed)

@@ -62,14 +62,15 @@ pub fn run_if_overdue(
     };
     let size = wal.size();
     if size < attempts.size {
-        (attempts.size, attempts.failures) = (0, 0);
+        attempts.size = 0;
+        attempts.failures = 0;
     }
     let overdue = threshold
         .saturating_mul(OVERDUE_FACTOR)
         .max(2 * attempts.size);
     // A caller that waits for a version may hold the very transaction that blocks the checkpoint,
     // so prefer a later time.
-    if size <= overdue || mirror.is_urgent() && size / 2 <= overdue {
+    if size <= overdue || (mirror.is_urgent() && size / 2 <= overdue) {
         return Ok(());
     }
     let deadline = Instant::now() + PAUSE.delay_after(attempts.failures);
@@ -82,7 +83,8 @@ pub fn run_if_overdue(
     while Instant::now() < deadline && !mirror.has_request() {
         if mirror.with_duckdb(sessions, || wal.checkpoint(session))? != ControlFlow::Continue(false)
         {
-            (attempts.size, attempts.failures) = (0, 0);
+            attempts.size = 0;
+            attempts.failures = 0;
             break;
         }
         thread::sleep(RETRY_INTERVAL);

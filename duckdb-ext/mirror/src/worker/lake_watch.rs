@@ -45,7 +45,8 @@ impl LakeWatch {
     /// Checks the lake. Returns the reason for a repair, if one is needed.
     pub fn check(&mut self, pipeline: &mut Pipeline) -> Result<Option<Discontinuity>> {
         self.expire();
-        let (connection, now) = (pipeline.applier.connection(), Instant::now());
+        let connection = pipeline.applier.connection();
+        let now = Instant::now();
         // A pooled connection may have broken long ago, so one failure proves nothing.
         let mut verified = connection.verify().or_else(|_| connection.verify());
         if verified.is_ok() && *self.files_due.get_or_insert(now + FIRST_FILE_CHECK) <= now {

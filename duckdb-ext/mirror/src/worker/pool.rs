@@ -85,7 +85,8 @@ impl WorkerPool {
             threads: Mutex::default(),
         };
         for _ in 0..threads {
-            let (queue, session) = (pool.queue.clone(), sessions.lease()?);
+            let queue = pool.queue.clone();
+            let session = sessions.lease()?;
             pool.spawn("maniac-tenants", move || queue.serve(session))?;
         }
         let queue = pool.queue.clone();
@@ -121,7 +122,8 @@ impl WorkerPool {
         if state.is_closed {
             return Err(closed());
         }
-        let (id, queue) = (state.next_id, Arc::downgrade(&self.queue));
+        let id = state.next_id;
+        let queue = Arc::downgrade(&self.queue);
         state.next_id += 1;
         state.members.insert(
             id,
@@ -150,15 +152,16 @@ impl WorkerPool {
             .collect();
         drop(state);
         self.queue.changed.notify_all();
-        mirrors.iter().for_each(|mirror| mirror.request_stop());
-        mirrors
-            .iter()
-            .for_each(|mirror| mirror.interrupting(None, || mirror.stop()));
+        for mirror in mirrors.iter() {
+            mirror.request_stop();
+        }
+        for mirror in mirrors.iter() {
+            mirror.interrupting(None, || mirror.stop());
+        }
         // A worker's panic has been caught and reported.
-        self.threads
-            .lock()
-            .drain(..)
-            .for_each(|thread| drop(thread.join()));
+        for thread in self.threads.lock().drain(..) {
+            drop(thread.join());
+        }
     }
 }
 
@@ -188,7 +191,9 @@ impl QueueState {
 impl Queue {
     fn wake(&self, ids: &[u64]) {
         let mut state = self.state.lock();
-        ids.iter().for_each(|id| state.wake(*id));
+        for id in ids.iter() {
+            state.wake(*id);
+        }
         self.publish(state);
     }
 
@@ -200,17 +205,18 @@ impl Queue {
             .members
             .values()
             .filter(|member| matches!(member.phase, Phase::Running { .. }));
-        let preempted: Vec<Arc<Mirror>> = match is_contended && !was_contended {
-            true => running.map(|member| member.mirror.clone()).collect(),
-            false => Vec::new(),
+        let preempted: Vec<Arc<Mirror>> = if is_contended && !was_contended {
+            running.map(|member| member.mirror.clone()).collect()
+        } else {
+            Vec::new()
         };
         if !state.ready.is_empty() {
             self.changed.notify_all();
         }
         drop(state);
-        preempted
-            .iter()
-            .for_each(|mirror| mirror.source.interrupt());
+        for mirror in preempted.iter() {
+            mirror.source.interrupt();
+        }
     }
 
     /// Waits for a ready worker. Returns `None` when the pool has ended.
@@ -250,7 +256,8 @@ impl Queue {
                 continue;
             };
             let is_woken = matches!(member.phase, Phase::Running { is_woken: true });
-            (member.phase, member.parked_at) = (Phase::Parked(worker, wakeup), Instant::now());
+            member.phase = Phase::Parked(worker, wakeup);
+            member.parked_at = Instant::now();
             if is_woken || wakeup.at.is_some_and(|at| at <= Instant::now()) {
                 state.wake(id);
             }
@@ -261,7 +268,9 @@ impl Queue {
     fn watch(&self) {
         let mut next_full_round = Instant::now();
         loop {
-            let (now, start, state) = (Instant::now(), thread_cpu_time(), self.state.lock());
+            let now = Instant::now();
+            let start = thread_cpu_time();
+            let state = self.state.lock();
             if state.is_closed {
                 return;
             }

@@ -116,11 +116,11 @@ impl Scheduler {
             return Action::Sleep(left.min(LAKE_POLL_INTERVAL));
         }
         let flushes = work.flush_in.is_some() && !health.is_stuck;
-        let timeout = match flushes || health.failures > 0 || work.has_migration_step {
-            true => Duration::ZERO,
-            false => work
-                .refresh_in
-                .map_or(MAX_POLL_INTERVAL, |left| left.min(MAX_POLL_INTERVAL)),
+        let timeout = if flushes || health.failures > 0 || work.has_migration_step {
+            Duration::ZERO
+        } else {
+            work.refresh_in
+                .map_or(MAX_POLL_INTERVAL, |left| left.min(MAX_POLL_INTERVAL))
         };
         Action::Poll {
             after: self.seen,

@@ -141,7 +141,8 @@ impl Worker {
 
     /// Moves a connection to the worker.
     pub fn give_session(&mut self, session: &mut Lease) {
-        let (sink, mut session) = (self.pipeline.applier.context().sink, session.take());
+        let sink = self.pipeline.applier.context().sink;
+        let mut session = session.take();
         session.set_activity(self.mirror.activity.get_or_init(Arc::default).clone());
         *sink.session_mut() = session;
     }
@@ -360,7 +361,8 @@ impl Worker {
         {
             return Ok(());
         }
-        let (mirror, failures) = (&self.mirror.clone(), self.mirror.health().failures + 1);
+        let mirror = &self.mirror.clone();
+        let failures = self.mirror.health().failures + 1;
         let reaction = self
             .scheduler
             .on_error(error, failures, mirror.has_request());
@@ -422,13 +424,11 @@ impl Worker {
         } else {
             self.scheduler.next_timer(work, self.has_idle_work, now)
         };
-        let (wakeup, linger) = (
-            Wakeup {
-                at,
-                after: Some(after),
-            },
-            self.scheduler.linger(now),
-        );
+        let wakeup = Wakeup {
+            at,
+            after: Some(after),
+        };
+        let linger = self.scheduler.linger(now);
         match self.turn.as_mut().map_or(Ok(None), |turn| {
             turn.next_poll(&self.mirror, wakeup, linger)
         })? {
@@ -439,7 +439,8 @@ impl Worker {
 
     /// Waits for commits and applies at most one batch.
     fn poll(&mut self, after: Version, timeout: Duration) -> ActionResult {
-        let (mirror, applier) = (&self.mirror.clone(), &self.pipeline.applier);
+        let mirror = &self.mirror.clone();
+        let applier = &self.pipeline.applier;
         let head = mirror.source.wait(after, timeout, &|| {
             mirror.has_request() || tiers::has_move(applier)
         })?;
@@ -489,7 +490,8 @@ impl Worker {
     /// Waits for more commits until the deadline passes, the batch is full, or a caller is waiting.
     /// Returns false in the first case.
     fn accumulate_commits(&self, deadline: Instant) -> ActionResult<bool> {
-        let (mirror, mut seen) = (&self.mirror.clone(), self.pipeline.applier.version());
+        let mirror = &self.mirror.clone();
+        let mut seen = self.pipeline.applier.version();
         let full = Version(seen.0.saturating_add(mirror.settings().batch_size as u64));
         let has_waiter = || mirror.has_request() || mirror.is_urgent();
         let must_yield = || self.turn.as_ref().is_some_and(Turn::is_contended);
@@ -559,7 +561,9 @@ impl Worker {
     }
 
     fn apply(&mut self, commits: &[Commit], has_more: bool, head: Version) -> ActionResult {
-        let (mirror, start, cpu_before) = (&self.mirror.clone(), Instant::now(), thread_cpu_time());
+        let mirror = &self.mirror.clone();
+        let start = Instant::now();
+        let cpu_before = thread_cpu_time();
         let outcome = self.with_lake_tier(|applier| applier.apply(commits));
         self.scheduler
             .record_batch(start, thread_cpu_time().saturating_sub(cpu_before));
@@ -571,7 +575,8 @@ impl Worker {
         }
         let (count, stats) = outcome?;
         self.has_idle_work = true;
-        let (has_more, commits) = (has_more || count < commits.len(), &commits[..count]);
+        let has_more = has_more || count < commits.len();
+        let commits = &commits[..count];
         let last = commits.last().map_or(Version(0), |commit| commit.version);
         tracing::trace!(
             version = last.0,
@@ -592,10 +597,10 @@ impl Worker {
             .source_views
             .observe(commits);
         // Source views wait for the end of a backlog, unless their columns have changed.
-        let source_views = match !has_more || has_new_formats || stats.widened + stats.rejected > 0
-        {
-            true => self.with_duckdb(|pipeline| Ok(pipeline.applier.refresh_source_views()))?,
-            false => None,
+        let source_views = if !has_more || has_new_formats || stats.widened + stats.rejected > 0 {
+            self.with_duckdb(|pipeline| Ok(pipeline.applier.refresh_source_views()))?
+        } else {
+            None
         };
         if let Some((_, lake)) = mirror
             .tiers()
@@ -631,7 +636,8 @@ impl Worker {
 
     /// Synchronizes this tier with the other one. A failure is reported, and batches continue.
     fn sync_tiers(&mut self) -> ActionResult {
-        let (mirror, applier) = (&self.mirror.clone(), &self.pipeline.applier);
+        let mirror = &self.mirror.clone();
+        let applier = &self.pipeline.applier;
         match &mirror.tier_role {
             None => return Ok(()),
             Some(TierRole::Hot(link, lake))
@@ -682,7 +688,8 @@ impl Worker {
     /// Reloads all tables, because the store has pruned the commits that the mirror needs next.
     fn reload(&mut self) -> ActionResult {
         tracing::info!("the source has pruned commits that the mirror has not applied");
-        let (timeline, applier) = (self.mirror.source.timeline(), &self.pipeline.applier);
+        let timeline = self.mirror.source.timeline();
+        let applier = &self.pipeline.applier;
         if timeline == self.timeline
             && applier.state().mapper.has_histories()
             && !applier.source().is_cached(applier.version())
@@ -704,7 +711,8 @@ impl Worker {
     fn report_reload(&self) {
         let applier = &self.pipeline.applier;
         report_views(&self.mirror, applier);
-        let (version, tables) = (applier.version(), report_tables(applier));
+        let version = applier.version();
+        let tables = report_tables(applier);
         self.mirror.update(|report| {
             report.views = applier.source_views().list();
             tables(report);
@@ -780,10 +788,8 @@ impl Worker {
         let _span = span(&mirror).entered();
         let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
         let sessions = sessions.upgrade();
-        let (may_call, work) = (
-            busy(),
-            sessions.as_ref().and_then(|sessions| sessions.work()),
-        );
+        let may_call = busy();
+        let work = sessions.as_ref().and_then(|sessions| sessions.work());
         if work.is_some() && !has_panicked {
             let _watch = mirror.watch_for_stalls();
             let detach = || {

@@ -180,7 +180,7 @@ fn find_in(
     table.iter().find_map(|(key, value)| {
         let name = format!("{parent}{}", key.get_ref());
         if is_wanted(&name, key.span())
-            || is_wanted("", value.span()) && !matches!(value.get_ref(), DeValue::Table(_))
+            || (is_wanted("", value.span()) && !matches!(value.get_ref(), DeValue::Table(_)))
         {
             return Some((name, key.span().start));
         }

@@ -296,7 +296,8 @@ mod tests {
 
     #[test]
     fn a_lead_time_advances_only_the_start_of_a_season() {
-        let (friday, lead) = (20_483 * DAY_MS, 3 * DAY_MS / 2);
+        let friday = 20_483 * DAY_MS;
+        let lead = 3 * DAY_MS / 2;
         let rule = WarmUpRule::parse("every Friday, 36 hours ahead: true").unwrap();
         let times = [-lead - 1, -lead, -1, DAY_MS - 1, DAY_MS]
             .map(|offset| rule.time_in_season(friday + offset));

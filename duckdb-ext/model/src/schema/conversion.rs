@@ -29,7 +29,8 @@ const MAX_PARENTHESES: usize = 64;
 
 /// Returns true if the expression consists of the column, casts and conversion functions.
 pub fn is_conversion(expression: &str, column: &str) -> bool {
-    let (expression, column) = (expression.to_ascii_lowercase(), column.to_ascii_lowercase());
+    let expression = expression.to_ascii_lowercase();
+    let column = column.to_ascii_lowercase();
     expression.matches('(').count() <= MAX_PARENTHESES
         && value(&expression, &column).is_some_and(|rest| rest.trim().is_empty())
 }
@@ -76,7 +77,8 @@ fn data_type(text: &str) -> Option<&str> {
 
 /// Skips `[start:]`.
 fn slice(text: &str) -> Option<&str> {
-    let (inner, mut depth) = (sign(text, "[")?, 1);
+    let inner = sign(text, "[")?;
+    let mut depth = 1;
     let (bounds, rest) = inner.split_once(|c| {
         depth += i32::from(c == '[') - i32::from(c == ']');
         depth == 0

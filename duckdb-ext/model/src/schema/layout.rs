@@ -100,9 +100,8 @@ pub fn partition_keys(terms: &[String], columns: &[(&str, Sql)]) -> Result<Sql, 
         },
         &names,
     )?;
-    layout
-        .check_types(columns)
-        .map(|()| listed(&layout.partitions, |index| ident(names[index])))
+    layout.check_types(columns)?;
+    Ok(listed(&layout.partitions, |index| ident(names[index])))
 }
 
 /// Formats the terms as a list. `name` maps a column index to its name.
@@ -168,11 +167,12 @@ fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
 }
 
 fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
-    position(text, names).ok_or_else(|| match text.contains([',', '(']) {
-        true => {
+    position(text, names).ok_or_else(|| {
+        if text.contains([',', '(']) {
             format!("{text} is not one column: index the most selective column, or a computed one")
+        } else {
+            unknown(text, names)
         }
-        false => unknown(text, names),
     })
 }
 
@@ -193,10 +193,8 @@ mod tests {
     #[test]
     fn terms_are_read_or_refused() {
         let shown = [("id", "BIGINT"), ("a day", "DATE"), ("label", "VARCHAR")];
-        let (names, shown) = (
-            shown.map(|(name, _)| name),
-            shown.map(|(name, of)| (name, Sql::new(of))),
-        );
+        let names = shown.map(|(name, _)| name);
+        let shown = shown.map(|(name, of)| (name, Sql::new(of)));
         let named = |position: usize| ident(names[position]);
         let layout = |partition: &str, sort: &str| {
             let lists = [partition, sort].map(|text| text.split(';').map(str::to_string).collect());

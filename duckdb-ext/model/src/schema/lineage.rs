@@ -182,10 +182,13 @@ impl Lineage {
                 self.suspects.insert(to.clone(), lost);
             }
             if mappings.get(&from).is_some() {
-                self.renamed
+                for current in self
+                    .renamed
                     .values_mut()
                     .filter(|current| **current == from)
-                    .for_each(|current| current.clone_from(&to));
+                {
+                    current.clone_from(&to);
+                }
                 self.renamed.remove(&to);
                 self.renamed.insert(from, to.clone());
             }
@@ -204,7 +207,8 @@ impl Lineage {
     /// Returns why a table must be held back, if it might reveal a column that a mapping conceals.
     pub fn leak(&self, mappings: &Mappings, table: &SourceTable) -> Option<String> {
         let name = lower(&table.name);
-        let (own, known) = (mappings.get(&name), self.tables.get(&name));
+        let own = mappings.get(&name);
+        let known = self.tables.get(&name);
         // A mapping without a record was written for this very table.
         let known = known.map(Vec::as_slice).or(own.is_none().then_some(&[]))?;
         let is_listed = |column: &str| {
@@ -328,9 +332,9 @@ impl Lineage {
                 let conceals = |column: &&String| !shows(Some(mapping), column);
                 let is_copy = |columns: &[String]| {
                     resembles(original, columns)
-                        || name.contains(&lower(other))
+                        || (name.contains(&lower(other))
                             && !columns.is_empty()
-                            && shares_half(original, columns)
+                            && shares_half(original, columns))
                 };
                 let mut concealed = original
                     .iter()
@@ -390,7 +394,7 @@ fn shared(original: &[String], columns: &[String]) -> usize {
 }
 
 fn shares_half(original: &[String], columns: &[String]) -> bool {
-    2 * shared(original, columns) >= original.len() || original.len() == 1 && columns.len() == 1
+    2 * shared(original, columns) >= original.len() || (original.len() == 1 && columns.len() == 1)
 }
 
 /// A migration may drop or rename one column, or up to a quarter of them.

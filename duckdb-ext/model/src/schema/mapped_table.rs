@@ -55,7 +55,8 @@ pub fn map_table(
         column.name = output.map_or(input, |output| &output.name).clone();
         if !needed.contains(&input.to_ascii_lowercase()) {
             // An unused column is VARCHAR, so that no value causes a type mismatch.
-            (column.column_type, column.narrower) = (ColumnType::Varchar, Vec::new());
+            column.column_type = ColumnType::Varchar;
+            column.narrower = Vec::new();
         }
     }
     let outputs = columns.into_iter().map(|column| OutputColumn {
@@ -64,10 +65,8 @@ pub fn map_table(
         is_computed: column.index.is_none(),
         data_type: Sql::default(),
     });
-    let (outputs, condition): (Vec<OutputColumn>, _) = (
-        outputs.collect(),
-        mapping.condition.as_ref().map(Sql::unchecked),
-    );
+    let outputs: Vec<OutputColumn> = outputs.collect();
+    let condition = mapping.condition.as_ref().map(Sql::unchecked);
     let names: Vec<&str> = outputs.iter().map(|column| column.name.as_str()).collect();
     let layout = Layout::of(mapping, &names)?;
     table.projection = Some(Arc::new(Projection {

@@ -206,7 +206,8 @@ impl Mappings {
     /// renamed.
     pub(crate) fn renamed(&self, changes: &[TableChange]) -> Option<Mappings> {
         let renamed = changes.iter().filter_map(|change| {
-            let (before, after) = (change.before.as_deref()?, &change.after.as_ref()?.name);
+            let before = change.before.as_deref()?;
+            let after = &change.after.as_ref()?.name;
             (before != after && self.get(before).is_some()).then_some((before, after))
         });
         let renamed: Vec<(&str, &String)> = renamed.collect();

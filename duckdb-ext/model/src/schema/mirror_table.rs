@@ -127,8 +127,10 @@ impl MirrorTable {
                 ..MirrorColumn::default()
             })
             .collect();
-        let (key, key_is_rowid) = (table.key.clone(), table.key_is_rowid);
-        let (source, name) = (table.name.clone(), names.claim(&table.name));
+        let key = table.key.clone();
+        let key_is_rowid = table.key_is_rowid;
+        let source = table.name.clone();
+        let name = names.claim(&table.name);
         MirrorTable {
             source,
             name,
@@ -174,11 +176,9 @@ impl MirrorTable {
 
     /// Returns an unmapped table that consists of the key columns.
     pub fn key_table(&self) -> MirrorTable {
-        let (source, name, columns) = (
-            self.source.clone(),
-            self.name.clone(),
-            self.key_columns().cloned().collect(),
-        );
+        let source = self.source.clone();
+        let name = self.name.clone();
+        let columns = self.key_columns().cloned().collect();
         MirrorTable {
             source,
             name,

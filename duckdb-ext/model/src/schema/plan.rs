@@ -101,9 +101,9 @@ pub fn plan(
         .zip(changes)
         .filter(|(_, change)| change.after.is_none())
     {
-        before
-            .iter()
-            .for_each(|before| before.drop(tables, &mut steps));
+        for before in before.iter() {
+            before.drop(tables, &mut steps);
+        }
     }
     let mut copied = Vec::new();
     for (before, change) in before.iter().zip(changes) {

@@ -258,14 +258,10 @@ fn tables_are_renamed_and_swapped() {
 #[test]
 fn commits_are_planned_one_after_the_other() {
     let id = [("id", "INTEGER")];
-    let (old, mut tables) = (
-        [table("a", &id), table("b", &id)],
-        mirrors(&[table("a", &id), table("b", &id)]),
-    );
-    let (with_x, with_y) = (
-        table("a", &[id[0], ("x", "TEXT")]),
-        table("a", &[id[0], ("y", "TEXT")]),
-    );
+    let old = [table("a", &id), table("b", &id)];
+    let mut tables = mirrors(&[table("a", &id), table("b", &id)]);
+    let with_x = table("a", &[id[0], ("x", "TEXT")]);
+    let with_y = table("a", &[id[0], ("y", "TEXT")]);
     let mut copies = HashSet::new();
     let mut follow = |tables: &mut Tables, before: Option<&str>, after: Option<&SourceTable>| {
         let change = TableChange {

@@ -102,12 +102,15 @@ impl Projection {
             .iter()
             .find(|column| !column.is_computed)
             .map_or(Sql::new("true"), |column| column.expression.clone());
-        let values = self.outputs.iter().map(|column| match column.is_computed {
-            true => sql!(
-                "CASE WHEN ({known} IS NULL) IS NOT NULL THEN {} END",
-                null_on_error(&column.expression)
-            ),
-            false => column.expression.clone(),
+        let values = self.outputs.iter().map(|column| {
+            if column.is_computed {
+                sql!(
+                    "CASE WHEN ({known} IS NULL) IS NOT NULL THEN {} END",
+                    null_on_error(&column.expression)
+                )
+            } else {
+                column.expression.clone()
+            }
         });
         let values = values.joined(", ");
         let condition = self

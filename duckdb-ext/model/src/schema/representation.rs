@@ -137,7 +137,9 @@ impl ColumnProfile {
         reader.read_while(&mut |rows| {
             for (index, profile) in profiles.iter_mut().enumerate() {
                 let values = rows.column(index);
-                (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
+                for row in 0..rows.len() {
+                    profile.add(&values.value(row));
+                }
             }
             profiles
                 .iter()

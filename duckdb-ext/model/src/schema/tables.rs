@@ -61,10 +61,9 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
-        table
-            .history()
-            .into_iter()
-            .for_each(|history| inner.names.keep(&history.name));
+        for history in table.history() {
+            inner.names.keep(&history.name);
+        }
         match inner.indexes.get(&key) {
             Some(position) => inner.list[*position] = Arc::new(table),
             None => {

@@ -124,7 +124,8 @@ impl TimeFormat {
 
     /// Returns, as a literal, the earliest time whose text passes a test that all later ones pass.
     pub fn earliest(self, test: impl Fn(&str) -> bool) -> Sql {
-        let (mut low, mut high) = (YEARS.start, YEARS.end);
+        let mut low = YEARS.start;
+        let mut high = YEARS.end;
         while low < high {
             let middle = low + (high - low) / 2;
             if test(&self.text(middle)) {
@@ -145,12 +146,13 @@ impl TimeFormat {
     }
 
     fn text(self, micros: i64) -> String {
-        let (day, of_day) = (
-            date_text(micros.div_euclid(MICROS_PER_DAY)).unwrap_or_default(),
-            micros.rem_euclid(MICROS_PER_DAY),
-        );
-        let (seconds, fraction) = (of_day / 1_000_000, of_day % 1_000_000);
-        let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+        let day = date_text(micros.div_euclid(MICROS_PER_DAY)).unwrap_or_default();
+        let of_day = micros.rem_euclid(MICROS_PER_DAY);
+        let seconds = of_day / 1_000_000;
+        let fraction = of_day % 1_000_000;
+        let hour = seconds / 3600;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         let full = format!(
             "{day}{}{hour:02}:{minute:02}:{second:02}.{fraction:06}",
             self.separator

@@ -102,7 +102,9 @@ impl ValueProfile {
                 .enumerate()
                 .filter(|(_, profile)| !profile.is_decided())
             {
-                (0..rows.len()).for_each(|row| profile.count(&rows.value(row, column)));
+                for row in 0..rows.len() {
+                    profile.count(&rows.value(row, column));
+                }
             }
             !profiles.iter().all(ValueProfile::is_decided)
         })
@@ -153,10 +155,8 @@ impl ValueProfile {
     /// stores HUGEINT exactly.
     pub fn next_type(&self, column: &MirrorColumn, has_hugeint: bool) -> ColumnType {
         use ColumnType as T;
-        let (declared, current) = (
-            ColumnType::of_declared(&column.declared),
-            column.column_type,
-        );
+        let declared = ColumnType::of_declared(&column.declared);
+        let current = column.column_type;
         if current == T::Date && !self.untimely {
             return T::Timestamp;
         }
@@ -194,7 +194,8 @@ impl ValueProfile {
             .whole
             .max(whole)
             .min(u32::from(MAX_WIDTH).checked_sub(scale)?);
-        let (width, scale) = (u8::try_from(whole + scale).ok()?, u8::try_from(scale).ok()?);
+        let width = u8::try_from(whole + scale).ok()?;
+        let scale = u8::try_from(scale).ok()?;
         (whole >= self.whole).then_some(ColumnType::Decimal { width, scale })
     }
 
@@ -225,14 +226,18 @@ mod tests {
             ..MirrorColumn::default()
         };
         let mut profile = ValueProfile::of(column_type, None);
-        values.iter().for_each(|value| profile.count(value));
+        for value in values.iter() {
+            profile.count(value);
+        }
         profile.next_type(&column, true).to_string()
     }
 
     #[test]
     fn numbers_stay_numbers() {
-        let (integer, real) = (|n: i64| Value::Integer(n), |n: f64| Value::Real(n));
-        let (large, fraction) = (integer(9_007_199_254_740_993), real(1.5));
+        let integer = |n: i64| Value::Integer(n);
+        let real = |n: f64| Value::Real(n);
+        let large = integer(9_007_199_254_740_993);
+        let fraction = real(1.5);
         for (declared, current, values, expected) in [
             (
                 "BOOLEAN",
@@ -339,15 +344,16 @@ mod tests {
             ..MirrorColumn::default()
         };
         let mut profile = ValueProfile::of(column_type, Some(2));
-        [1.2345, 999.995]
-            .into_iter()
-            .for_each(|number| profile.count(&Value::Real(number)));
+        for number in [1.2345, 999.995] {
+            profile.count(&Value::Real(number));
+        }
         assert_eq!(profile.next_type(&column, true).to_string(), "DECIMAL(6,2)");
     }
 
     #[test]
     fn non_numbers_widen_to_text() {
-        let (text, blob) = (Value::text("many"), Value::Blob(vec![1].into()));
+        let text = Value::text("many");
+        let blob = Value::Blob(vec![1].into());
         for stranger in [text.clone(), blob] {
             for current in [
                 "BOOLEAN",
@@ -367,7 +373,8 @@ mod tests {
             }
         }
         let noon = Value::text("2024-02-29 12:00");
-        let (unix_ms, year) = (Value::Integer(1_704_067_200_000), Value::Integer(1984));
+        let unix_ms = Value::Integer(1_704_067_200_000);
+        let year = Value::Integer(1984);
         assert_eq!(
             next(
                 "DATE",

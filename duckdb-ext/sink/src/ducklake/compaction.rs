@@ -200,7 +200,8 @@ fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
 /// Finds runs of files that fit into one file. No file exceeds half of its run, so a row is
 /// rewritten only when the size of its file at least doubles.
 fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
-    let (mut runs, mut start) = (Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut start = 0;
     while start < files.len() {
         let fitting = files[start..].iter().scan(0, |sum, file| {
             *sum += file.bytes;
@@ -249,7 +250,8 @@ impl Compaction {
             }
             Compaction::Around(base, deltas) => {
                 let base = std::slice::from_ref(base);
-                let (in_base, in_any) = (is_in(base), is_in(&[base, deltas].concat()));
+                let in_base = is_in(base);
+                let in_any = is_in(&[base, deltas].concat());
                 let Some(&first) = order(rules, table).first().filter(|_| !deltas.is_empty())
                 else {
                     return in_base;
@@ -270,10 +272,8 @@ impl Compaction {
         table: &MirrorTable,
         version: Version,
     ) -> Result<()> {
-        let (condition, order) = (
-            self.condition(&lake.connection, rules, table),
-            order_by(rules, table),
-        );
+        let condition = self.condition(&lake.connection, rules, table);
+        let order = order_by(rules, table);
         reinsert(lake, &table.name, (&condition, &order), version)
     }
 }
@@ -394,9 +394,9 @@ mod tests {
         let mut files = files((0..17).map(|n| (n * 10, n * 10 + 9, 10, 0)));
         files[0].path = "s3://cold/1-ducklake-0".into();
         assert_eq!(small(&files), [Compaction::Keys((10, 169), 16)]);
-        files
-            .iter_mut()
-            .for_each(|file| file.partition = (file.id % 2).to_string());
+        for file in files.iter_mut() {
+            file.partition = (file.id % 2).to_string();
+        }
         assert_eq!(
             small_files(&files)
                 .iter()

@@ -48,7 +48,9 @@ impl LakeConnection {
 
     /// Discards the results of earlier checks of the catalog.
     pub fn reset(&mut self) {
-        (self.may_have_stats, self.foreign_stats, self.placed_until) = (true, None, 0);
+        self.may_have_stats = true;
+        self.foreign_stats = None;
+        self.placed_until = 0;
     }
 
     pub fn begin(&mut self) -> Result<()> {
@@ -139,11 +141,10 @@ impl LakeConnection {
             serde_json::Value::from(target.schema.as_str())
         ));
         let set = target.function("set_commit_message");
-        session
-            .run(&sql!(
-                "CALL {set}('{AUTHOR}', {message}, extra_info => {extra})"
-            ))
-            .map(drop)
+        session.run(&sql!(
+            "CALL {set}('{AUTHOR}', {message}, extra_info => {extra})"
+        ))?;
+        Ok(())
     }
 
     /// Deletes the table-wide column statistics in the mirror's schema, also of dropped tables.
@@ -151,7 +152,8 @@ impl LakeConnection {
         if !self.may_have_stats {
             return Ok(());
         }
-        let (session, catalog) = (&self.connection.session, self.connection.target.metadata());
+        let session = &self.connection.session;
+        let catalog = self.connection.target.metadata();
         let stats = sql!("{catalog}.ducklake_table_column_stats");
         let hash = session.value(&sql!("SELECT sum(hash(table_id))::VARCHAR FROM {stats}"))?;
         if hash != self.foreign_stats {
@@ -177,11 +179,9 @@ impl LakeConnection {
             branch,
             ..
         } = &self.connection;
-        let (catalog, own, newest) = (
-            target.metadata(),
-            target.schema_id(),
-            current_snapshot(session, target)?,
-        );
+        let catalog = target.metadata();
+        let own = target.schema_id();
+        let newest = current_snapshot(session, target)?;
         let query = sql!(
             "SELECT table_id::VARCHAR FROM {catalog}.ducklake_table AS t \
              JOIN {catalog}.ducklake_snapshot_changes AS made ON made.snapshot_id = t.begin_snapshot \

@@ -71,19 +71,20 @@ impl CatalogFiles {
         ))?;
         let mut files: HashMap<String, Vec<DataFile>> = HashMap::new();
         for row in rows {
-            let (table, path) = (
-                row[0].clone().unwrap_or_default(),
-                row[1].clone().unwrap_or_default(),
-            );
+            let table = row[0].clone().unwrap_or_default();
+            let path = row[1].clone().unwrap_or_default();
             let count = |index: usize| number(&row, index).unwrap_or(0) as u64;
             let times = match age_column.get(&table) {
                 Some(_) => number(&row, 8).zip(number(&row, 9)),
                 None => written_ms(&path).map(|written| (written, written)),
             };
-            let (id, keys) = (count(2) as i64, number(&row, 6).zip(number(&row, 7)));
-            let (rows, deleted, bytes) = (count(3), count(4), count(5));
-            let (has_only_null_times, partition) =
-                (count(10) == rows, row[11].clone().unwrap_or_default());
+            let id = count(2) as i64;
+            let keys = number(&row, 6).zip(number(&row, 7));
+            let rows = count(3);
+            let deleted = count(4);
+            let bytes = count(5);
+            let has_only_null_times = count(10) == rows;
+            let partition = row[11].clone().unwrap_or_default();
             let file = DataFile {
                 id,
                 path,
@@ -142,7 +143,9 @@ pub fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
 /// Returns the Unix time in milliseconds from the UUIDv7 in a file's name (RFC 9562, 5.7).
 fn written_ms(path: &str) -> Option<i64> {
     let mut parts = path.rsplit_once("ducklake-")?.1.split('-');
-    let (high, low, version) = (parts.next()?, parts.next()?, parts.next()?);
+    let high = parts.next()?;
+    let low = parts.next()?;
+    let version = parts.next()?;
     i64::from_str_radix(&format!("{high}{low}"), 16)
         .ok()
         .filter(|_| version.starts_with('7'))

@@ -69,13 +69,14 @@ impl MaintenanceState {
 
     /// Returns all steps if batches were applied, and otherwise only the time-based steps.
     pub fn due(&self) -> MaintenanceRequest {
-        let steps = match self.is_due {
-            true => MaintenanceStep::ALL.to_vec(),
-            false => vec![
+        let steps = if self.is_due {
+            MaintenanceStep::ALL.to_vec()
+        } else {
+            vec![
                 MaintenanceStep::Move,
                 MaintenanceStep::Expire,
                 MaintenanceStep::Clean,
-            ],
+            ]
         };
         MaintenanceRequest {
             steps,
@@ -203,7 +204,8 @@ impl Run<'_> {
             .transpose()?
             .unwrap_or_default();
         let files = TableFiles::read(&self.lake.connection)?;
-        let (rules, own) = (self.link.map(|link| &link.rules), self.own.clone());
+        let rules = self.link.map(|link| &link.rules);
+        let own = self.own.clone();
         let mirrored = self.tables.iter().map(|table| (&table.name, Some(table)));
         self.try_all(
             mirrored.chain(own.iter().map(|name| (name, None))),
@@ -425,7 +427,8 @@ fn load_schema_versions(
     }: &Connection,
     table: &str,
 ) -> Result<()> {
-    let (catalog, state) = (target.metadata(), target.table(STATE_TABLE));
+    let catalog = target.metadata();
+    let state = target.table(STATE_TABLE);
     let snapshots = sql!(
         "SELECT min(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE schema_version IN \
          (SELECT schema_version FROM {catalog}.ducklake_schema_versions JOIN {catalog}.ducklake_table USING (table_id) \
@@ -450,7 +453,8 @@ fn plan_compactions(
     table: &MirrorTable,
     files: &[DataFile],
 ) -> Option<Vec<Compaction>> {
-    let (rewrites, ratio) = (step == MaintenanceStep::Rewrite, rules.dirty_ratio);
+    let rewrites = step == MaintenanceStep::Rewrite;
+    let ratio = rules.dirty_ratio;
     if compaction::is_by_rowids(table) {
         return Some(if rewrites {
             compaction::dirty(files, ratio)

@@ -67,7 +67,8 @@ impl<'w> MetadataWriter<'w> {
     /// DuckLake 1.5.5 applies these bounds to all snapshots, but narrows them in a rewrite (its
     /// issue 1377), and after a file without bounds. Queries then miss rows or return wrong values.
     pub fn delete_column_stats(&self, tables: &[i64]) -> Result<()> {
-        let (catalog, tables) = (&self.catalog, tables.iter().joined(", "));
+        let catalog = &self.catalog;
+        let tables = tables.iter().joined(", ");
         self.run(&sql!(
             "DELETE FROM {catalog}.ducklake_table_column_stats WHERE table_id IN ({tables})"
         ))
@@ -105,7 +106,8 @@ impl<'w> MetadataWriter<'w> {
     /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248,
     /// docs/design/lakes.md#schema-pins), and has no statement that moves a table.
     pub fn move_tables(&self, tables: &[i64], schema: &Sql) -> Result<()> {
-        let (catalog, tables) = (&self.catalog, tables.iter().joined(", "));
+        let catalog = &self.catalog;
+        let tables = tables.iter().joined(", ");
         self.run(&sql!(
             "UPDATE {catalog}.ducklake_table SET schema_id = {schema} WHERE end_snapshot IS NULL AND table_id IN ({tables})"
         ))
@@ -136,7 +138,8 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake cannot read the rest of a table, or delete from it, while one file is missing.
     pub fn abandon_files(&self, files: &[i64]) -> Result<()> {
-        let (catalog, files) = (&self.catalog, files.iter().joined(", "));
+        let catalog = &self.catalog;
+        let files = files.iter().joined(", ");
         let newest = sql!("(SELECT max(snapshot_id) FROM {catalog}.ducklake_snapshot)");
         self.run(&sql!(
             "UPDATE {catalog}.ducklake_data_file SET end_snapshot = {newest} WHERE data_file_id IN ({files})"
@@ -191,16 +194,14 @@ impl<'w> MetadataWriter<'w> {
     /// have cached (docs/design/lakes.md#catalog-failures). DuckLake chooses all ids itself, and
     /// makes no snapshot for a transaction without changes.
     pub fn add_snapshot(&self, snapshot: Snapshot, message: &str, extra_info: &str) -> Result<()> {
-        let (
-            Snapshot {
-                id,
-                schema_version,
-                next_catalog_id,
-                next_file_id,
-                time_us,
-            },
-            catalog,
-        ) = (snapshot, &self.catalog);
+        let Snapshot {
+            id,
+            schema_version,
+            next_catalog_id,
+            next_file_id,
+            time_us,
+        } = snapshot;
+        let catalog = &self.catalog;
         self.run(&sql!(
             "INSERT INTO {catalog}.ducklake_snapshot \
              VALUES ({id}, make_timestamptz({time_us}), {schema_version}, {next_catalog_id}, {next_file_id})"
@@ -215,6 +216,7 @@ impl<'w> MetadataWriter<'w> {
     }
 
     fn run(&self, statement: &Sql) -> Result<()> {
-        self.session.run(statement).map(drop)
+        self.session.run(statement)?;
+        Ok(())
     }
 }

@@ -43,12 +43,11 @@ impl Pins<'_> {
     pub fn create(&self) -> Result<()> {
         let columns = "schema_id BIGINT, table_name VARCHAR, path VARCHAR, is_own BIGINT, last_sequence BIGINT, \
                        manifest VARCHAR";
-        self.session
-            .run(&sql!(
-                "CREATE TABLE IF NOT EXISTS {} ({columns})",
-                self.table()
-            ))
-            .map(drop)
+        self.session.run(&sql!(
+            "CREATE TABLE IF NOT EXISTS {} ({columns})",
+            self.table()
+        ))?;
+        Ok(())
     }
 
     /// Returns a predicate that is true if the column `schema_id` names a dropped schema.
@@ -66,8 +65,8 @@ impl Pins<'_> {
             "SELECT path FROM {pins} WHERE is_own = 1 AND {condition}"
         ))?;
         self.session
-            .run(&sql!("DELETE FROM {pins} WHERE {condition}"))
-            .map(drop)
+            .run(&sql!("DELETE FROM {pins} WHERE {condition}"))?;
+        Ok(())
     }
 
     /// Schedules own files for deletion. `files` is a query with the column `path`.

@@ -152,11 +152,9 @@ pub fn set_default(
     option: &'static str,
     value: impl AsSql,
 ) -> Result<()> {
-    let (schema, options, set) = (
-        literal(&target.schema),
-        target.function("options"),
-        target.function("set_option"),
-    );
+    let schema = literal(&target.schema);
+    let options = target.function("options");
+    let set = target.function("set_option");
     let chosen = session.value(&sql!(
         "SELECT value FROM {options}() WHERE option_name = '{option}' AND (scope = 'GLOBAL' OR scope_entry = {schema})"
     ))?;

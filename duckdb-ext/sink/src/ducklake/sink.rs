@@ -88,7 +88,8 @@ impl DuckLakeSink {
             postponed_deletions: Vec::new(),
             has_deleted: false,
         };
-        sink.reset().map(|()| sink)
+        sink.reset()?;
+        Ok(sink)
     }
 
     fn is_tiered(&self) -> bool {
@@ -200,10 +201,8 @@ impl DuckLakeSink {
     }
 
     fn remove_idle_forks(&mut self, version: Version) -> Result<()> {
-        let (idle, mut forks) = (
-            self.shared.forks.idle(&self.lake.connection),
-            self.shared.forks.clone(),
-        );
+        let idle = self.shared.forks.idle(&self.lake.connection);
+        let mut forks = self.shared.forks.clone();
         if !idle.is_empty() {
             self.lake
                 .transaction("forks removed", Some(version), |connection| {
@@ -529,7 +528,8 @@ impl Maintain for DuckLakeSink {
         (tables, others): (&Tables, &[String]),
         version: Version,
     ) -> Result<Vec<StepReport>> {
-        let (mut stored, others) = (tables.clone(), [others, &self.shared.tables()].concat());
+        let mut stored = tables.clone();
+        let others = [others, &self.shared.tables()].concat();
         for overlay in tables
             .iter()
             .filter(|table| self.shared.is_overlay(&table.name))

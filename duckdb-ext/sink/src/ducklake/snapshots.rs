@@ -28,7 +28,8 @@ pub fn snapshot_at_version(
     version: Version,
 ) -> Result<i64> {
     let marked = own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
-    let (history, current) = (history(target), current_snapshot(session, target)?);
+    let history = history(target);
+    let current = current_snapshot(session, target)?;
     let newest_from = |first: i64| {
         session
             .value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {history} WHERE snapshot_id >= {first} AND {marked}"))

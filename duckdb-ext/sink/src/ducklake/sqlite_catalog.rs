@@ -84,7 +84,8 @@ fn select_wal_mode(session: &Session, file: &str) -> Result<()> {
     // DuckDB opens the file for the first query.
     let opened = is_in_wal_mode(session, ALIAS);
     session.run(&sql!("DETACH {ALIAS}"))?;
-    opened.map(drop)
+    opened?;
+    Ok(())
 }
 
 fn is_in_wal_mode(session: &Session, database: &str) -> Result<bool> {

@@ -131,12 +131,13 @@ impl TableFiles {
             .map(|file| file.bytes)
             .sum();
         let wanted: u64 = groups.iter().flatten().map(|file| file.bytes).sum();
-        match copied <= NEGLIGIBLE_BYTES.max(2 * wanted) {
-            true => Vec::from_iter(Job::new(call(threshold), &[due, groups].concat())),
-            false => Job::new(call(share), &due)
+        if copied <= NEGLIGIBLE_BYTES.max(2 * wanted) {
+            Vec::from_iter(Job::new(call(threshold), &[due, groups].concat()))
+        } else {
+            Job::new(call(share), &due)
                 .into_iter()
                 .chain(Job::new(None, &groups))
-                .collect(),
+                .collect()
         }
     }
 

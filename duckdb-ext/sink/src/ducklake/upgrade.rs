@@ -41,10 +41,8 @@ pub fn applied_version(
     ))?;
     let row = rows.into_iter().next().unwrap_or_default();
     let mut columns = row.into_iter().map(Option::unwrap_or_default);
-    let (whole, newest) = (
-        columns.next().unwrap_or_default(),
-        columns.next().unwrap_or_default(),
-    );
+    let whole = columns.next().unwrap_or_default();
+    let newest = columns.next().unwrap_or_default();
     if whole != "true" {
         return Ok(None);
     }

@@ -92,10 +92,8 @@ impl Forks {
             .key_columns()
             .next()
             .filter(|first| first.column_type == ColumnType::BigInt);
-        let (first, name) = (
-            first.map(|first| ident(&first.name)),
-            target.table(&table.name),
-        );
+        let first = first.map(|first| ident(&first.name));
+        let name = target.table(&table.name);
         let number = |sql: &Sql| -> Result<Option<i64>> {
             Ok(session.value(sql)?.and_then(|text| text.parse().ok()))
         };
@@ -139,7 +137,8 @@ impl Forks {
             target.table(&fork.unchanged())
         ))?;
         self.guards.push((fork.number, Arc::downgrade(guard)));
-        let (reader, table) = (reader.to_string(), Some(table.name.clone()));
+        let reader = reader.to_string();
+        let table = Some(table.name.clone());
         self.list.push(ForkEntry {
             fork: fork.clone(),
             reader,
@@ -253,10 +252,8 @@ impl ForkEntry {
             keys
         };
         // After type conversion, a new key may equal that of an existing row.
-        let (with_rows, kept) = (
-            keys(&|net| net.was_there() || table.keys_may_clash()),
-            self.fork.kept(),
-        );
+        let with_rows = keys(&|net| net.was_there() || table.keys_may_clash());
+        let kept = self.fork.kept();
         if !with_rows.is_empty() {
             // Use the delta's columns after `GONE`. The table may have gained columns since the
             // fork.
@@ -266,11 +263,9 @@ impl ForkEntry {
                 .skip(1)
                 .map(|(name, _)| ident(&name))
                 .collect();
-            let (names, key, kept) = (
-                columns.iter().joined(", "),
-                table.key_list(),
-                target.table(&kept),
-            );
+            let names = columns.iter().joined(", ");
+            let key = table.key_list();
+            let kept = target.table(&kept);
             // The anti join keeps only the first saved version of each row.
             let save = |rows: &Sql| {
                 session.run(&sql!(
@@ -278,14 +273,15 @@ impl ForkEntry {
                 ))
             };
             // An overlay is a view, which has no rowids.
-            match Locators::suit(table) && !is_overlay {
-                true => save(&sql!(
+            if Locators::suit(table) && !is_overlay {
+                save(&sql!(
                     "{} AS t",
                     connection
                         .locators
                         .select(session, target, table, &with_rows)?
-                ))?,
-                false => upsert::of_keys(session, target, table, &with_rows, save)?,
+                ))?
+            } else {
+                upsert::of_keys(session, target, table, &with_rows, save)?
             };
         }
         delta::hide_new(
@@ -304,10 +300,8 @@ impl ForkEntry {
             session, target, ..
         }: &Connection,
     ) -> Result<bool> {
-        let (name, filled) = (
-            target.table(&self.fork.unchanged()),
-            target.table("_maniac_filled"),
-        );
+        let name = target.table(&self.fork.unchanged());
+        let filled = target.table("_maniac_filled");
         if let Err(error) = session.run(&sql!("CREATE TABLE {filled} AS FROM {name}")) {
             tracing::warn!(reader = self.reader, kind = ?error.kind(), "could not materialize a fork");
             return Ok(false);

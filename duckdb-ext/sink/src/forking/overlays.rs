@@ -112,7 +112,7 @@ impl Overlays {
                 .is_some_and(|known| known.contains(&fork.number.to_string()))
         };
         let is_lost = |(table, fork): &(&String, &Fork)| {
-            !is_known(fork) || bind_views && !is_readable(connection, table)
+            !is_known(fork) || (bind_views && !is_readable(connection, table))
         };
         Ok(self
             .forks
@@ -230,10 +230,8 @@ fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable
             upsert::count(connection, table, keys)
         }
     };
-    let (new, old) = (
-        changes.keys(|net| !net.was_there()),
-        changes.keys(Net::was_there),
-    );
+    let new = changes.keys(|net| !net.was_there());
+    let old = changes.keys(Net::was_there);
     Ok(found(&new)? > 0 || found(&old)? > old.len() as u64)
 }
 
@@ -276,10 +274,8 @@ fn view(target: &Target, table: &MirrorTable, fork: &Fork) -> Sql {
     let key = table.key_list();
     let names = delta::columns_of(table);
     let below = target.with_schema(&fork.schema);
-    let (unchanged, kept) = (
-        below.table_in_view(&fork.unchanged()),
-        below.table_in_view(&fork.kept()),
-    );
+    let unchanged = below.table_in_view(&fork.unchanged());
+    let kept = below.table_in_view(&fork.kept());
     let own = target.table_in_view(&fork.own());
     sql!(
         "SELECT {names} FROM {unchanged} \

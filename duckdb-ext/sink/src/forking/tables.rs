@@ -41,9 +41,10 @@ impl SharedTables {
     }
 
     pub fn is_intact(&self, connection: &Connection, table: &MirrorTable) -> bool {
-        match self.is_overlay(&table.name) {
-            true => overlays::is_readable(connection, &table.name),
-            false => upsert::is_intact(connection, table),
+        if self.is_overlay(&table.name) {
+            overlays::is_readable(connection, &table.name)
+        } else {
+            upsert::is_intact(connection, table)
         }
     }
 
@@ -84,8 +85,8 @@ impl SharedTables {
         }
         connection
             .session
-            .run(&connection.target.statement(step)?)
-            .map(drop)
+            .run(&connection.target.statement(step)?)?;
+        Ok(())
     }
 
     /// Drops a table or overlay. Its forks survive only if `is_valid` is true.

@@ -50,11 +50,13 @@ impl Run {
         self.entries
             .retain(|entry| entry & TOMBSTONE == 0 && Run::rowid(self.last, *entry) < end);
         self.entries.shrink_to_fit();
-        (self.last, self.tombstones) = (self.last.min(end - 1), 0);
+        self.last = self.last.min(end - 1);
+        self.tombstones = 0;
     }
 
     fn can_merge(&self, newer: &Run) -> bool {
-        let (own, its) = (self.entries.len(), newer.entries.len());
+        let own = self.entries.len();
+        let its = newer.entries.len();
         own <= its && own + its <= MAX_RUN && self.last >> LOW_BITS == newer.last >> LOW_BITS
     }
 }
@@ -145,10 +147,8 @@ impl RowIndex {
         );
         let ranges = rows.chunk_by(|one, next| one.rowid >> LOW_BITS == next.rowid >> LOW_BITS);
         for rows in ranges.flat_map(|rows| rows.chunks(MAX_RUN)) {
-            let (entries, last) = (
-                rows.iter().map(|row| row.entry()).collect(),
-                rows[rows.len() - 1].rowid,
-            );
+            let entries = rows.iter().map(|row| row.entry()).collect();
+            let last = rows[rows.len() - 1].rowid;
             let mut run = Run {
                 entries,
                 last,
@@ -185,7 +185,8 @@ mod tests {
 
     #[test]
     fn every_covered_row_is_the_candidate_for_its_hash() {
-        let (mut index, start) = (RowIndex::default(), (1 << 32) - 5000);
+        let mut index = RowIndex::default();
+        let start = (1 << 32) - 5000;
         for end in (start..start + 20_000).step_by(300) {
             index.extend(&rows(index.end().max(start)..end));
             assert!(end - index.end().max(start) < ROWS_PER_ANCHOR as i64);
@@ -199,7 +200,8 @@ mod tests {
 
     #[test]
     fn deleting_the_last_anchor_uncovers_only_its_rows() {
-        let (mut index, all) = (RowIndex::default(), rows(0..1100));
+        let mut index = RowIndex::default();
+        let all = rows(0..1100);
         index.extend(&all);
         index.remove(&[all[3], all[511], all[1050]]);
         assert_eq!(index.end(), 1024);
@@ -214,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_truncated_index_has_no_later_candidates() {
-        let (mut index, all) = (RowIndex::default(), rows(0..2560));
+        let mut index = RowIndex::default();
+        let all = rows(0..2560);
         index.extend(&all);
         assert_eq!(
             index.sample_anchors(32),

@@ -169,7 +169,9 @@ mod tests {
 
     fn set_of(rowids: &[i64]) -> RowidSet {
         let mut set = RowidSet::default();
-        rowids.iter().for_each(|rowid| set.insert(*rowid));
+        for rowid in rowids.iter() {
+            set.insert(*rowid);
+        }
         set
     }
 

@@ -156,10 +156,8 @@ impl Locators {
             .unwrap_or_default();
         let mut anchor_count = 1;
         loop {
-            let (candidates, anchors) = (
-                index.candidates(wanted.hashes()),
-                index.sample_anchors(anchor_count),
-            );
+            let candidates = index.candidates(wanted.hashes());
+            let anchors = index.sample_anchors(anchor_count);
             let expected = [&candidates[..], &anchors].concat();
             let filter = KeyFilter::with_tail(
                 session,

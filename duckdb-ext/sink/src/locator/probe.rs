@@ -111,9 +111,9 @@ impl Probe {
     pub fn finish(&self) -> Seen {
         let mut seen = std::mem::take(&mut *self.seen.lock());
         // The rows arrive in long ascending runs, which the stable sort exploits.
-        [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows]
-            .into_iter()
-            .for_each(|rows| rows.sort());
+        for rows in [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows] {
+            rows.sort();
+        }
         seen.new_rows.dedup();
         seen
     }

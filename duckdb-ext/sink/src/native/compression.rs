@@ -53,7 +53,9 @@ pub fn fsst_columns(
     let mut count = 0;
     scan.sample().reader(&indexes).read_while(&mut |rows| {
         for (index, sample) in samples.iter_mut().enumerate() {
-            (0..rows.len()).for_each(|row| sample.add(&rows.value(row, index)));
+            for row in 0..rows.len() {
+                sample.add(&rows.value(row, index));
+            }
         }
         count += rows.len();
         count < SAMPLE_ROWS

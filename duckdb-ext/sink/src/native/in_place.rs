@@ -126,12 +126,11 @@ impl<'c> Update<'c> {
         let gone = changes.keys(|net| *net == Net::Delete);
         let mut found = upsert::delete_by(connection, table, search, &gone)?;
         let key = sql!("t.{}", table.key_list());
-        let (mut handles, mut assignments) = (Vec::new(), Vec::new());
+        let mut handles = Vec::new();
+        let mut assignments = Vec::new();
         for column in columns {
-            let (name, kind) = (
-                ident(&table.columns[column.index].name),
-                table.columns[column.index].column_type,
-            );
+            let name = ident(&table.columns[column.index].name);
+            let kind = table.columns[column.index].column_type;
             let texts = Texts::register(session, column.texts);
             let given = (column.keys.len() < keys.len())
                 .then(|| KeyFilter::new(session, &column.keys))

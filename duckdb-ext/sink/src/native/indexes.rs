@@ -64,9 +64,9 @@ pub fn drop_untrusted(connection: &Connection, view_tables: &[String]) -> Result
     let rows = session.with_lakes_paused(|session| session.query(&query))?;
     let mut present: Vec<String> = rows.into_iter().flatten().flatten().collect();
     if loses_entries(connection)? {
-        present
-            .drain(..)
-            .try_for_each(|name| drop_index(connection, &name))?;
+        for name in present.drain(..) {
+            drop_index(connection, &name)?;
+        }
     }
     Ok(present)
 }
@@ -106,7 +106,6 @@ fn drop_index(
     }: &Connection,
     name: &str,
 ) -> Result<()> {
-    session
-        .run(&sql!("DROP INDEX IF EXISTS {}", target.table(name)))
-        .map(drop)
+    session.run(&sql!("DROP INDEX IF EXISTS {}", target.table(name)))?;
+    Ok(())
 }

@@ -176,12 +176,12 @@ impl RowWriter for NativeSink {
     }
 
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
-        match self.state.shared.is_overlay(&table.name) {
-            true => self
-                .state
+        if self.state.shared.is_overlay(&table.name) {
+            self.state
                 .shared
-                .is_worth_copying(&self.connection, &table.name),
-            false => self.bloat.count(&self.connection, table, changes),
+                .is_worth_copying(&self.connection, &table.name)
+        } else {
+            self.bloat.count(&self.connection, table, changes)
         }
     }
 

@@ -51,7 +51,8 @@ impl Triggers {
 
     /// Ends the transaction. Before a commit, it creates the suspended triggers again.
     pub fn end(&mut self, connection: &Connection, commit: bool) -> Result<()> {
-        let (suspended, session) = (std::mem::take(&mut self.suspended), &connection.session);
+        let suspended = std::mem::take(&mut self.suspended);
+        let session = &connection.session;
         if suspended.is_empty() || !commit {
             return connection.end(commit);
         }

@@ -142,10 +142,8 @@ impl LakeTable {
 
     /// Returns the table's division into slices.
     pub fn slices(&self, tiering_key: TieringKey) -> Slicing {
-        let (all, bytes) = (
-            self.rows().max(1),
-            self.files.iter().map(|file| file.bytes).sum::<u64>(),
-        );
+        let all = self.rows().max(1);
+        let bytes = self.files.iter().map(|file| file.bytes).sum::<u64>();
         // Rows with the same position always fall into one slice.
         let together = match (tiering_key, self.span()) {
             (TieringKey::Whole, _) => all,

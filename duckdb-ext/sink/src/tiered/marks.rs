@@ -67,11 +67,10 @@ pub fn forget_up_to(
     version: Version,
 ) -> Result<()> {
     let marks = target.table(marks);
-    session
-        .run(&sql!(
-            "CREATE OR REPLACE TABLE {marks} AS FROM {marks} WHERE {GONE} > {version}"
-        ))
-        .map(drop)
+    session.run(&sql!(
+        "CREATE OR REPLACE TABLE {marks} AS FROM {marks} WHERE {GONE} > {version}"
+    ))?;
+    Ok(())
 }
 
 /// Deletes the hot rows that meet a condition and have no mark.

@@ -83,10 +83,8 @@ impl MergedTable {
         ))?;
         let merged = rows.into_iter().map(|row| {
             let mut row = row.into_iter().map(Option::unwrap_or_default);
-            let (name, parts) = (
-                row.next().unwrap_or_default(),
-                row.next().unwrap_or_default(),
-            );
+            let name = row.next().unwrap_or_default();
+            let parts = row.next().unwrap_or_default();
             Ok((name, serde_json::from_str(&parts).map_err(Error::source)?))
         });
         merged.collect()
@@ -177,11 +175,9 @@ impl MergedTable {
             in_lake: ident(there),
         });
         self.columns = columns.collect();
-        (self.lake_table, self.snapshot, self.version) = (
-            lake.table.name.clone(),
-            inventory.snapshot,
-            inventory.version.0,
-        );
+        self.lake_table = lake.table.name.clone();
+        self.snapshot = inventory.snapshot;
+        self.version = inventory.version.0;
         if let Some(marked) = &mut self.marked {
             marked.time = if let TieringKey::Time(index) = tiering_key {
                 Some(self.columns[index].clone())
@@ -192,19 +188,15 @@ impl MergedTable {
             return self.evict(connection, table, &self.ranges.clone(), changed);
         }
         // Recreate the delta, because DELETE would not free space.
-        let (delta, filter) = (
-            connection.target.table(&self.delta()),
-            KeyFilter::of_numbers(&connection.session, changed.to_vec()),
-        );
+        let delta = connection.target.table(&self.delta());
+        let filter = KeyFilter::of_numbers(&connection.session, changed.to_vec());
         let kept = filter.as_ref().map_or(Sql::new("false"), |filter| {
             filter.condition(&ident(&self.key))
         });
-        connection
-            .session
-            .run(&sql!(
-                "CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}"
-            ))
-            .map(drop)
+        connection.session.run(&sql!(
+            "CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}"
+        ))?;
+        Ok(())
     }
 
     /// Removes `ranges` from the hot table and reads them from the lake instead. The table must
@@ -223,11 +215,9 @@ impl MergedTable {
             let old = marked.within(ranges, |time| ident(&time.name));
             return marks::evict(connection, &self.hot_table(table), &self.delta(), &old);
         }
-        let (hot, delta, key) = (
-            target.table(&self.hot()),
-            target.table(&self.delta()),
-            ident(&self.key),
-        );
+        let hot = target.table(&self.hot());
+        let delta = target.table(&self.delta());
+        let key = ident(&self.key);
         let changed: Vec<i64> = changed
             .iter()
             .copied()
@@ -242,9 +232,8 @@ impl MergedTable {
                 filter.condition(&key)
             ))?;
         }
-        session
-            .run(&sql!("DELETE FROM {hot} WHERE {}", ranges.condition(&key)))
-            .map(drop)
+        session.run(&sql!("DELETE FROM {hot} WHERE {}", ranges.condition(&key)))?;
+        Ok(())
     }
 
     /// Copies `ranges` from the lake to the hot table. Returns the number of rows.
@@ -266,10 +255,8 @@ impl MergedTable {
             target.table(&self.hot())
         ))?;
         if self.marked.is_none() {
-            let (delta, within) = (
-                target.table(&self.delta()),
-                ranges.condition(&ident(&self.key)),
-            );
+            let delta = target.table(&self.delta());
+            let within = ranges.condition(&ident(&self.key));
             session.run(&sql!("DELETE FROM {delta} WHERE {within}"))?;
         }
         self.ranges = self.ranges.without(ranges);
@@ -286,9 +273,9 @@ impl MergedTable {
                     .map(|column| &mut column.name)
                     .chain([&mut self.key]);
                 let names = names.chain(self.marked.iter_mut().flat_map(|marked| &mut marked.key));
-                names
-                    .filter(|name| *name == from)
-                    .for_each(|name| name.clone_from(to));
+                for name in names.filter(|name| *name == from) {
+                    name.clone_from(to);
+                }
             }
             Step::DropColumn { column, .. } => self.columns.retain(|known| known.name != *column),
             Step::AddColumn {
@@ -296,7 +283,8 @@ impl MergedTable {
             } => {
                 let value =
                     typed_literal(default, column.column_type).unwrap_or_else(|| "NULL".into());
-                let (name, data_type) = (column.name.clone(), sql!("{}", column.column_type));
+                let name = column.name.clone();
+                let data_type = sql!("{}", column.column_type);
                 self.columns.push(Column {
                     in_lake: sql!("CAST({value} AS {data_type})"),
                     name,
@@ -370,7 +358,8 @@ impl MergedTable {
             parts.iter().joined(" UNION ALL ")
         ))?;
         connection.comment_on_view(name)?;
-        let (list, name) = (target.table(TIERS_TABLE), literal(name));
+        let list = target.table(TIERS_TABLE);
+        let name = literal(name);
         let parts = literal(&serde_json::to_string(self).map_err(Error::source)?);
         if session.run(&sql!(
             "UPDATE {list} SET parts = {parts} WHERE table_name = {name}"
@@ -401,13 +390,12 @@ impl MergedTable {
         name: &str,
     ) -> Result<()> {
         session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
-        session
-            .run(&sql!(
-                "DELETE FROM {} WHERE table_name = {}",
-                target.table(TIERS_TABLE),
-                literal(name)
-            ))
-            .map(drop)
+        session.run(&sql!(
+            "DELETE FROM {} WHERE table_name = {}",
+            target.table(TIERS_TABLE),
+            literal(name)
+        ))?;
+        Ok(())
     }
 
     /// Returns the query for the rows in `ranges` that are not in the hot table.
@@ -418,17 +406,16 @@ impl MergedTable {
         ranges: &Ranges,
         counted: impl AsSql,
     ) -> Sql {
-        let (names, key, delta) = (
-            self.listed(),
-            ident(&self.key),
-            target.table_in_view(&self.delta()),
-        );
+        let names = self.listed();
+        let key = ident(&self.key);
+        let delta = target.table_in_view(&self.delta());
         let there = self
             .columns
             .iter()
             .map(|column| sql!("{} AS {}", column.in_lake, ident(&column.name)));
         let there = there.joined(", ");
-        let (table, snapshot) = (lake.table(&self.lake_table), self.snapshot);
+        let table = lake.table(&self.lake_table);
+        let snapshot = self.snapshot;
         if let Some(marked) = &self.marked {
             let within = marked.within(ranges, |time| sql!("there.{}", time.in_lake));
             let key = marked.key.iter().map(|name| ident(name)).joined(", ");

@@ -102,11 +102,10 @@ impl TieredSink {
         let reads = source
             .filter(|_| self.link.tracker.is_some())
             .map(|source| {
-                let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
-                let (columns, is_whole) = (
-                    merged.column_names(),
-                    merged.tiering_key() == Some(TieringKey::Whole),
-                );
+                let link = Arc::downgrade(&self.link);
+                let table = source.to_ascii_lowercase();
+                let columns = merged.column_names();
+                let is_whole = merged.tiering_key() == Some(TieringKey::Whole);
                 connection.session.register(Arc::new(ReadCounter {
                     link,
                     table,
@@ -210,7 +209,7 @@ impl TieredSink {
         let wanted = lake
             .and_then(|(lake, _)| lake.old.clone().or_else(current))
             .unwrap_or_default();
-        let stays_merged = !wanted.is_empty() || lake.is_some() && self.link.tracker.is_some();
+        let stays_merged = !wanted.is_empty() || (lake.is_some() && self.link.tracker.is_some());
         let mut merged = match &known {
             Some(known) => known.clone(),
             None if !stays_merged => return Ok(false),
@@ -246,10 +245,8 @@ impl TieredSink {
             .filter(|_| merged.tiering_key() != Some(TieringKey::Whole));
         let sized = sized.and_then(|lake| Some((1 << lake.slice_bits(), lake.span()?)));
         let (keys, counted) = sized.unwrap_or((1, (0, -1)));
-        let (evicted, fetched) = (
-            wanted.without(&merged.ranges),
-            merged.ranges.without(&wanted),
-        );
+        let evicted = wanted.without(&merged.ranges);
+        let fetched = merged.ranges.without(&wanted);
         if !evicted.is_empty() {
             tracing::debug!(table = table.name, "evicting a slice from the hot tier");
             merged.evict(connection, table, &evicted.prefix(keys, counted), &changed)?;
@@ -271,8 +268,8 @@ impl TieredSink {
         if known.as_ref() == Some(&merged) {
             return self.shrink(table);
         }
-        self.create_view(&table.name, Some(&table.source), merged)
-            .map(|()| true)
+        self.create_view(&table.name, Some(&table.source), merged)?;
+        Ok(true)
     }
 
     /// Reclaims the space of evicted rows. This is a table's last step, so it returns false.
@@ -290,15 +287,15 @@ impl TieredSink {
     /// Records the changed keys, and updates the access statistics.
     fn record_changes(&mut self, table: &MirrorTable, changes: &NetTable) {
         let changes = changes.changes.iter();
-        match table.key_is_rowid {
-            true => self.recent.add(
+        if table.key_is_rowid {
+            self.recent.add(
                 &table.name,
                 self.at,
                 changes.clone().filter_map(|(key, _)| rowid(key)),
-            ),
-            false => self
-                .recent
-                .add(&table.name, self.at, changes.clone().take(1).map(|_| 0)),
+            )
+        } else {
+            self.recent
+                .add(&table.name, self.at, changes.clone().take(1).map(|_| 0))
         }
         if let Some(tracker) = &self.link.tracker
             && let Some(tiering_key) = TieringKey::of(&self.link.rules, table)
@@ -423,10 +420,9 @@ impl SchemaWriter for TieredSink {
                 self.create_view(to, None, merged)
             }
             _ => {
-                merged
-                    .alter(step)
-                    .iter()
-                    .try_for_each(|step| self.native.alter(step))?;
+                for step in merged.alter(step).iter() {
+                    self.native.alter(step)?;
+                }
                 self.create_view(name, None, merged)
             }
         }
@@ -479,17 +475,15 @@ impl RowWriter for TieredSink {
         // The lake may be at a version inside this batch, and so hold rows that the batch inserts
         // and deletes again.
         let transient = transient(table, changes);
-        [&transient, changes]
-            .into_iter()
-            .for_each(|changes| self.record_changes(table, changes));
+        for changes in [&transient, changes] {
+            self.record_changes(table, changes);
+        }
         let Some(merged) = self.merged.get(&table.name) else {
             return self.native.write(table, changes);
         };
-        let (connection, hot, delta) = (
-            self.native.connection(),
-            merged.hot_table(table),
-            merged.delta(),
-        );
+        let connection = self.native.connection();
+        let hot = merged.hot_table(table);
+        let delta = merged.delta();
         for changes in [&transient, changes] {
             let outcome = match table
                 .key_is_rowid
@@ -522,7 +516,8 @@ impl Transactional for TieredSink {
     }
 
     fn end(&mut self, commit: bool) -> Result<()> {
-        let (ended, before) = (self.native.end(commit), std::mem::take(&mut self.before));
+        let ended = self.native.end(commit);
+        let before = std::mem::take(&mut self.before);
         if !commit || ended.is_err() {
             self.merged = before;
         } else if !Arc::ptr_eq(&before, &self.merged) {
@@ -549,10 +544,9 @@ impl Sink for TieredSink {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
-        batch
-            .commits
-            .iter()
-            .for_each(|commit| self.recent.skip(commit.first..commit.version));
+        for commit in batch.commits.iter() {
+            self.recent.skip(commit.first..commit.version);
+        }
         // Inventories use source names, which can change without a schema step in the mirror.
         let changes = batch
             .commits
@@ -685,7 +679,8 @@ impl Tier for TieredSink {
         let Some(mut merged) = self.begin_merged(table, source, at)? else {
             return Ok(None);
         };
-        let (hot, connection) = (merged.hot_table(table), self.native.connection());
+        let hot = merged.hot_table(table);
+        let connection = self.native.connection();
         connection
             .session
             .run(&connection.target.create_table(&hot, &[]))?;

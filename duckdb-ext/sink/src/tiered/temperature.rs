@@ -203,7 +203,8 @@ impl AccessTracker {
         let Some(table) = self.tables.get_mut(table) else {
             return;
         };
-        let (slicing, mut last) = (table.slicing, None);
+        let slicing = table.slicing;
+        let mut last = None;
         let slices = positions.filter_map(|position| slicing.number(position));
         for slice in slices.filter(|slice| last.replace(*slice) != Some(*slice)) {
             table
@@ -261,7 +262,8 @@ impl AccessTracker {
         let mut capacity = policy.rows;
         for (_, rows, heat, since) in wanted {
             if let Some(left) = capacity.checked_sub(rows) {
-                (capacity, heat.hot_since_ms) = (left, Some(since));
+                capacity = left;
+                heat.hot_since_ms = Some(since);
             }
         }
     }

@@ -41,7 +41,9 @@ fn a_slice_is_promoted_at_the_second_evaluation_and_demoted_late() {
             && !is_hot_after_evaluation(&mut tracker, 7, 2),
         "read once"
     );
-    (1..10).for_each(|second| read(&mut tracker, 7, second * 1000));
+    for second in 1..10 {
+        read(&mut tracker, 7, second * 1000);
+    }
     assert!(!is_hot_after_evaluation(&mut tracker, 7, MINUTE));
     assert!(is_hot_after_evaluation(&mut tracker, 7, 2 * MINUTE));
     assert!(
@@ -74,7 +76,10 @@ type Trace = fn(f64, i64, i64) -> i64;
 /// the number of slices fetched from the lake.
 fn simulate(trace: Trace, by_temperature: i64) -> (f64, usize) {
     let mut tracker = tracker(by_temperature as u64);
-    let (mut hot, mut hits, mut fetched, mut random) = (Ranges::default(), 0, 0, 1_u64);
+    let mut hot = Ranges::default();
+    let mut hits = 0;
+    let mut fetched = 0;
+    let mut random = 1_u64;
     let minutes = 7 * 24 * 60;
     for minute in 0..minutes {
         let newest = 400 + minute / 60;
@@ -136,7 +141,8 @@ fn against_plain_age() {
         ),
     ];
     for (name, trace, min_gain) in traces {
-        let ((by_age, _), (by_both, fetched)) = (simulate(trace, 0), simulate(trace, 24));
+        let (by_age, _) = simulate(trace, 0);
+        let (by_both, fetched) = simulate(trace, 24);
         println!("| {name} | {by_age:.2} | {by_both:.2} | {fetched} |");
         assert!(
             by_both - by_age >= min_gain,

@@ -91,8 +91,11 @@ impl SourceCache {
 
     /// Checks the closed sources, and closes the idle ones. Returns the CPU time of the checks.
     fn poll(&self) -> Duration {
-        let (start, mut sources) = (thread_cpu_time(), self.sources());
-        sources.iter().for_each(|source| source.check_fingerprint());
+        let start = thread_cpu_time();
+        let mut sources = self.sources();
+        for source in sources.iter() {
+            source.check_fingerprint();
+        }
         sources.retain(|source| {
             source
                 .last_use()

@@ -65,7 +65,8 @@ pub struct ClosableSource {
 impl ClosableSource {
     pub fn open(opener: Opener, branch: &str) -> Result<ClosableSource> {
         (opener.before_open)();
-        let (location, keyfile) = (&opener.location, opener.keyfile.as_deref());
+        let location = &opener.location;
+        let keyfile = opener.keyfile.as_deref();
         let capture = opener
             .file
             .as_ref()
@@ -206,10 +207,8 @@ impl ClosableSource {
         } = &self.opener;
         before_open();
         let main = LocalSource::open(location, "main", keyfile.as_deref())?;
-        let (store, is_moved) = (
-            main.store(),
-            main.identity.directory != self.identity.directory,
-        );
+        let store = main.store();
+        let is_moved = main.identity.directory != self.identity.directory;
         match bookmark
             .find_in(&store)
             .map_err(|error| main.of_history(error))?

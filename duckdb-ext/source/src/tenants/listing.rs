@@ -71,16 +71,17 @@ impl TenantListing {
         keyfile: Option<&str>,
     ) -> Result<TenantListing> {
         let pattern = parse(pattern)?;
-        let location = match SourceName::parse(location)
+        let location = if SourceName::parse(location)
             .map_err(Error::input)?
             .kind
             .is_remote()
         {
-            true => location.to_owned(),
-            false => std::path::absolute(location)
+            location.to_owned()
+        } else {
+            std::path::absolute(location)
                 .map_err(Error::source)?
                 .to_string_lossy()
-                .into_owned(),
+                .into_owned()
         };
         Ok(TenantListing {
             pattern,
@@ -113,9 +114,10 @@ impl TenantListing {
             return Ok(());
         };
         let source = source.lock().clone();
-        match source.identity.kind().is_remote() && source.is_in_place() {
-            true => source.catch_up(std::time::Duration::ZERO),
-            false => Ok(()),
+        if source.identity.kind().is_remote() && source.is_in_place() {
+            source.catch_up(std::time::Duration::ZERO)
+        } else {
+            Ok(())
         }
     }
 
@@ -185,8 +187,8 @@ impl TenantListing {
         // The directory may have been moved meanwhile.
         check()?;
         let address = |path: &PathBuf| {
-            let (location, relative) =
-                (path.to_str()?, path.strip_prefix(directory).ok()?.to_str()?);
+            let location = path.to_str()?;
+            let relative = path.strip_prefix(directory).ok()?.to_str()?;
             let is_hidden = relative.split('/').any(|part| part.starts_with('.'));
             let is_sibling =
                 SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();

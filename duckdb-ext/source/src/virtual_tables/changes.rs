@@ -62,7 +62,8 @@ pub struct VirtualTables {
 
 impl VirtualTables {
     pub fn of(schema: &Arc<Schema>, wanted: Wanted<'_>) -> VirtualTables {
-        let (mut tables, mut shadows) = (Vec::new(), HashMap::new());
+        let mut tables = Vec::new();
+        let mut shadows = HashMap::new();
         for table in &schema.tables {
             match table.kind {
                 TableKind::Virtual { .. } if wanted(&table.name, true) => {

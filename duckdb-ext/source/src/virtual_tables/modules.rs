@@ -41,7 +41,8 @@ pub fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, String> {
         quote_identifier(&columns[0].name),
         columns[0].declared
     );
-    let (name, root) = (directory.name.clone(), directory.root.0);
+    let name = directory.name.clone();
+    let root = directory.root.0;
     let row = SchemaRow {
         rowid: 0,
         kind: "table".into(),
@@ -190,7 +191,8 @@ impl Builder<'_> {
             .split_first()
             .ok_or_else(|| format!("it has no columns: {COPY_IT}"))?;
         self.columns[0].0.name.clone_from(&key.name);
-        let (count, is_integer) = (coordinates.len(), self.call.module == "rtree_i32");
+        let count = coordinates.len();
+        let is_integer = self.call.module == "rtree_i32";
         for (index, column) in coordinates.iter().enumerate() {
             let location = Location::Coordinate {
                 nodes: self.shadow("node", 2)?,
@@ -314,7 +316,8 @@ impl Builder<'_> {
         suffix: &str,
         slot: Slot,
     ) -> Result<(), String> {
-        let (chunks, table) = (self.shadow("chunks", 4)?, self.shadow(suffix, 2)?);
+        let chunks = self.shadow("chunks", 4)?;
+        let table = self.shadow(suffix, 2)?;
         self.add(
             name,
             declared,

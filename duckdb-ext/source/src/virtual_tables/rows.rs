@@ -79,13 +79,17 @@ impl RowReader {
                 count,
                 is_integer,
             } => {
-                let (rowid, node) = (integer(0)?, last_blob(db, nodes, integer(NODE)?)?);
+                let rowid = integer(0)?;
+                let node = last_blob(db, nodes, integer(NODE)?)?;
                 let bytes = node_entries(&node, *count)
                     .find(|it| it.0 == rowid)
                     .map(|it| it.1[*index]);
-                bytes.map(|bytes| match is_integer {
-                    true => Value::Integer(i32::from_be_bytes(bytes).into()),
-                    false => real(f32::from_be_bytes(bytes).into()),
+                bytes.map(|bytes| {
+                    if is_integer {
+                        Value::Integer(i32::from_be_bytes(bytes).into())
+                    } else {
+                        real(f32::from_be_bytes(bytes).into())
+                    }
                 })
             }
             Location::Slot { table, slot, .. } => {
@@ -199,7 +203,8 @@ fn decode(
         return Ok(None);
     };
     let cell = page.cell(index)?;
-    let (payload, mut fields) = (full_payload(db, &cell)?, RecordFields::default());
+    let payload = full_payload(db, &cell)?;
+    let mut fields = RecordFields::default();
     fields
         .parse(&payload)
         .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;

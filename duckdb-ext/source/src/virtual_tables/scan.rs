@@ -110,13 +110,11 @@ impl Reader for VirtualReader {
         let Some(db) = Database::open(snapshot).map_err(unreadable)? else {
             return Ok(0);
         };
-        let (mut block, mut layout) = (
-            RowBlock::new(0),
-            RowLayout {
-                encoding: Encoding::Utf8,
-                sources: Vec::new(),
-            },
-        );
+        let mut block = RowBlock::new(0);
+        let mut layout = RowLayout {
+            encoding: Encoding::Utf8,
+            sources: Vec::new(),
+        };
         block.push(0, &[], 0..0).map_err(Error::source)?;
         self.entries.read(limit, &mut |first, entries| {
             for row in 0..entries.len() {

@@ -15,7 +15,9 @@ pub fn fork_of(
     of: &Identity,
     target: &Target,
 ) -> ForkTables {
-    let (instance, identity, target) = (instance.clone(), of.clone(), target.clone());
+    let instance = instance.clone();
+    let identity = of.clone();
+    let target = target.clone();
     Box::new(move |selection| {
         let base = instance.mirror(&base_name)?;
         let of = base.source.identity();
@@ -35,15 +37,14 @@ pub fn fork_of(
             return refuse(format!("it mirrors branch {} itself", of.branch));
         }
         if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
-            let (catalog, parameter) = (
-                &base.target.catalog,
-                if base.target.lake { "lake" } else { "database" },
-            );
+            let catalog = &base.target.catalog;
+            let parameter = if base.target.lake { "lake" } else { "database" };
             return refuse(format!(
                 "it is in another database, {catalog}. {ADVICE}, or give {parameter} := '{catalog}'"
             ));
         }
-        let (reader, selection) = (target.schema.clone(), selection.clone());
+        let reader = target.schema.clone();
+        let selection = selection.clone();
         base.with_applier(move |applier| maniac_mirror::fork(applier, &reader, &selection))
     })
 }

@@ -90,10 +90,8 @@ impl LakeTier {
                 )));
             }
         }
-        (options.selection, options.on_mismatch) = (
-            pipeline.applier.options().selection.clone(),
-            Some(pipeline.applier.options().on_mismatch),
-        );
+        options.selection = pipeline.applier.options().selection.clone();
+        options.on_mismatch = Some(pipeline.applier.options().on_mismatch);
         let _lake = lake_lock.as_deref().map(Mutex::lock);
         let inventory = pipeline.publish_inventory(InventoryTrigger::Call);
         if is_outdated && link.inventory().is_some() {

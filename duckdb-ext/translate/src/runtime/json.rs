@@ -59,7 +59,8 @@ fn split_value(text: &str) -> Checked<(&str, &str)> {
 
 /// Returns a member of a valid value. SQLite takes the first of several with one key.
 fn member<'d>(mut rest: &'d str, step: &Step<'_>) -> Checked<Option<&'d str>> {
-    let (mut separator, mut index) = (if let Step::Key(_) = step { '{' } else { '[' }, 0);
+    let mut separator = if let Step::Key(_) = step { '{' } else { '[' };
+    let mut index = 0;
     while let Some(item) = rest
         .strip_prefix(separator)
         .filter(|item| !item.trim_ascii_start().starts_with(['}', ']']))
@@ -77,7 +78,9 @@ fn member<'d>(mut rest: &'d str, step: &Step<'_>) -> Checked<Option<&'d str>> {
         if is_wanted {
             return Ok(Some(value));
         }
-        (rest, separator, index) = (after, ',', index + 1);
+        rest = after;
+        separator = ',';
+        index = index + 1;
     }
     Ok(None)
 }
@@ -90,7 +93,8 @@ fn find<'d>(document: &'d str, path: &str) -> Checked<Option<&'d str>> {
         let Some(found) = member(value, &step)? else {
             return Ok(None);
         };
-        (value, path) = (found, rest);
+        value = found;
+        path = rest;
     }
     Ok(Some(value))
 }

@@ -30,7 +30,8 @@ const TOO_LARGE: &str = "a number is too large to compute with as SQLite does";
 #[inline]
 pub fn fixed_point(term: f64) -> Checked<i128> {
     let bits = term.abs().to_bits();
-    let (mantissa, exponent) = (bits & ((1 << 52) - 1) | 1 << 52, (bits >> 52) as i32 - 1075);
+    let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
+    let exponent = (bits >> 52) as i32 - 1075;
     let units = match exponent + FRACTION_BITS {
         _ if exponent > 0 => return Err(TOO_LARGE),
         shift @ 0.. => i128::from(mantissa) << shift,
@@ -83,7 +84,7 @@ impl ExactSum {
     /// Fails if that may depend on their order.
     pub fn plain(&self) -> Checked<f64> {
         let is_certain =
-            self.is_exact_up_to(self.magnitude) || self.steps <= 2.0 && self.bits & 1 == 0;
+            self.is_exact_up_to(self.magnitude) || (self.steps <= 2.0 && self.bits & 1 == 0);
         self.rounded_if(
             is_certain,
             "a sum of reals may depend on the order of the rows, as most do before SQLite 3.43",
@@ -146,17 +147,13 @@ mod tests {
 
     #[test]
     fn a_certain_sum_is_sqlites_in_every_order() {
-        let (values, mut accepted) = (
-            [0.1, -0.1, 0.5, 1e15, -1e15, 3e-9, -1e-20, 2f64.powi(-72)],
-            [0; 2],
-        );
+        let values = [0.1, -0.1, 0.5, 1e15, -1e15, 3e-9, -1e-20, 2f64.powi(-72)];
+        let mut accepted = [0; 2];
         for choice in 0..1 << 15 {
             let terms = [0, 3, 6, 9, 12].map(|shift| values[choice >> shift & 7]);
             let units = terms.map(|term| fixed_point(term).unwrap());
-            let (bits, magnitude) = (
-                units.iter().fold(0, |all, one| all | one),
-                terms.map(f64::abs).iter().sum(),
-            );
+            let bits = units.iter().fold(0, |all, one| all | one);
+            let magnitude = terms.map(f64::abs).iter().sum();
             let sum = ExactSum {
                 units: units.iter().sum(),
                 bits,

@@ -22,13 +22,14 @@ pub struct Link {
 
 impl Link {
     pub fn condition(&self) -> Expr {
-        match self.is_null_safe {
-            true => Expr::call(
+        if self.is_null_safe {
+            Expr::call(
                 Operator::Other,
                 "$0 IS NOT DISTINCT FROM $1",
                 &[&self.outer, &self.inner],
-            ),
-            false => self.outer.equals(&self.inner),
+            )
+        } else {
+            self.outer.equals(&self.inner)
         }
     }
 }

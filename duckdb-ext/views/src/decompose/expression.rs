@@ -117,9 +117,9 @@ impl Expr {
     /// look into subqueries.
     pub fn find(&self, matches: &dyn Fn(&Expr) -> bool, found: &mut Vec<Expr>) {
         if !matches(self) {
-            self.arguments()
-                .iter()
-                .for_each(|argument| argument.find(matches, found));
+            for argument in self.arguments().iter() {
+                argument.find(matches, found);
+            }
         } else if !found.contains(self) {
             found.push(self.clone());
         }
@@ -151,9 +151,9 @@ impl Expr {
             *self = new;
             return;
         }
-        self.arguments_mut()
-            .iter_mut()
-            .for_each(|argument| argument.rewrite(replacement));
+        for argument in self.arguments_mut().iter_mut() {
+            argument.rewrite(replacement);
+        }
         if let Expr::Subquery(subquery) = self {
             subquery.select.rewrite(replacement);
         }
@@ -188,6 +188,6 @@ impl Expr {
     /// Returns true if the condition cannot be true when those columns are NULL.
     pub fn rejects_null(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
         self.is_null_with(is_null)
-            || self.is(Operator::IsNotNull) && self.arguments()[0].is_null_with(is_null)
+            || (self.is(Operator::IsNotNull) && self.arguments()[0].is_null_with(is_null))
     }
 }

@@ -161,7 +161,7 @@ impl Join {
                     substitute_tables(template, &|index| arguments[index].clone())
                 };
                 let is_delimited = *operator == Operator::Literal
-                    || template.starts_with('(') && template.ends_with(')');
+                    || (template.starts_with('(') && template.ends_with(')'));
                 Ok(if is_delimited { text } else { sql!("({text})") })
             }
             Expr::Subquery(_) => {

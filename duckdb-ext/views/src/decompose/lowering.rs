@@ -76,8 +76,9 @@ impl Lowering<'_> {
         outer: &Join,
     ) -> PlanResult<(Join, Vec<Link>)> {
         push_down(select);
-        let (outer_columns, mut join, mut links) =
-            (select.outer_columns(), Join::default(), Vec::new());
+        let outer_columns = select.outer_columns();
+        let mut join = Join::default();
+        let mut links = Vec::new();
         let from = Select {
             input: select.input.clone(),
             relations: select.relations.clone(),
@@ -86,7 +87,8 @@ impl Lowering<'_> {
         if !from.outer_columns().is_empty() {
             links = self.join_domain(&mut join, select, outer, &outer_columns)?;
         }
-        let (used, mut definitions) = (select.read_columns(), Definitions::new());
+        let used = select.read_columns();
+        let mut definitions = Definitions::new();
         self.join_input(&mut join, take(&mut select.input), &used, &mut definitions)?;
         select.rewrite(&mut expanding(&definitions));
         if links.is_empty() {
@@ -119,9 +121,9 @@ impl Lowering<'_> {
                 mut arguments,
                 columns,
             } => {
-                arguments
-                    .iter_mut()
-                    .for_each(|argument| argument.rewrite(&mut expanding(definitions)));
+                for argument in arguments.iter_mut() {
+                    argument.rewrite(&mut expanding(definitions));
+                }
                 let relation = Relation {
                     name,
                     columns,
@@ -156,11 +158,12 @@ impl Lowering<'_> {
                 right,
                 mut on,
             } => {
-                [left, right]
-                    .into_iter()
-                    .try_for_each(|side| self.join_input(join, *side, used, definitions))?;
-                on.iter_mut()
-                    .for_each(|condition| condition.rewrite(&mut expanding(definitions)));
+                for side in [left, right] {
+                    self.join_input(join, *side, used, definitions)?;
+                }
+                for condition in on.iter_mut() {
+                    condition.rewrite(&mut expanding(definitions));
+                }
                 return self.filter(join, on);
             }
             Input::Join {
@@ -211,14 +214,16 @@ impl Lowering<'_> {
         used: &[ColumnId],
         outer: &Join,
     ) -> PlanResult<(Vec<ColumnId>, Correlated)> {
-        let (mut join, mut links, mut definitions) =
-            (Join::default(), Vec::new(), Definitions::new());
+        let mut join = Join::default();
+        let mut links = Vec::new();
+        let mut definitions = Definitions::new();
         match input {
             Input::Subquery { id, select } if !select.outer_columns().is_empty() => {
                 let mut correlated = self.rows_of(*select, outer)?;
                 self.type_literals(&mut correlated.rows.columns)?;
                 definitions.extend(define(id, correlated.rows.columns));
-                (join, links) = (correlated.rows.join, correlated.links);
+                join = correlated.rows.join;
+                links = correlated.links;
             }
             input => self.join_input(&mut join, input, used, &mut definitions)?,
         }
@@ -261,17 +266,18 @@ impl Lowering<'_> {
             rows.columns
                 .extend(links.iter().map(|link| link.inner.clone()));
             rows = self.steps.store(rows.join, &rows.columns)?;
-            links
-                .iter_mut()
-                .zip(&rows.columns[ids.len()..])
-                .for_each(|(link, inner)| link.inner = inner.clone());
+            for (link, inner) in links.iter_mut().zip(&rows.columns[ids.len()..]) {
+                link.inner = inner.clone();
+            }
         }
         definitions.extend(ids.into_iter().zip(rows.columns));
-        on.iter_mut()
-            .for_each(|condition| condition.rewrite(&mut expanding(definitions)));
+        for condition in on.iter_mut() {
+            condition.rewrite(&mut expanding(definitions));
+        }
         on.extend(links.iter().map(Link::condition).chain(rows.join.filter));
         let mut source = rows.join.sources.remove(0);
-        (source.on, source.is_subquery) = (Some(on), false);
+        source.on = Some(on);
+        source.is_subquery = false;
         join.sources.push(source);
         Ok(())
     }
@@ -283,8 +289,10 @@ impl Lowering<'_> {
         mut on: Vec<Expr>,
         used: &[ColumnId],
     ) -> PlanResult<(Vec<ColumnId>, Rows)> {
-        let (mut ids, mut columns, mut stored, mut markers) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut columns = Vec::new();
+        let mut stored = Vec::new();
+        let mut markers = Vec::new();
         for side in sides {
             let (own, Correlated { mut rows, .. }) =
                 self.join_side(side, used, &Join::default())?;
@@ -296,8 +304,9 @@ impl Lowering<'_> {
             stored.extend(rows.join.sources);
         }
         let definitions = ids.iter().copied().zip(columns.iter().cloned()).collect();
-        on.iter_mut()
-            .for_each(|condition| condition.rewrite(&mut expanding(&definitions)));
+        for condition in on.iter_mut() {
+            condition.rewrite(&mut expanding(&definitions));
+        }
         let part = |first: usize, filter: Vec<Expr>| {
             let mut sources = vec![stored[first].clone(), stored[1 - first].clone()];
             sources[1].on = Some(on.clone());
@@ -374,7 +383,8 @@ impl Lowering<'_> {
         for value in keys.iter_mut().chain(&mut aggregates) {
             self.join_subqueries(&mut join, value)?;
         }
-        let (partition, mut having) = (select.partition.clone(), Vec::new());
+        let partition = select.partition.clone();
+        let mut having = Vec::new();
         if !partition.is_empty() && sets.iter().any(Vec::is_empty) {
             return refuse(
                 "a correlated total with a window function, OFFSET or grouping sets is not incremental",
@@ -387,9 +397,9 @@ impl Lowering<'_> {
             (select.having, having) = take(&mut select.having)
                 .into_iter()
                 .partition(|value| value.contains(&is_later));
-            having.iter_mut().for_each(|value| {
+            for value in having.iter_mut() {
                 value.rewrite(&mut expanding(&define(id, keys.clone()).collect()))
-            });
+            }
         }
         let mut parts = Vec::new();
         for set in &sets {
@@ -454,7 +464,8 @@ impl Lowering<'_> {
             .collect();
         let is_recomputed =
             |call: &Expr| AggregateCall::of(call).is_none_or(|call| call.kind().is_none());
-        let scans_anyway = self.steps.freedom != Freedom::None && others.iter().any(is_recomputed)
+        let scans_anyway = (self.steps.freedom != Freedom::None
+            && others.iter().any(is_recomputed))
             || join.filter.iter().any(Expr::reads_clock);
         if !keys.is_empty() || others.len() == aggregates.len() || scans_anyway {
             return self.steps.aggregate(join, keys, aggregates, having);
@@ -464,10 +475,9 @@ impl Lowering<'_> {
             columns: aggregates.to_vec(),
         };
         let mut add = |calls: &[Expr], rows: Rows| {
-            result
-                .columns
-                .iter_mut()
-                .for_each(|value| value.replace(calls, &rows.columns));
+            for value in result.columns.iter_mut() {
+                value.replace(calls, &rows.columns);
+            }
             result.join.append(rows.join);
         };
         if !others.is_empty() {
@@ -519,20 +529,20 @@ impl Lowering<'_> {
             } else {
                 Vec::new()
             };
-            let mut values = match is_last
-                && select.find(&|value| value.is(Operator::Unnest)).is_empty()
-            {
-                true => select.stored_values(),
-                false => select.find(&|value| is_due(value) || matches!(value, Expr::Column(_))),
-            };
+            let mut values =
+                if is_last && select.find(&|value| value.is(Operator::Unnest)).is_empty() {
+                    select.stored_values()
+                } else {
+                    select.find(&|value| is_due(value) || matches!(value, Expr::Column(_)))
+                };
             values.retain(|value| !keys.contains(value));
             let stored = self.steps.partitions(&join, &keys, &values, &qualify)?;
             select.replace(&[keys, values].concat(), &stored.columns);
             join = stored.join;
         }
-        take(&mut select.qualify)
-            .into_iter()
-            .for_each(|condition| join.add_filter(condition));
+        for condition in take(&mut select.qualify) {
+            join.add_filter(condition);
+        }
         Ok(join)
     }
 
@@ -547,7 +557,8 @@ impl Lowering<'_> {
         if select.is_distinct {
             // The sort keys may read only these values.
             let order = take(&mut select.order);
-            let (mut keys, marker) = (select.stored_values(), Expr::literal("true"));
+            let mut keys = select.stored_values();
+            let marker = Expr::literal("true");
             keys.extend(keys.is_empty().then_some(marker));
             let stored = self.steps.aggregate(&join, &keys, &[], &[])?;
             select.order = order;
@@ -580,7 +591,7 @@ impl Lowering<'_> {
             select.replace(&values, &stored.columns);
             join = stored.join;
         }
-        if offset > 0 || count.is_some() && !select.partition.is_empty() {
+        if offset > 0 || (count.is_some() && !select.partition.is_empty()) {
             join = self.first_rows(&join, select, &select.partition.clone(), limit)?;
         }
         Ok(join)
@@ -605,7 +616,8 @@ impl Lowering<'_> {
             .order
             .iter()
             .map(|key| (&key.value, key.options.clone()));
-        let (mut arguments, mut order) = (keys.clone(), Vec::new());
+        let mut arguments = keys.clone();
+        let mut order = Vec::new();
         for (value, options) in sort_keys.chain(values.iter().map(|value| (value, Sql::default())))
         {
             order.push(sql!("{PLACEHOLDER}{}{options}", arguments.len()));
@@ -658,11 +670,12 @@ pub fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
         }
         _ => false,
     };
-    match join.order.is_empty() || select.find(&depends_on_order).is_empty() {
-        true => Ok(()),
-        false => refuse(
+    if join.order.is_empty() || select.find(&depends_on_order).is_empty() {
+        Ok(())
+    } else {
+        refuse(
             "a function that relies on the ORDER BY of a subquery is not incremental: give it its own",
-        ),
+        )
     }
 }
 

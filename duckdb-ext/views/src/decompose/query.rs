@@ -205,10 +205,9 @@ impl Select {
             .grouping
             .iter_mut()
             .flat_map(|grouping| &mut grouping.keys);
-        self.filter
-            .iter_mut()
-            .chain(keys)
-            .for_each(|value| value.rewrite(replacement));
+        for value in self.filter.iter_mut().chain(keys) {
+            value.rewrite(replacement);
+        }
         self.results_mut()
             .for_each(|result| result.rewrite(replacement));
     }
@@ -260,11 +259,12 @@ impl Input {
             Input::Join {
                 left, right, on, ..
             } => {
-                [left, right]
-                    .into_iter()
-                    .for_each(|side| side.rewrite(replacement));
-                on.iter_mut()
-                    .for_each(|condition| condition.rewrite(replacement));
+                for side in [left, right] {
+                    side.rewrite(replacement);
+                }
+                for condition in on.iter_mut() {
+                    condition.rewrite(replacement);
+                }
             }
         }
     }

@@ -155,7 +155,8 @@ impl<'p> Steps<'p> {
 
     /// Stores the union of `parts`, or the rows of a single one.
     pub fn union(&mut self, parts: &[Rows], is_all: bool) -> PlanResult<Rows> {
-        let (mut queries, mut size) = (Vec::new(), Size::Groups);
+        let mut queries = Vec::new();
+        let mut size = Size::Groups;
         for Rows { join, columns } in parts {
             let marker = [Expr::literal("true")];
             queries.push(self.with_source(join)?.select(if columns.is_empty() {
@@ -241,7 +242,8 @@ impl<'p> Steps<'p> {
         values: &[Expr],
         qualify: &[Expr],
     ) -> PlanResult<Rows> {
-        let (join, mut columns) = (self.with_source(join)?, [keys, values].concat());
+        let join = self.with_source(join)?;
+        let mut columns = [keys, values].concat();
         if columns.is_empty() {
             columns.push(Expr::literal("true"));
         }
@@ -271,10 +273,9 @@ impl<'p> Steps<'p> {
             |planner, query| {
                 let mut changed =
                     planner.step(&join.select(&[keys, &[Expr::literal("true")]].concat())?)?;
-                changed
-                    .joined
-                    .iter_mut()
-                    .for_each(|joined| joined.row.truncate(keys.len()));
+                for joined in changed.joined.iter_mut() {
+                    joined.row.truncate(keys.len());
+                }
                 let shape = Shape::Groups {
                     columns: join.print_all(&columns)?,
                     clauses,
@@ -308,10 +309,8 @@ impl<'p> Steps<'p> {
         count: u64,
     ) -> PlanResult<Rows> {
         let marker = [Expr::literal("true")];
-        let (join, columns) = (
-            self.with_source(join)?,
-            if columns.is_empty() { &marker } else { columns },
-        );
+        let join = self.with_source(join)?;
+        let columns = if columns.is_empty() { &marker } else { columns };
         let position = |key: &SortKey| {
             Some((
                 columns.iter().position(|value| *value == key.value)?,
@@ -325,15 +324,14 @@ impl<'p> Steps<'p> {
         let order = keys
             .map(|(index, options)| sql!("{PLACEHOLDER}{index}{options}"))
             .joined(", ");
-        let (rows, sorted) = (
-            join.select(columns)?,
-            substitute_tables(&order, &|index| sql!("c{index}")),
-        );
+        let rows = join.select(columns)?;
+        let sorted = substitute_tables(&order, &|index| sql!("c{index}"));
         let source = self.add(
             sql!("SELECT * FROM ({rows}) ORDER BY {sorted} LIMIT {count}"),
             Size::Groups,
             |planner, query| {
-                let (joined, cost) = (planner.step(&rows)?.joined, Cost::Data);
+                let joined = planner.step(&rows)?.joined;
+let cost = Cost::Data;
                 let reason =
                     format!("it keeps the first {count} rows, and is recomputed if one of them is changed or removed");
                 Ok(StepPlan {

@@ -65,10 +65,11 @@ impl Lowering<'_> {
             mut operands,
             mut select,
         } = subquery;
-        operands
-            .iter_mut()
-            .try_for_each(|operand| self.join_subqueries(join, operand))?;
-        let (no, null) = (Expr::literal("false"), Expr::literal("NULL"));
+        for operand in operands.iter_mut() {
+            self.join_subqueries(join, operand)?;
+        }
+        let no = Expr::literal("false");
+        let null = Expr::literal("NULL");
         if operands.len() > 1 && !(is_filter && kind == SubqueryKind::Any("=")) {
             return refuse(
                 "a comparison of rows with a subquery is incremental only as a conjunct with IN",
@@ -189,16 +190,16 @@ impl Lowering<'_> {
                 conditions,
                 columns,
             } = self.join_single_group(join, select)?;
-            conditions
-                .into_iter()
-                .for_each(|condition| join.add_filter(condition));
+            for condition in conditions {
+                join.add_filter(condition);
+            }
             return Ok(columns);
         }
         let Correlated { rows, links } = self.correlated(select, join)?;
         join.append(rows.join);
-        links
-            .iter()
-            .for_each(|link| join.add_filter(link.condition()));
+        for link in links.iter() {
+            join.add_filter(link.condition());
+        }
         Ok(rows.columns)
     }
 
@@ -208,7 +209,8 @@ impl Lowering<'_> {
             return self.correlated(select, outer);
         }
         // Such a subquery has a row for each value of its domain, also without matching rows.
-        let (mut join, outer_columns) = (Join::default(), select.outer_columns());
+        let mut join = Join::default();
+        let outer_columns = select.outer_columns();
         let links = self.join_domain(&mut join, &mut select, outer, &outer_columns)?;
         let links = links
             .into_iter()
@@ -228,11 +230,9 @@ impl Lowering<'_> {
     /// because an outer row without matching rows still has a result.
     fn join_single_group(&mut self, join: &mut Join, mut select: Select) -> PlanResult<SingleRow> {
         let calls = select.find(&|value| value.is(Operator::Aggregate));
-        let (relations, input, filter) = (
-            select.relations.clone(),
-            take(&mut select.input),
-            take(&mut select.filter),
-        );
+        let relations = select.relations.clone();
+        let input = take(&mut select.input);
+        let filter = take(&mut select.filter);
         let mut arguments = Select {
             relations,
             input,
@@ -242,10 +242,9 @@ impl Lowering<'_> {
         };
         let (mut inner, links) = self.filtered_input(&mut arguments, join)?;
         check_order(&inner, &mut arguments)?;
-        arguments
-            .columns
-            .iter_mut()
-            .try_for_each(|call| self.join_subqueries(&mut inner, call))?;
+        for call in arguments.columns.iter_mut() {
+            self.join_subqueries(&mut inner, call)?;
+        }
         let inner = Correlated {
             rows: Rows {
                 join: inner,
@@ -255,11 +254,9 @@ impl Lowering<'_> {
         };
         let values = self.join_aggregates(join, &inner, &arguments.columns)?;
         select.replace(&calls, &values);
-        select
-            .having
-            .iter_mut()
-            .chain(&mut select.columns)
-            .try_for_each(|value| self.join_subqueries(join, value))?;
+        for value in select.having.iter_mut().chain(&mut select.columns) {
+            self.join_subqueries(join, value)?;
+        }
         Ok(SingleRow {
             conditions: select.having,
             columns: select.columns,
@@ -357,7 +354,8 @@ impl Lowering<'_> {
         }
         let mut both = outer.clone();
         both.append(join.clone());
-        let (mut rest, mut links) = (select.clone(), Vec::new());
+        let mut rest = select.clone();
+        let mut links = Vec::new();
         for condition in take(&mut rest.filter) {
             match self.link(&condition, &both, outer_columns)? {
                 Some(link) => links.push(link),
@@ -391,7 +389,8 @@ impl Lowering<'_> {
             return Ok(None);
         };
         let is_link = |(inner, outer): &(&Expr, &Expr)| {
-            let (inner, outer) = (inner.columns(), outer.columns());
+            let inner = inner.columns();
+            let outer = outer.columns();
             !inner.is_empty()
                 && !outer.is_empty()
                 && inner.iter().all(|column| !outer_columns.contains(column))
@@ -406,7 +405,7 @@ impl Lowering<'_> {
         let is_exact =
             |index: usize| sum_type(&types[index]).is_some() && types[index] != "BOOLEAN";
         let is_injective =
-            types[0] == types[1] || is_exact(1) && (is_exact(0) || types[0] == "DOUBLE");
+            types[0] == types[1] || (is_exact(1) && (is_exact(0) || types[0] == "DOUBLE"));
         let inner = match is_injective {
             true => inner.clone(),
             false if is_exact(0) && types[1] == "DOUBLE" => inner.clone().cast(&types[1]),
@@ -462,7 +461,8 @@ fn join_step(join: &mut Join, step: Rows, links: &[Link]) {
     });
     let on: Vec<Expr> = on.chain(step.join.filter).collect();
     for mut source in step.join.sources {
-        (source.on, source.is_subquery) = (Some(on.clone()).filter(|on| !on.is_empty()), true);
+        source.on = Some(on.clone()).filter(|on| !on.is_empty());
+        source.is_subquery = true;
         join.sources.push(source);
     }
 }

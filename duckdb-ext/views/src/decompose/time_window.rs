@@ -80,10 +80,9 @@ pub fn split(
         aggregates: Vec::new(),
     };
     let mut calls = Vec::new();
-    values
-        .iter()
-        .chain(having)
-        .for_each(|value| value.find(&|value| value.is(Operator::Aggregate), &mut calls));
+    for value in values.iter().chain(having) {
+        value.find(&|value| value.is(Operator::Aggregate), &mut calls);
+    }
     let has_keys = keys
         .iter()
         .chain(&window)
@@ -130,9 +129,9 @@ fn partial_rows(
     aggregates: &[Expr],
 ) -> PlanResult<(Vec<Expr>, Rows)> {
     let mut times = Vec::new();
-    bounds
-        .iter()
-        .for_each(|(time, _)| time.find(&|_| true, &mut times));
+    for (time, _) in bounds.iter() {
+        time.find(&|_| true, &mut times);
+    }
     let day = |time| {
         Expr::call(
             Operator::Strict,
@@ -230,9 +229,9 @@ impl Partials<'_> {
         let call = AggregateCall::of(call)
             .filter(|call| !call.is_distinct && !call.value.is_some_and(Expr::reads_clock))?;
         let window = call.filter.filter(|filter| filter.reads_clock());
-        window
-            .into_iter()
-            .try_for_each(|window| self.add_keys(window))?;
+        for window in window {
+            self.add_keys(window)?;
+        }
         let mut combine = |outer: &str, inner: &str| {
             let partial = aggregate(inner, call.value, call.filter.filter(|_| window.is_none()));
             partial.find(&|_| true, &mut self.aggregates);

@@ -37,12 +37,10 @@ impl Backfill {
         plan: &StepPlan,
         table: &dyn Fn(&str) -> Option<MirrorTable>,
     ) -> Result<Backfill> {
-        let (
-            Connection {
-                session, target, ..
-            },
-            mut slices,
-        ) = (connection, Backfill::default());
+        let Connection {
+            session, target, ..
+        } = connection;
+        let mut slices = Backfill::default();
         for joined in &plan.joined {
             let first = joined.sources.first().and_then(|source| {
                 let table = table(&source.table)?;
@@ -117,7 +115,8 @@ impl Backfill {
     /// Restricts a plan to the next slice.
     pub fn next_plan(&self, plan: &StepPlan) -> StepPlan {
         self.narrowed(plan, &|part| {
-            let (column, upper) = (&part.column, part.up_to(self.done + 1));
+            let column = &part.column;
+            let upper = part.up_to(self.done + 1);
             match self.done.checked_sub(1).map(|last| part.bounds.get(last)) {
                 None => upper,
                 Some(None) => Sql::new("false"),
@@ -131,10 +130,8 @@ impl Backfill {
 
     fn narrowed(&self, plan: &StepPlan, condition: &dyn Fn(&KeyRanges) -> Sql) -> StepPlan {
         let narrowed = plan.joined.iter().enumerate().map(|(index, joined)| {
-            let (own, more) = (
-                joined.filter.clone().unwrap_or(Sql::new("true")),
-                self.ranges.get(index).map(condition),
-            );
+            let own = joined.filter.clone().unwrap_or(Sql::new("true"));
+            let more = self.ranges.get(index).map(condition);
             JoinedRows {
                 filter: Some(sql!("({own}) AND {}", more.unwrap_or(Sql::new("false")))),
                 ..joined.clone()

@@ -21,7 +21,7 @@ pub struct Bloat {
 impl Bloat {
     /// Returns true if over a third of the rows are dead. Call this outside a transaction.
     pub fn is_due(&mut self, session: &Session, table: impl FnOnce() -> Sql) -> Result<bool> {
-        if self.dead == 0 || self.live.is_some() && !self.is_excessive() {
+        if self.dead == 0 || (self.live.is_some() && !self.is_excessive()) {
             return Ok(false);
         }
         // Gaps in the rowids show the dead rows from before the mirror was attached.

@@ -43,12 +43,11 @@ const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in V
                        stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR, partition_by VARCHAR";
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {
-    session
-        .run(&sql!(
-            "CREATE TABLE IF NOT EXISTS {} ({COLUMNS})",
-            target.table(VIEWS_TABLE)
-        ))
-        .map(drop)
+    session.run(&sql!(
+        "CREATE TABLE IF NOT EXISTS {} ({COLUMNS})",
+        target.table(VIEWS_TABLE)
+    ))?;
+    Ok(())
 }
 
 /// Returns the stored views in dependency order.
@@ -106,9 +105,10 @@ pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
         .target()
         .columns(session, VIEWS_TABLE)
         .unwrap_or_default();
-    match columns.iter().any(|(name, _)| name == "partition_by") {
-        true => session.run(&sql!("DELETE FROM {table}"))?,
-        false => session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?,
+    if columns.iter().any(|(name, _)| name == "partition_by") {
+        session.run(&sql!("DELETE FROM {table}"))?
+    } else {
+        session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?
     };
     let rows = views.iter().enumerate().map(|(position, view)| {
         let text = |text: Option<&str>| text.map_or(Sql::new("NULL"), literal);

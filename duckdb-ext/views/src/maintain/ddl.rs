@@ -134,7 +134,7 @@ impl MaterializedViews {
                 // DuckDB's threads add the values of a large group in no fixed order.
                 let may_round = |step: &Step| {
                     step.plan.has_float_sums()
-                        || step.plan.class == Class::Whole && step.plan.keys().is_empty()
+                        || (step.plan.class == Class::Whole && step.plan.keys().is_empty())
                 };
                 let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
                 let floats = plan
@@ -171,10 +171,9 @@ impl MaterializedViews {
 
     /// Schedules the rebuild of a view.
     pub fn request_rebuild(&mut self, name: &str) {
-        self.list
-            .iter_mut()
-            .filter(|view| view.is_named(name))
-            .for_each(|view| view.state = ViewState::NeedsRebuild);
+        for view in self.list.iter_mut().filter(|view| view.is_named(name)) {
+            view.state = ViewState::NeedsRebuild;
+        }
     }
 
     /// Plans a view without creating it.
@@ -190,9 +189,10 @@ impl MaterializedViews {
         self.resolver
             .plan_request(&self.list, connection, tables, request)
             .map_err(|error| {
-                let hint = match error.is_final {
-                    true => "",
-                    false => ". With refresh := '1 minute' the view is recomputed at that interval",
+                let hint = if error.is_final {
+                    ""
+                } else {
+                    ". With refresh := '1 minute' the view is recomputed at that interval"
                 };
                 Error::input(format!(
                     "view {}: {}{hint}",
@@ -224,15 +224,14 @@ impl MaterializedViews {
             .position(|view| view.is_named(request.name));
         let mut view =
             known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
-        (view.sql, view.refresh, view.is_deferred) = (
-            request.sql.to_string(),
-            request.refresh,
-            request.is_deferred,
-        );
+        view.sql = request.sql.to_string();
+        view.refresh = request.refresh;
+        view.is_deferred = request.is_deferred;
         view.partition_by = request.partition_by.to_vec();
         // Only then can other views be affected.
         self.needs_replan |= known.is_some() || self.has_stopped();
-        (view.plan, view.state) = (Some(Arc::new(plan)), ViewState::NeedsRebuild);
+        view.plan = Some(Arc::new(plan));
+        view.state = ViewState::NeedsRebuild;
         self.insert(known.unwrap_or(self.list.len()), view);
         Ok(())
     }
@@ -240,11 +239,13 @@ impl MaterializedViews {
     /// Inserts a view at `index`, and moves the later views that it depends on before it. All other
     /// views stay after it, because a stopped one has no plan that says what it reads.
     fn insert(&mut self, index: usize, view: View) {
-        let (mut needed, mut others) = (vec![view], Vec::new());
+        let mut needed = vec![view];
+        let mut others = Vec::new();
         for later in self.list.split_off(index).into_iter().rev() {
-            match needed.iter().any(|reader| reader.reads(&later.name)) {
-                true => needed.push(later),
-                false => others.push(later),
+            if needed.iter().any(|reader| reader.reads(&later.name)) {
+                needed.push(later)
+            } else {
+                others.push(later)
             }
         }
         self.list.extend(others.into_iter().chain(needed).rev());
@@ -344,7 +345,8 @@ impl MaterializedViews {
         else {
             return self.list[index].create_steps(writer, None, OwnTable::New);
         };
-        let (connection, last) = (writer.connection(), view.steps.len() - 1);
+        let connection = writer.connection();
+        let last = view.steps.len() - 1;
         if !slices.has_begun() {
             let tables = with_histories(connection, tables);
             slices = Backfill::sample(connection, &plan, &|name| {
@@ -379,7 +381,8 @@ impl MaterializedViews {
             pending_delta(index, last)
         ))?;
         let step = &mut self.list[index].steps[last];
-        (step.backfill, step.has_changes) = (slices.advance(), true);
+        step.backfill = slices.advance();
+        step.has_changes = true;
         Ok(())
     }
 

@@ -31,16 +31,14 @@ impl MaterializedViews {
     /// Returns the steps that would maintain `sql`, in order.
     pub fn explain(&self, connection: &Connection, tables: &Tables, sql: &str) -> Vec<PlannedStep> {
         const NAME: &str = "NAME";
-        let (target, request) = (
-            &connection.target,
-            ViewRequest {
-                name: "",
-                sql,
-                refresh: None,
-                is_deferred: false,
-                partition_by: &[],
-            },
-        );
+        let target = &connection.target;
+        let request = ViewRequest {
+            name: "",
+            sql,
+            refresh: None,
+            is_deferred: false,
+            partition_by: &[],
+        };
         let plan = match self
             .resolver
             .plan_request(&self.list, connection, tables, &request)
@@ -83,14 +81,12 @@ impl MaterializedViews {
             None => name.to_string(),
         };
         let explained = steps.iter().enumerate().map(|(index, (name, step))| {
-            let (rows, changes) = (
-                Statements {
-                    target,
-                    name,
-                    plan: step,
-                },
-                pending_delta(0, index),
-            );
+            let rows = Statements {
+                target,
+                name,
+                plan: step,
+            };
+            let changes = pending_delta(0, index);
             let mut phases = vec![("made".to_string(), rows.creation())];
             if let Some(output) = plan
                 .output(NAME, target)

@@ -29,8 +29,8 @@ pub fn history_of(
         name,
         ..MirrorColumn::default()
     };
-    let (mut columns, mut key): (Vec<MirrorColumn>, _) =
-        (found.into_iter().map(column).collect(), Vec::new());
+    let mut columns: Vec<MirrorColumn> = found.into_iter().map(column).collect();
+    let mut key = Vec::new();
     for of_key in table.key_columns() {
         let position = columns
             .iter()

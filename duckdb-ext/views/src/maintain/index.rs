@@ -35,7 +35,8 @@ impl Index {
             && self.batches.is_multiple_of(CHECK_INTERVAL)
         {
             let table = plan.backing_table(step, target);
-            let (index, table) = (ident(&name(&table)), target.table(&table));
+            let index = ident(&name(&table));
+            let table = target.table(&table);
             let worthwhile = session.value(&sql!(
                 "SELECT 'yes' FROM {table} \
                  HAVING count(*) BETWEEN {MIN_GROUPS} AND {MAX_GROUPS_PER_KEY} * approx_count_distinct(k0)"

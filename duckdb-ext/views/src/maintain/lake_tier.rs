@@ -43,7 +43,8 @@ impl ViewDefinitions {
             }
         }
         lake.list.splice(..0, wanted);
-        (lake.resolver.renames, lake.needs_replan) = (Arc::new(self.renames.clone()), true);
+        lake.resolver.renames = Arc::new(self.renames.clone());
+        lake.needs_replan = true;
         if lake.list.is_empty() {
             lake.write(writer)
         } else {

@@ -60,10 +60,8 @@ impl MaterializedViews {
             let Some(known) = self.list.iter().find(|known| known.is_named(&view.name)) else {
                 continue;
             };
-            (view.freshness.next, view.computed_at) = (
-                view.freshness.next.min(known.freshness.next),
-                known.computed_at,
-            );
+            view.freshness.next = view.freshness.next.min(known.freshness.next);
+            view.computed_at = known.computed_at;
             if known.state == ViewState::NeedsRebuild {
                 view.state = ViewState::NeedsRebuild;
             }
@@ -105,7 +103,8 @@ impl MaterializedViews {
                         .into()
                     },
                 );
-                (query.sql, query.refresh) = (sql, Some(ALWAYS));
+                query.sql = sql;
+                query.refresh = Some(ALWAYS);
                 query
             });
         MaterializedViews {
@@ -154,9 +153,9 @@ impl MaterializedViews {
                 .stored_steps
                 .iter()
                 .flat_map(|step| [&step.name, &step.table]);
-            steps
-                .chain([&view.name, &view.backing_table])
-                .for_each(|name| tables.names().keep(name));
+            for name in steps.chain([&view.name, &view.backing_table]) {
+                tables.names().keep(name);
+            }
         }
     }
 
@@ -221,10 +220,13 @@ impl MaterializedViews {
     /// Schedules the rebuild of the views that read a table that was reloaded or altered.
     pub fn table_reloaded(&mut self, table: &str) {
         self.invalidate_readers(table);
-        self.list
+        for view in self
+            .list
             .iter_mut()
             .filter(|view| view.is_incremental_over(table))
-            .for_each(|view| view.state = ViewState::NeedsRebuild);
+        {
+            view.state = ViewState::NeedsRebuild;
+        }
     }
 
     /// Schedules the rebuild of all views, including stopped ones.
@@ -255,7 +257,7 @@ impl MaterializedViews {
     pub fn add_rename(&mut self, from: &str, to: &str) -> bool {
         let mentions = |view: &View| {
             view.reads(from)
-                || view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase())
+                || (view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase()))
         };
         let is_read = self.list.iter().any(mentions);
         Arc::make_mut(&mut self.resolver.renames).add(from, to, is_read)
@@ -374,7 +376,8 @@ impl MaterializedViews {
         {
             if view.restart.take_due() {
                 // The views that read a stopped one need plans again.
-                (self.needs_replan, view.state) = (true, ViewState::NeedsRebuild);
+                self.needs_replan = true;
+                view.state = ViewState::NeedsRebuild;
             }
         }
     }

@@ -143,10 +143,8 @@ impl MaterializedViews {
 
     /// Returns what the readers of a step need to know of its change.
     fn demand(&self, id @ (view, step): StepId) -> Demand {
-        let (name, later) = (
-            &self.list[view].steps[step].name,
-            &self.list[view].steps[step + 1..],
-        );
+        let name = &self.list[view].steps[step].name;
+        let later = &self.list[view].steps[step + 1..];
         match self.is_read(id) {
             false => Demand::Nothing,
             true if later.is_empty()
@@ -171,7 +169,8 @@ impl MaterializedViews {
         } = connection;
         let mut remaining = Vec::new();
         for id @ (view, step) in self.dependents(&table.name) {
-            let (name, is_read) = (self.list[view].name.clone(), self.is_read(id));
+            let name = self.list[view].name.clone();
+            let is_read = self.is_read(id);
             let step = &mut self.list[view].steps[step];
             if !is_affected(&step.plan, table, changes) {
                 continue;
@@ -203,9 +202,10 @@ impl MaterializedViews {
             step.bloat.dead += rows.dead_rows.get();
             step.incremental_updates += u64::from(is_added);
             self.running = None;
-            match is_added {
-                true => self.invalidate_readers(&name),
-                false => remaining.push(id),
+            if is_added {
+                self.invalidate_readers(&name)
+            } else {
+                remaining.push(id)
             }
         }
         Ok(remaining)
@@ -259,9 +259,9 @@ impl MaterializedViews {
                 };
                 let statements =
                     rows.propagate(&changed, &pending_delta(view, index), !step.has_changes);
-                statements
-                    .iter()
-                    .try_for_each(|statement| session.run(statement).map(drop))?;
+                for statement in statements.iter() {
+                    session.run(statement).map(drop)?;
+                }
             }
             step.has_changes = true;
             step.has_removed |= max_removed > 0 || step.plan.is_optional(&table.name);
@@ -277,7 +277,8 @@ impl MaterializedViews {
                 continue;
             }
             let _announced = writer.connection().session.announce(&self.list[view].name);
-            let (is_read, demand) = (self.is_read((view, index)), self.demand((view, index)));
+            let is_read = self.is_read((view, index));
+            let demand = self.demand((view, index));
             let View {
                 name,
                 plan: Some(plan),
@@ -318,7 +319,7 @@ fn is_update((_, net): &(Vec<Value>, Net)) -> bool {
 /// Returns false if the changes are known to be updates of columns that the step does not read.
 fn is_affected(plan: &StepPlan, table: &MirrorTable, changes: &NetTable) -> bool {
     let is_same = |index: &usize| {
-        changes.unchanged.contains(index) || table.key_is_rowid && table.in_key(*index)
+        changes.unchanged.contains(index) || (table.key_is_rowid && table.in_key(*index))
     };
     let mut updated = (0..table.columns.len()).filter(|index| !is_same(index));
     plan.reads(&table.name)
@@ -358,9 +359,8 @@ fn project_delta(
             return Ok(false);
         }
     }
-    session
-        .run(&plan.complete_delta(&target.table(name), affected.as_ref()))
-        .map(|_| true)
+    session.run(&plan.complete_delta(&target.table(name), affected.as_ref()))?;
+    Ok(true)
 }
 
 /// Appends the current rows with the given keys to `DELTA`.

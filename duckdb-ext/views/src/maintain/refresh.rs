@@ -79,8 +79,8 @@ impl Refreshes {
             let view = &mut views.list[index];
             match Refresh::start(view, connection, version) {
                 Ok(refresh) => {
-                    (view.freshness.is_stale, view.freshness.running_since) =
-                        (false, Some(refresh.started));
+                    view.freshness.is_stale = false;
+                    view.freshness.running_since = Some(refresh.started);
                     self.0.push(refresh);
                 }
                 Err(error) => {
@@ -207,10 +207,8 @@ impl Refresh {
             "{DATABASE}.main.result_{}",
             COUNT.fetch_add(1, Ordering::Relaxed)
         );
-        let (create, cleanup) = (
-            sql!("CREATE TABLE {result} AS {query}"),
-            sql!("DROP TABLE IF EXISTS {result}"),
-        );
+        let create = sql!("CREATE TABLE {result} AS {query}");
+        let cleanup = sql!("DROP TABLE IF EXISTS {result}");
         let statement = BackgroundStatement::start(
             session,
             check.into_iter().chain([create]).collect(),
@@ -269,7 +267,8 @@ impl Refresh {
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
         view.computed_at = Some(self.started);
         if let Some(step) = view.steps.first_mut().filter(|_| self.is_delta) {
-            (step.has_changes, step.has_removed) = (true, true);
+            step.has_changes = true;
+            step.has_removed = true;
             let stage = sql!(
                 "CREATE OR REPLACE TEMP TABLE {} AS FROM {}",
                 pending_delta(index, 0),

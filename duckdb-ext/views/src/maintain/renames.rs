@@ -31,10 +31,13 @@ impl Renames {
     /// table.
     pub fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
         let before = self.clone();
-        self.0
+        for current in self
+            .0
             .values_mut()
             .filter(|current| current.eq_ignore_ascii_case(from))
-            .for_each(|current| *current = to.into());
+        {
+            *current = to.into();
+        }
         self.0
             .extend(is_read.then(|| (from.to_ascii_lowercase(), to.into())));
         self.0

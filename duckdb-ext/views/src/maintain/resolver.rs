@@ -71,7 +71,8 @@ impl Resolver {
             .filter(|view| view.reads_clock())
             .map(|view| view.name.as_str())
             .collect();
-        let (executor, functions) = (session, &self.functions);
+        let executor = session;
+        let functions = &self.functions;
         let planner = Planner {
             executor,
             parser: &Parser::new(executor)?,
@@ -184,11 +185,11 @@ impl Resolver {
         // A view must not read the views that depend on it. That rules out cycles.
         let (mut dependents, mut others): (Vec<&View>, Vec<&View>) = Default::default();
         for view in views.iter().filter(|view| !view.is_shadow_or_old()) {
-            match view.is_named(request.name)
-                || dependents.iter().any(|input| view.reads(&input.name))
+            if view.is_named(request.name) || dependents.iter().any(|input| view.reads(&input.name))
             {
-                true => dependents.push(view),
-                false => others.push(view),
+                dependents.push(view)
+            } else {
+                others.push(view)
             }
         }
         self.plan_of(

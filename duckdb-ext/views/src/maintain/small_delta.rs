@@ -115,8 +115,8 @@ impl ViewTable<'_> {
             key.as_ref().map(|key| value_literal(key, data_type))
         };
         let keys: Vec<Option<Sql>> = keys.iter().zip(&aggregation.keys).map(value).collect();
-        let (backing_table, is_group) =
-            (self.statements.backing_table(), is_group(&keys, has_index));
+        let backing_table = self.statements.backing_table();
+        let is_group = is_group(&keys, has_index);
 
         let changing = state
             .iter()
@@ -138,7 +138,8 @@ impl ViewTable<'_> {
             let zeroes = added
                 .iter()
                 .map(|(state, _)| sql!("CAST(0 AS {}) AS {}", state.data_type, state.name));
-            let (values, zeroes) = (values.iter().joined(", "), zeroes.joined(", "));
+            let values = values.iter().joined(", ");
+            let zeroes = zeroes.joined(", ");
             self.session.run(&sql!(
                 "INSERT INTO {backing_table} SELECT {values} FROM (SELECT {zeroes}) AS v"
             ))?;
@@ -167,9 +168,9 @@ fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Term
             .entry(keys)
             .or_insert_with(|| vec![Terms::new(); values.len()]);
         for (terms, value) in columns.iter_mut().zip(values) {
-            value
-                .iter()
-                .for_each(|value| *terms.entry(value).or_default() += weight);
+            for value in value.iter() {
+                *terms.entry(value).or_default() += weight;
+            }
         }
     }
     groups

@@ -43,7 +43,8 @@ pub struct Step {
 
 impl Step {
     pub fn new(name: &str, plan: &Arc<StepPlan>) -> Step {
-        let (name, plan) = (name.to_string(), plan.clone());
+        let name = name.to_string();
+        let plan = plan.clone();
         Step {
             name,
             plan,
@@ -136,16 +137,17 @@ impl Step {
         table.most_rows_differ.set(skips_comparison);
         let has_partitions = matches!(plan.shape, Shape::Groups { .. }) && self.backfill.is_none();
         let is_replaced = can_replace
-            && (self.is_stale || has_partitions && is_worth_replacing(&table, changes)?);
+            && (self.is_stale || (has_partitions && is_worth_replacing(&table, changes)?));
         let changed = if is_replaced {
             let rows = table.statements.all_rows();
             self.replace_table(writer, &rows)?;
             self.bloat = Bloat::default();
             true
         } else {
-            let changed = match self.is_stale {
-                true => table.rewrite(&table.statements.all_rows(), None)?,
-                false => table.update(changes, self.has_removed, self.index.exists)?,
+            let changed = if self.is_stale {
+                table.rewrite(&table.statements.all_rows(), None)?
+            } else {
+                table.update(changes, self.has_removed, self.index.exists)?
             };
             if table.most_rows_differ.get() && !skips_comparison && self.backfill.is_none() {
                 self.comparisons_to_skip = SKIPPED_COMPARISONS;
@@ -153,11 +155,14 @@ impl Step {
             self.bloat.dead += table.dead_rows.get();
             changed
         };
-        match is_replaced || self.is_stale || plan.class == Class::Whole {
-            true => self.recomputations += 1,
-            false => self.incremental_updates += 1,
+        if is_replaced || self.is_stale || plan.class == Class::Whole {
+            self.recomputations += 1
+        } else {
+            self.incremental_updates += 1
         }
-        (self.has_changes, self.has_removed, self.is_stale) = (false, false, false);
+        self.has_changes = false;
+        self.has_removed = false;
+        self.is_stale = false;
         Ok(changed)
     }
 
@@ -189,25 +194,23 @@ impl Step {
         let Connection {
             session, target, ..
         } = writer.connection();
-        let (new, name) = (
-            target.table(REPLACEMENT),
-            self.plan.backing_table(&self.name, target),
-        );
+        let new = target.table(REPLACEMENT);
+        let name = self.plan.backing_table(&self.name, target);
         let statements = Statements {
             target,
             name: &self.name,
             plan: &self.plan,
         }
         .create_table(&new, rows);
-        statements
-            .iter()
-            .try_for_each(|statement| session.run(statement).map(drop))?;
+        for statement in statements.iter() {
+            session.run(statement).map(drop)?;
+        }
         writer.drop_table(&name, true)?;
         writer
             .connection()
             .session
-            .run(&sql!("ALTER TABLE {new} RENAME TO {}", ident(&name)))
-            .map(drop)
+            .run(&sql!("ALTER TABLE {new} RENAME TO {}", ident(&name)))?;
+        Ok(())
     }
 }
 

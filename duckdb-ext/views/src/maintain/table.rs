@@ -53,7 +53,8 @@ impl<'v> ViewTable<'v> {
 
     /// Applies the delta in `changes`. `has_removed` is true if it may remove rows.
     pub fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
-        let (session, statements) = (self.session, &self.statements);
+        let session = self.session;
+        let statements = &self.statements;
         if let Some(top) = statements.top() {
             let Some(is_removed) = session.value(&top.effect(changes))? else {
                 return Ok(false);
@@ -87,7 +88,8 @@ impl<'v> ViewTable<'v> {
     /// Makes the query `rows` the content of `groups`, or of the whole table. It writes only the
     /// rows that differ, unless most of them do.
     pub fn rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Result<bool> {
-        let (session, statements) = (self.session, &self.statements);
+        let session = self.session;
+        let statements = &self.statements;
         let replace = |rows: &Sql| {
             let all = || statements.target.table(statements.name);
             let output = groups.map_or_else(all, |groups| {
@@ -98,10 +100,9 @@ impl<'v> ViewTable<'v> {
         if self.most_rows_differ.get() {
             return replace(rows).map(|()| true);
         }
-        statements
-            .difference(rows, groups)
-            .iter()
-            .try_for_each(|sql| session.run(sql).map(drop))?;
+        for sql in statements.difference(rows, groups).iter() {
+            session.run(sql).map(drop)?;
+        }
         let computed = count(session, COMPUTED)?;
         let [different, removed_copies] = numbers(
             session,
@@ -118,9 +119,9 @@ impl<'v> ViewTable<'v> {
             self.write_net((removed_copies > 0).then(|| statements.delete_by_rowid()))?;
         }
         if computed.max(different) > MAX_KEPT_ROWS {
-            [COMPUTED, NET]
-                .iter()
-                .try_for_each(|table| session.run(&sql!("DROP TABLE {table}")).map(drop))?;
+            for table in [COMPUTED, NET].iter() {
+                session.run(&sql!("DROP TABLE {table}")).map(drop)?;
+            }
         }
         Ok(different > 0)
     }
@@ -139,17 +140,17 @@ impl<'v> ViewTable<'v> {
             "DELETE FROM {}",
             self.statements.stored_groups(groups)
         ))?;
-        self.session
-            .run(&sql!(
-                "INSERT INTO {} {rows}",
-                self.statements.backing_table()
-            ))
-            .map(drop)
+        self.session.run(&sql!(
+            "INSERT INTO {} {rows}",
+            self.statements.backing_table()
+        ))?;
+        Ok(())
     }
 
     /// Deletes and inserts the stored rows in `NET`.
     fn apply_net(&self) -> Result<bool> {
-        let (statements, columns) = (&self.statements, &self.statements.plan.columns);
+        let statements = &self.statements;
+        let columns = &self.statements.plan.columns;
         let (positions, types): (Vec<usize>, Vec<Sql>) = match &statements.plan.shape {
             Shape::Aggregation(aggregation) => {
                 (aggregation.positions.clone(), aggregation.keys.clone())
@@ -170,17 +171,18 @@ impl<'v> ViewTable<'v> {
                     .then(|| statements.delete_rows(&affected)),
             )
         };
-        match self.needs_capture() {
-            true => self.capturing(&statements.affected_rows(&affected, &positions), write)?,
-            false => write()?,
+        if self.needs_capture() {
+            self.capturing(&statements.affected_rows(&affected, &positions), write)?
+        } else {
+            write()?
         }
         Ok(true)
     }
 
     fn write_net(&self, deletion: Option<Sql>) -> Result<()> {
-        deletion
-            .iter()
-            .try_for_each(|statement| self.delete(statement))?;
+        for statement in deletion.iter() {
+            self.delete(statement)?;
+        }
         self.session.run(&self.statements.insert_rows(NET))?;
         if self.demand != Demand::Nothing && !self.needs_capture() {
             self.session.run(&self.statements.net_delta())?;
@@ -191,7 +193,7 @@ impl<'v> ViewTable<'v> {
     /// Returns true if the readers need a delta that cannot be derived from `NET`.
     fn needs_capture(&self) -> bool {
         let has_state = matches!(self.statements.plan.shape, Shape::Aggregation(_));
-        self.demand == Demand::Keys || self.demand == Demand::Difference && has_state
+        self.demand == Demand::Keys || (self.demand == Demand::Difference && has_state)
     }
 
     /// Adds the delta to the state of each group.
@@ -202,14 +204,16 @@ impl<'v> ViewTable<'v> {
         has_removed: bool,
         has_index: bool,
     ) -> Result<bool> {
-        let (session, statements, target) =
-            (self.session, &self.statements, self.statements.target);
+        let session = self.session;
+        let statements = &self.statements;
+        let target = self.statements.target;
         // A row that the batch both added and removed must not become a minimum or maximum.
-        let changes = match has_removed && aggregation.has_extremes() {
-            true => session
+        let changes = if has_removed && aggregation.has_extremes() {
+            session
                 .run(&statements.net(changes))
-                .map(|_| NET_EXPANDED)?,
-            false => changes,
+                .map(|_| NET_EXPANDED)?
+        } else {
+            changes
         };
         let Some(affected) = self.affected(changes, statements.key_types())? else {
             return Ok(false);
@@ -269,11 +273,11 @@ impl<'v> ViewTable<'v> {
 
     fn affected(&self, changes: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
         let affected = AffectedKeys::find_changed(self.session, changes, types)?;
-        Ok(match self.statements.target.lake {
-            true => affected.map(|affected| {
-                affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys))
-            }),
-            false => affected,
+        Ok(if self.statements.target.lake {
+            affected
+                .map(|affected| affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys)))
+        } else {
+            affected
         })
     }
 
@@ -284,7 +288,8 @@ impl<'v> ViewTable<'v> {
         }
         self.session.run(&append_delta(output, -1, true))?;
         change()?;
-        self.session.run(&append_delta(output, 1, false)).map(drop)
+        self.session.run(&append_delta(output, 1, false))?;
+        Ok(())
     }
 }
 

@@ -250,9 +250,10 @@ impl View {
     pub fn set_plan(&mut self, plan: ViewPlan, target: &Target) {
         let is_same = self.plan.as_deref().is_none_or(|before| *before == plan)
             && (self.is_awaiting_rows()
-                || self.backing_table == plan.backing_table(&self.name, target)
+                || (self.backing_table == plan.backing_table(&self.name, target)
                     && self.stored_steps == stored_steps(&plan, target)
-                    && self.freshness.version.is_some() == (plan.definition.class == Class::Whole));
+                    && self.freshness.version.is_some()
+                        == (plan.definition.class == Class::Whole)));
         match self.state {
             // A view that has just failed would fail again.
             ViewState::Failed(_) => {}
@@ -319,8 +320,8 @@ impl View {
     pub fn rebuild(&mut self, writer: &mut dyn RowWriter, version: Version) -> Result<()> {
         if self.is_deferred {
             self.steps.clear();
-            (self.state, self.freshness) =
-                (ViewState::Live, Freshness::new(None, true, Duration::ZERO));
+            self.state = ViewState::Live;
+            self.freshness = Freshness::new(None, true, Duration::ZERO);
             return Ok(());
         }
         self.computed_at = Some(Instant::now());
@@ -342,12 +343,11 @@ impl View {
             return Ok(());
         };
         let target = &writer.connection().target;
-        (self.backing_table, self.stored_steps) = (
-            plan.backing_table(&self.name, target),
-            stored_steps(plan, target),
-        );
+        self.backing_table = plan.backing_table(&self.name, target);
+        self.stored_steps = stored_steps(plan, target);
         self.create_steps(writer, rows, own_table)?;
-        (self.state, self.restart) = (ViewState::Live, Backoff::default());
+        self.state = ViewState::Live;
+        self.restart = Backoff::default();
         Ok(())
     }
 
@@ -417,7 +417,8 @@ impl View {
         let Connection {
             session, target, ..
         } = writer.connection();
-        let (backing_table, stores_rows) = (plan.backing_table(name, target), self.stores_rows());
+        let backing_table = plan.backing_table(name, target);
+        let stores_rows = self.stores_rows();
         if let Some(step) = self
             .steps
             .last_mut()
@@ -438,32 +439,32 @@ impl View {
             session.run(&sql!("DROP VIEW {}", target.table(&self.name)))?;
             session.run(&sql!("CREATE VIEW {} AS {output}", target.table(name)))?;
         }
-        (self.name, self.backing_table) = (name.to_string(), backing_table);
+        self.name = name.to_string();
+        self.backing_table = backing_table;
         Ok(())
     }
 
     /// Returns the names of all tables that store the view's rows or those of its steps.
     pub fn tables(&self) -> Vec<String> {
-        match self.stored_steps.is_empty() {
-            true => Vec::from_iter(
+        if self.stored_steps.is_empty() {
+            Vec::from_iter(
                 (self.stores_rows() && !self.backing_table.is_empty())
                     .then(|| self.backing_table.clone()),
-            ),
-            false => {
-                let created = if self.steps.is_empty() {
-                    usize::MAX
-                } else {
-                    self.steps.len()
-                };
-                let own = Some(&self.backing_table).filter(|table| **table == self.name);
-                self.stored_steps
-                    .iter()
-                    .map(|step| &step.table)
-                    .chain(own)
-                    .take(created)
-                    .cloned()
-                    .collect()
-            }
+            )
+        } else {
+            let created = if self.steps.is_empty() {
+                usize::MAX
+            } else {
+                self.steps.len()
+            };
+            let own = Some(&self.backing_table).filter(|table| **table == self.name);
+            self.stored_steps
+                .iter()
+                .map(|step| &step.table)
+                .chain(own)
+                .take(created)
+                .cloned()
+                .collect()
         }
     }
 

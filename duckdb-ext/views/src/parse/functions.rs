@@ -180,7 +180,8 @@ pub fn lateral_columns(node: &Json) -> Option<Vec<String>> {
     const JSON_COLUMNS: [&str; 8] = [
         "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
     ];
-    let (call, aliases) = (&node["function"], items(node, "column_name_alias"));
+    let call = &node["function"];
+    let aliases = items(node, "column_name_alias");
     let others = match (
         text(call, "function_name"),
         arguments(call).len(),

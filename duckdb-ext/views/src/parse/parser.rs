@@ -31,7 +31,8 @@ impl<'s> Parser<'s> {
     pub fn read(&self, sql: &str) -> PlanResult<Json> {
         let mut statement = self.parse(sql)?;
         self.replace_cross_joins(&mut statement, false)?;
-        self.cast_numbers(&mut statement).map(|()| statement)
+        self.cast_numbers(&mut statement)?;
+        Ok(statement)
     }
 
     /// Rewrites a CROSS JOIN within another kind of join as `JOIN ... ON true`. DuckDB 1.5 prints
@@ -83,10 +84,8 @@ impl<'s> Parser<'s> {
             "DOUBLE" => Some(format!("CAST('{}' AS DOUBLE)", tree["value"]["value"])),
             "DECIMAL" => {
                 let printed = self.expression(tree)?;
-                let (width, scale) = (
-                    &data_type["type_info"]["width"],
-                    &data_type["type_info"]["scale"],
-                );
+                let width = &data_type["type_info"]["width"];
+                let scale = &data_type["type_info"]["scale"];
                 let is_another = first(printed.to_string())?["value"]["type"] != *data_type;
                 is_another.then(|| format!("CAST('{printed}' AS DECIMAL({width}, {scale}))"))
             }

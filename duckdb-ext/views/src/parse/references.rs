@@ -51,7 +51,8 @@ pub fn replace(sql: &str, mut sources: Vec<(Reference, Sql)>) -> Result<Sql> {
     sources.sort_by_key(|(reference, _)| reference.offset);
     // The parser repeats the operand of a CASE for each WHEN.
     sources.dedup_by_key(|(reference, _)| reference.offset);
-    let (mut replaced, mut end) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut end = 0;
     for (reference, source) in &sources {
         let parts = [&reference.catalog, &reference.schema]
             .iter()
@@ -120,20 +121,17 @@ impl Finder {
                 .extend(local["key"].as_str().map(str::to_ascii_lowercase));
         }
         self.found.extend(self.reference(tree));
-        fields
-            .iter()
-            .filter(|(name, _)| *name != "cte_map")
-            .for_each(|(_, field)| self.walk(field));
+        for (_, field) in fields.iter().filter(|(name, _)| *name != "cte_map") {
+            self.walk(field);
+        }
         self.local.truncate(in_scope);
     }
 
     fn reference(&self, node: &Json) -> Option<Reference> {
         let text = |name: &str| text(node, name).to_string();
-        let (catalog, schema, table) = (
-            text("catalog_name"),
-            text("schema_name"),
-            text("table_name"),
-        );
+        let catalog = text("catalog_name");
+        let schema = text("schema_name");
+        let table = text("table_name");
         let is_local = schema.is_empty() && self.local.contains(&table.to_ascii_lowercase());
         if text("type") != "BASE_TABLE" || is_local {
             return None;

@@ -109,10 +109,8 @@ impl<'f> Scope<'f> {
                 .reduce(|all, part| all.into_iter().filter(|pair| part.contains(pair)).collect())
                 .unwrap_or_default(),
             "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {
-                let (left, right) = (
-                    self.sources_of(&condition["left"]),
-                    self.sources_of(&condition["right"]),
-                );
+                let left = self.sources_of(&condition["left"]);
+                let right = self.sources_of(&condition["right"]);
                 left.iter()
                     .flat_map(|a| right.iter().map(move |b| (*a.min(b), *a.max(b))))
                     .collect()

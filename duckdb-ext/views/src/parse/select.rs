@@ -76,10 +76,11 @@ pub fn read(
         }
     }
     let clause = |name: &str| node.get(name).filter(|tree| !tree.is_null()).cloned();
-    let (mut filter, mut having) = (clause("where_clause"), clause("having"));
-    filter
-        .iter_mut()
-        .try_for_each(|tree| reader.scope.check(tree))?;
+    let mut filter = clause("where_clause");
+    let mut having = clause("having");
+    for tree in filter.iter_mut() {
+        reader.scope.check(tree)?;
+    }
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
         let keys = keys
@@ -111,10 +112,9 @@ pub fn read(
             .iter()
             .any(|table| table.size != Size::OneRow);
     if !is_cross_join && reader.scope.sources.len() > 2 {
-        filter
-            .iter_mut()
-            .chain([&mut from])
-            .try_for_each(|tree| reader.hide_inequalities(parser, tree))?;
+        for tree in filter.iter_mut().chain([&mut from]) {
+            reader.hide_inequalities(parser, tree)?;
+        }
     }
     let (filter, filter_tree) = (
         filter
@@ -187,7 +187,7 @@ impl Reader<'_> {
             "JOIN" => {
                 let plain = matches!(text(node, "ref_type"), "REGULAR" | "CROSS");
                 let left_join = text(node, "join_type") == "LEFT";
-                if !plain || !left_join && text(node, "join_type") != "INNER" {
+                if !plain || (!left_join && text(node, "join_type") != "INNER") {
                     return Err(PlanError::needs_steps());
                 }
                 let first = self.scope.sources.len();
@@ -291,9 +291,9 @@ impl Reader<'_> {
                 } else {
                     &["left"]
                 };
-                parts
-                    .iter()
-                    .try_for_each(|part| self.hide_inequalities(parser, &mut tree[*part]))?;
+                for part in parts.iter() {
+                    self.hide_inequalities(parser, &mut tree[*part])?;
+                }
             }
             "CONJUNCTION_AND" => {
                 for part in tree["children"].as_array_mut().into_iter().flatten() {
@@ -326,7 +326,8 @@ impl Reader<'_> {
             comparison @ ("COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM")
                 if !has_collation(condition) =>
             {
-                let (left, right) = (&condition["left"], &condition["right"]);
+                let left = &condition["left"];
+                let right = &condition["right"];
                 for (outer, inner) in [(left, right), (right, left)] {
                     if let (Some(source), Some(joined)) =
                         (self.scope.only_source(outer), self.scope.only_source(inner))
@@ -403,7 +404,8 @@ impl Reader<'_> {
 
 /// The number of a `GROUP BY 1`.
 pub fn ordinal(expression: &Json) -> Option<usize> {
-    let (value, literal) = (&expression["value"], &expression["literal"]);
+    let value = &expression["value"];
+    let literal = &expression["literal"];
     match text(expression, "class") {
         "CONSTANT" if value["type"]["id"] == "INTEGER" => {
             usize::try_from(value["value"].as_u64()?).ok()

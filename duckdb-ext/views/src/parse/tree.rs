@@ -80,7 +80,8 @@ fn rewrite_method_call(call: &mut Json) {
     }
     let mut value = column(&names);
     value["query_location"] = call["query_location"].clone();
-    (call["catalog"], call["schema"]) = (Json::from(""), Json::from(""));
+    call["catalog"] = Json::from("");
+    call["schema"] = Json::from("");
     if let Some(Json::Array(children)) = call.get_mut("children") {
         children.insert(0, value);
     } else if let Some(Json::Array(arguments)) = call.get_mut("arguments") {
@@ -174,7 +175,8 @@ pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
     if text(node, "alias").is_empty() {
         node["alias"] = Json::from(name);
     }
-    (node["catalog_name"], node["schema_name"]) = (Json::from(""), Json::from(""));
+    node["catalog_name"] = Json::from("");
+    node["schema_name"] = Json::from("");
     node["table_name"] = Json::from(to.as_str());
     if let Some(qualified) = node.get_mut("qualified_name") {
         *qualified = json!({"path": [to]});

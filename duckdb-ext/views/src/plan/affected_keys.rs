@@ -150,7 +150,9 @@ impl AffectedKeys {
 
     /// Restricts conditions to the first column, so that DuckDB can use its index.
     pub fn by_first_column(mut self) -> AffectedKeys {
-        self.lists.iter_mut().for_each(|lists| lists.truncate(1));
+        for lists in self.lists.iter_mut() {
+            lists.truncate(1);
+        }
         self
     }
 
@@ -228,7 +230,8 @@ fn numbers(values: &[Sql]) -> Option<Vec<i64>> {
 /// Returns a BETWEEN predicate if the values are densely spaced integers.
 fn range(values: &[Sql]) -> Option<Sql> {
     let numbers = numbers(values)?;
-    let (min, max) = (*numbers.iter().min()?, *numbers.iter().max()?);
+    let min = *numbers.iter().min()?;
+    let max = *numbers.iter().max()?;
     let are_close = min.abs_diff(max) < (numbers.len() as u64 - 1) * MAX_AVERAGE_GAP;
     are_close.then(|| sql!("BETWEEN {min} AND {max}"))
 }

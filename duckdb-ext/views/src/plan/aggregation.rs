@@ -160,13 +160,11 @@ impl Aggregation {
             let value = part.value();
             if part.kind == AggregateKind::Count
                 || part.is_summed()
-                || part.kind == AggregateKind::Rows && part.filter.is_some()
+                || (part.kind == AggregateKind::Rows && part.filter.is_some())
             {
                 let counts = sql!("({value}) IS NOT NULL");
-                let (term, total) = (
-                    sql!("CASE WHEN {counts} THEN 1 END"),
-                    sql!("sum(w) FILTER (WHERE {counts})"),
-                );
+                let term = sql!("CASE WHEN {counts} THEN 1 END");
+                let total = sql!("sum(w) FILTER (WHERE {counts})");
                 state.push(added(sql!("c{index}"), term, total, &Sql::new("BIGINT")));
             }
             if let Some(data_type) = sum_type(&part.data_type).filter(|_| part.is_summed()) {
@@ -390,10 +388,12 @@ impl Aggregation {
     /// Returns a query for the keys of the groups from which the delta removes an outlier, or a
     /// minimum or maximum without replacing it. Returns `None` if there is no such aggregate.
     pub fn lost_extremes(&self, backing_table: &Sql, changes: &Sql) -> Option<Sql> {
-        let (mut columns, mut lost) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut lost = Vec::new();
         for (index, part) in self.parts.iter().enumerate() {
             if part.is_extreme() {
-                let ((aggregate, _, beyond), value) = (part.extreme(), part.value());
+                let (aggregate, _, beyond) = part.extreme();
+                let value = part.value();
                 columns.push(sql!(
                     "{aggregate}({value}) FILTER (WHERE w > 0) AS m{index}"
                 ));

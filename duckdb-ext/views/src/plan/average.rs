@@ -69,9 +69,9 @@ fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static s
 
 /// DuckDB converts the two halves of 64 bits one by one, and rounds after each step.
 fn of_hugeint<F: Float>(number: i128) -> F {
-    let (upper, lower, of) = (number >> 64, i128::from(number as u64), |number| {
-        F::from_i128(number).value
-    });
+    let upper = number >> 64;
+    let lower = i128::from(number as u64);
+    let of = |number| F::from_i128(number).value;
     let max = i128::from(u64::MAX);
     match upper {
         -1 => (-of(max - lower) - of(1)).value,

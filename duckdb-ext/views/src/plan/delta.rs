@@ -96,9 +96,10 @@ impl TableDelta<'_> {
     /// Returns source `index` of the join while the delta is applied at `position`. Later
     /// occurrences of the changed table still have their old rows.
     fn table_at(&self, joined: &JoinedRows, position: usize, index: usize) -> Sql {
-        match joined.sources[index].table == self.table.name && index > position {
-            true => self.before(),
-            false => self.target.table(&joined.sources[index].table),
+        if joined.sources[index].table == self.table.name && index > position {
+            self.before()
+        } else {
+            self.target.table(&joined.sources[index].table)
         }
     }
 
@@ -174,14 +175,16 @@ impl TableDelta<'_> {
     /// Returns the statement that fills `NEIGHBORS`. Unchanged rows have weight 0. They only decide
     /// whether an outer row has a match, so one stands for all that match the same rows.
     fn collect_neighbors(&self, joined: &JoinedRows, outer_join: &OuterJoin, alias: &Sql) -> Sql {
-        let (table, qualified) = (&self.table.name, |name: &Sql| sql!("{alias}.{name}"));
+        let table = &self.table.name;
+        let qualified = |name: &Sql| sql!("{alias}.{name}");
         let read = self.columns_where(|name| joined.reads_column(table, name));
         let compared = self
             .columns_where(|name| joined.matches_by(table, name))
             .iter()
             .map(qualified)
             .joined(", ");
-        let (columns, own) = (read.iter().joined(", "), read.iter().map(qualified));
+        let columns = read.iter().joined(", ");
+        let own = read.iter().map(qualified);
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT DISTINCT ON ({compared}) {}, 0 AS {WEIGHT} \
              FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
@@ -231,9 +234,10 @@ pub fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
 }
 
 fn append(table: &Sql, query: &Sql, is_new: bool) -> Sql {
-    match is_new {
-        true => sql!("CREATE OR REPLACE TEMP TABLE {table} AS {query}"),
-        false => sql!("INSERT INTO {table} {query}"),
+    if is_new {
+        sql!("CREATE OR REPLACE TEMP TABLE {table} AS {query}")
+    } else {
+        sql!("INSERT INTO {table} {query}")
     }
 }
 

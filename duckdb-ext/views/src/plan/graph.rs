@@ -40,9 +40,12 @@ impl Graph {
         let Some(last) = self.on_read.last() else {
             return Some(ident(&self.steps.last()?.name));
         };
-        let table = |name: &str| match self.on_read.iter().any(|step| step.name == name) {
-            true => ident(name),
-            false => target.table_in_view(name),
+        let table = |name: &str| {
+            if self.on_read.iter().any(|step| step.name == name) {
+                ident(name)
+            } else {
+                target.table_in_view(name)
+            }
         };
         let queries = self.on_read.iter().map(|HiddenStep { name, plan, .. }| {
             sql!(

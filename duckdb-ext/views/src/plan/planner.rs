@@ -64,11 +64,12 @@ impl Planner<'_> {
     /// returns an error for the first table that is not the mirror's, if there is one.
     pub fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
         let (query, reads, foreign) = self.query(statement)?;
-        let described = match foreign.is_some() || has_table_function(statement) {
-            true => self.describe_separately(&query, &reads),
-            false => self.describe(&substitute_tables(&query, &|index| {
+        let described = if foreign.is_some() || has_table_function(statement) {
+            self.describe_separately(&query, &reads)
+        } else {
+            self.describe(&substitute_tables(&query, &|index| {
                 self.from(&reads[index])
-            })),
+            }))
         };
         let columns = match (described, &foreign) {
             (Err(error), Some(foreign))
@@ -81,7 +82,10 @@ impl Planner<'_> {
             }
             (columns, _) => columns?,
         };
-        let (class, cost, reason, joined) = (Class::Whole, Cost::Data, String::new(), Vec::new());
+        let class = Class::Whole;
+        let cost = Cost::Data;
+        let reason = String::new();
+        let joined = Vec::new();
         Ok((
             StepPlan {
                 class,
@@ -203,7 +207,9 @@ impl Planner<'_> {
     }
 
     fn union(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
-        let (mut parts, mut joined, mut is_cross_join) = (Vec::new(), Vec::new(), false);
+        let mut parts = Vec::new();
+        let mut joined = Vec::new();
+        let mut is_cross_join = false;
         let distinct = parts_of(node, &mut parts)?;
         for part in parts {
             let select = self.select(part, columns)?;
@@ -218,12 +224,13 @@ impl Planner<'_> {
             joined.push(joined_of(&select, row.collect()));
             is_cross_join |= select.is_cross_join;
         }
-        let (reason, shape) = match distinct {
-            true => (
+        let (reason, shape) = if distinct {
+            (
                 "duplicate rows are counted",
                 Shape::Aggregation(Aggregation::of_rows(columns)),
-            ),
-            false => (ROWS, Shape::Rows),
+            )
+        } else {
+            (ROWS, Shape::Rows)
         };
         Ok(Strategy {
             reason: reason.to_string(),
@@ -273,8 +280,8 @@ impl Planner<'_> {
             if let [outer, own] = types
                 && outer.data_type != own.data_type
                 && (["VARCHAR", "JSON"].contains(&own.data_type.as_str())
-                    || ["DOUBLE", "FLOAT"].contains(&outer.data_type.as_str())
-                        && own.data_type != "DOUBLE")
+                    || (["DOUBLE", "FLOAT"].contains(&outer.data_type.as_str())
+                        && own.data_type != "DOUBLE"))
             {
                 *inner = sql!("CAST({} AS {})", *inner, outer.data_type);
             }
@@ -321,7 +328,9 @@ impl Planner<'_> {
     /// Returns the query with placeholders for the mirror's tables, the names of those tables, and
     /// an error for the first other table.
     fn query(&self, statement: &Json) -> PlanResult<(Sql, Vec<String>, Option<PlanError>)> {
-        let (tables, mut reads, mut foreign) = (tables_in(statement), Vec::new(), None);
+        let tables = tables_in(statement);
+        let mut reads = Vec::new();
+        let mut foreign = None;
         let mut named = statement.clone();
         let own = [
             self.target.schema.to_ascii_lowercase(),
@@ -345,8 +354,8 @@ impl Planner<'_> {
                     Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
                 }
                 None => {
-                    let (full_name, mirror) =
-                        (format!("{prefix}.{name}"), self.target.display_name());
+                    let full_name = format!("{prefix}.{name}");
+                    let mirror = self.target.display_name();
                     let full_name = full_name.trim_matches('.');
                     let reason = format!(
                         "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"

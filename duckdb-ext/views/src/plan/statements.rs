@@ -50,7 +50,8 @@ impl Statements<'_> {
 
     /// Returns the query that computes all stored rows from the step's inputs.
     pub fn all_rows(&self) -> Sql {
-        let (target, plan) = (self.target, self.plan);
+        let target = self.target;
+        let plan = self.plan;
         if let Shape::Aggregation(aggregation) = &plan.shape {
             return aggregation.totals(target, &sql!("({})", plan.rows(target)));
         }

@@ -18,7 +18,8 @@ pub struct Top<'s> {
 impl Top<'_> {
     /// Returns the stored rows with weight 0, and the net changes.
     fn candidates(&self, changes: &Sql) -> Sql {
-        let (columns, stored) = (&self.columns, self.target.table(self.name));
+        let columns = &self.columns;
+        let stored = self.target.table(self.name);
         sql!(
             "(SELECT {columns}, CAST(sum(w) AS BIGINT) AS w FROM {changes} GROUP BY {columns} HAVING sum(w) <> 0 \
              UNION ALL SELECT *, 0 FROM {stored})"

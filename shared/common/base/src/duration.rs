@@ -33,10 +33,8 @@ pub fn parse(text: &str) -> Option<Duration> {
 
 fn parse_span(text: &str) -> Option<Duration> {
     let span: Span = text.parse().ok()?;
-    let (years, months) = (
-        u32::try_from(span.get_years()).ok()?,
-        u32::try_from(span.get_months()).ok()?,
-    );
+    let years = u32::try_from(span.get_years()).ok()?;
+    let months = u32::try_from(span.get_months()).ok()?;
     let rest = span
         .years(0)
         .months(0)

@@ -39,9 +39,9 @@ pub fn push_json(out: &mut String, value: &Value<'_>) {
         Value::Text(text) => push_string(out, &String::from_utf8_lossy(text)),
         Value::Blob(bytes) => {
             out.push_str("\"x'");
-            bytes
-                .iter()
-                .for_each(|byte| push(out, format_args!("{byte:02X}")));
+            for byte in bytes.iter() {
+                push(out, format_args!("{byte:02X}"));
+            }
             out.push_str("'\"");
         }
     }

@@ -206,7 +206,8 @@ mod tests {
             .filter(|line| line.starts_with("| ") && !line.starts_with("| kind"))
             .collect();
         let expected = CODES.iter().map(|codes| {
-            let ((sqlite, number), (c, _)) = (codes.sqlite, codes.c);
+            let (sqlite, number) = codes.sqlite;
+            let (c, _) = codes.c;
             format!(
                 "| {} | {} | `{sqlite}` ({number}) | `{c}` |",
                 codes.name, codes.what_to_do

@@ -7,12 +7,15 @@ const SECRET_NAMES: &str = "password passwd pwd secret token signature credentia
 
 /// Masks the passwords of URLs, and the values of settings such as `password=...`.
 pub fn redact(message: &str) -> String {
-    let (mut redacted, mut rest) = (String::new(), message);
+    let mut redacted = String::new();
+    let mut rest = message;
     while let Some(at) = rest.find(['=', ':']) {
-        let (before, after) = (&rest[..at], &rest[at + 1..]);
-        let secret = match rest[at..].starts_with('=') {
-            true => setting_value(before, after),
-            false => url_password(after),
+        let before = &rest[..at];
+        let after = &rest[at + 1..];
+        let secret = if rest[at..].starts_with('=') {
+            setting_value(before, after)
+        } else {
+            url_password(after)
         };
         let (start, end) = secret.unwrap_or_default();
         redacted.push_str(&rest[..at + 1 + start]);

@@ -58,10 +58,8 @@ impl<'a> SourceName<'a> {
     /// Returns the reason and the way out for a URI of SQLite, an unknown scheme, or an escape that
     /// is not UTF-8.
     pub fn parse(text: &'a str) -> Result<SourceName<'a>, String> {
-        let (kind, (base, query)) = (
-            SourceKind::of(text),
-            text.split_once('?').unwrap_or((text, "")),
-        );
+        let kind = SourceKind::of(text);
+        let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let pairs = query.split('&').filter(|pair| !pair.is_empty());
         if let Some(path) = base.strip_prefix("file:")
             && (kind == SourceKind::Path || pairs.clone().any(|pair| pair.starts_with("vfs=")))

@@ -100,7 +100,8 @@ mod tests {
         assert!(catch(|| panic!("on the host's thread")).is_err());
         assert_eq!(first_panic(), None);
 
-        let (mut attempts, (done, waiter)) = (0, std::sync::mpsc::channel());
+        let mut attempts = 0;
+        let (done, waiter) = std::sync::mpsc::channel();
         let work = restarting(move || {
             attempts += 1;
             assert!(attempts > 1, "secret");

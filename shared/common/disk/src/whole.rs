@@ -29,10 +29,8 @@ pub fn replace_whole(
     path: &Path,
     write: impl FnOnce(&dyn File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (directory, name) = (
-        path.parent().unwrap_or(Path::new("")),
-        path.file_name().unwrap_or_default(),
-    );
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let name = path.file_name().unwrap_or_default();
     let prefix = format!("{}-", name.to_string_lossy());
     let (partial, file) = disk.create_temporary(directory, &prefix, UNFINISHED)?;
     let written = write(&*file).and_then(|()| disk.rename(&partial, path));

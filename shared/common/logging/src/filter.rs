@@ -27,7 +27,8 @@ impl Filter {
             let (target, level) = directive
                 .split_once('=')
                 .unwrap_or((OWN_TARGETS, directive));
-            let (target, level) = (target.trim(), level.trim());
+            let target = target.trim();
+            let level = level.trim();
             if !target.starts_with(OWN_TARGETS) {
                 return Err(format!(
                     "a target in MANIAC_LOG must begin with '{OWN_TARGETS}'; got '{target}'"

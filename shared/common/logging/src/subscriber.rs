@@ -38,7 +38,7 @@ impl LineSubscriber {
 
 impl Subscriber for LineSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_span() && metadata.target().starts_with(OWN_TARGETS)
+        (metadata.is_span() && metadata.target().starts_with(OWN_TARGETS))
             || self.filter.enables(metadata.target(), *metadata.level())
     }
 
@@ -85,7 +85,8 @@ fn format_line(event: &Event<'_>) -> String {
     fields += &SPANS
         .try_with(|spans| spans.borrow().concat())
         .unwrap_or_default();
-    let (level, target) = (event.metadata().level(), event.metadata().target());
+    let level = event.metadata().level();
+    let target = event.metadata().target();
     let mut line = format!(
         "{:.3} {level:5} [{}] {target}:",
         Timestamp::now(),

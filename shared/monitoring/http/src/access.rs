@@ -102,7 +102,9 @@ mod tests {
         };
         let basic =
             |password: &str| format!("Basic {}", STANDARD.encode(format!("anyone:{password}")));
-        let (bearer, no_password, password) = (Some("Bearer secret"), basic(""), basic("secret"));
+        let bearer = Some("Bearer secret");
+        let no_password = basic("");
+        let password = basic("secret");
         // A request is admitted as authenticated or not, or is refused with a status.
         for (method, path, host, authorization, expected) in [
             ("GET", "/", "localhost:1", bearer, Ok(true)),

@@ -54,7 +54,8 @@ impl ListenOptions {
     /// # Errors
     /// Fails with `Kind::Input`, naming the setting.
     pub fn validate(&self) -> Result<(), ListenError> {
-        self.endpoint().map(drop)
+        self.endpoint()?;
+        Ok(())
     }
 
     pub(crate) fn endpoint(&self) -> Result<Endpoint, ListenError> {

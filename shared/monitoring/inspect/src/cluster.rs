@@ -27,7 +27,9 @@ pub const CLUSTER: Relation = Relation {
 /// # Errors
 /// `Cluster` if the process that runs the node does not respond in time.
 pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
-    let (head, now_ms, nodes) = (store.head(), store.now_ms(), maniac_cluster::nodes(store)?);
+    let head = store.head();
+    let now_ms = store.now_ms();
+    let nodes = maniac_cluster::nodes(store)?;
     let number =
         |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
     let rows = nodes.into_iter().map(move |node| {

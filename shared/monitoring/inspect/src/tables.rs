@@ -37,7 +37,8 @@ impl StoreTables {
     }
 
     fn open(&self, query: &Query<'_>) -> Result<(Relation, Rows), Failure> {
-        let (store, main) = (&self.store, BranchId::MAIN);
+        let store = &self.store;
+        let main = BranchId::MAIN;
         let id = |name| {
             store
                 .refs()

@@ -156,9 +156,10 @@ impl Dashboard {
                 problem.component, problem.subject, problem.summary
             )
         });
-        match problems.is_empty() {
-            true => Response::text(200, "ok"),
-            false => Response::text(503, &lines.collect::<Vec<_>>().join("\n")),
+        if problems.is_empty() {
+            Response::text(200, "ok")
+        } else {
+            Response::text(503, &lines.collect::<Vec<_>>().join("\n"))
         }
     }
 
@@ -218,7 +219,8 @@ impl Dashboard {
     }
 
     fn timeline(&self, request: &Request) -> Result<Value, Failure> {
-        let (after, up_to) = (integer(request, "after", 0)?, integer(request, "up_to", 0)?);
+        let after = integer(request, "after", 0)?;
+        let up_to = integer(request, "up_to", 0)?;
         let rows = versions::range(&*self.store(request)?, branch(request), after, up_to)?;
         Ok(rows
             .iter()

@@ -26,7 +26,8 @@ pub struct LagHistory {
 
 impl LagHistory {
     pub fn start(observer: Arc<dyn Observer>) -> io::Result<LagHistory> {
-        let (series, (stop, stopped)) = (Arc::new(Mutex::new(Series::new())), mpsc::channel());
+        let series = Arc::new(Mutex::new(Series::new()));
+        let (stop, stopped) = mpsc::channel();
         let shared = series.clone();
         threads::spawn("maniac-lag", move || {
             loop {

@@ -33,7 +33,8 @@ pub fn problems(observation: &Observation) -> Vec<Problem> {
             .all(|status| status.store["thread_error"] != *panic)
     };
     let panic = threads::first_panic().filter(is_unreported).map(|panic| {
-        let (subject, advice) = (std::process::id().to_string(), advice_for("internal"));
+        let subject = std::process::id().to_string();
+        let advice = advice_for("internal");
         Problem {
             subject,
             component: "process",
@@ -150,11 +151,9 @@ fn publisher_problem(row: &Value) -> Option<Problem> {
 pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |component, summary: &str, advice: &str| {
-        let (subject, summary, advice) = (
-            status.location.clone(),
-            summary.to_owned(),
-            advice.to_owned(),
-        );
+        let subject = status.location.clone();
+        let summary = summary.to_owned();
+        let advice = advice.to_owned();
         problems.push(Problem {
             subject,
             component,
@@ -254,11 +253,10 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
         );
     }
     if status.has_leader() == Some(false) {
-        let summary = match status.local_node().is_some() {
-            true => "this node is not in contact with a leader that has a quorum",
-            false => {
-                "this node does not run, or is not a member of its cluster: a new one needs a quorum to admit it"
-            }
+        let summary = if status.local_node().is_some() {
+            "this node is not in contact with a leader that has a quorum"
+        } else {
+            "this node does not run, or is not a member of its cluster: a new one needs a quorum to admit it"
         };
         let summary =
             Vec::from_iter([summary].into_iter().chain(status.unreachable_nodes())).join("; ");

@@ -38,7 +38,9 @@ pub fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
     let head = head
         .ok_or_else(|| Failure::new(Kind::NotFound, format!("the store has no branch {branch}")))?;
     // Other branches have versions in between, so ever longer ranges are read backwards.
-    let (mut versions, mut up_to, mut span) = (Vec::new(), head, MAX_VERSIONS as i64);
+    let mut versions = Vec::new();
+    let mut up_to = head;
+    let mut span = MAX_VERSIONS as i64;
     let start = (head - MAX_SPAN).max(local_start(store)?);
     while versions.len() < MAX_VERSIONS && up_to > start {
         let after = (up_to - span).max(start);
@@ -52,7 +54,8 @@ pub fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
                 .into_iter()
                 .rev(),
         );
-        (up_to, span) = (after, span * 2);
+        up_to = after;
+        span = span * 2;
     }
     versions.truncate(MAX_VERSIONS);
     Ok(versions.into())

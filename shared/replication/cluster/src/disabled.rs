@@ -78,7 +78,8 @@ pub fn check_supported(store: &Store) -> Result<()> {
 pub fn attach(_: &Store) {}
 
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
-    check_supported(store).map(|()| Vec::new())
+    check_supported(store)?;
+    Ok(Vec::new())
 }
 
 pub fn lock_holders(store: &Store) -> Result<Vec<LockHolder>> {

@@ -9,13 +9,11 @@ use maniac_store::{OpenOptions, Store};
 
 #[test]
 fn without_raft_a_node_is_never_written_as_a_local_store() {
-    let (directory, options) = (
-        tempfile::tempdir().unwrap(),
-        OpenOptions {
-            create: true,
-            ..OpenOptions::default()
-        },
-    );
+    let directory = tempfile::tempdir().unwrap();
+    let options = OpenOptions {
+        create: true,
+        ..OpenOptions::default()
+    };
     let store = Store::open(&directory.path().join("s.maniac"), options).unwrap();
     disabled::check_supported(&store).unwrap();
     disabled::attach(&store);

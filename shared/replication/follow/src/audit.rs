@@ -40,21 +40,19 @@ pub fn first_difference(
     let capture = FileCapture::start(store, file, false)?;
     // The checksums in the file and in the store of each page that has differed in every round.
     let mut suspects: Option<BTreeMap<u32, [u64; 2]>> = None;
-    let (mut confirmations, mut deadline) = (0, None);
+    let mut confirmations = 0;
+    let mut deadline = None;
     while confirmations < CONFIRMATIONS && !suspects.as_ref().is_some_and(BTreeMap::is_empty) {
         capture.catch_up(TIMEOUT, &mut |_, _| progress(0, 0))?;
-        let (database, (_, head)) = (
-            DatabaseFile::open(file)?,
-            store.newest_snapshot(BranchId::MAIN)?,
-        );
+        let database = DatabaseFile::open(file)?;
+        let (_, head) = store.newest_snapshot(BranchId::MAIN)?;
         let Some(format) = database.header()? else {
             return Ok(None);
         };
-        let (skipped, was_written) = (
-            skipped_pages(file, &head)?,
-            is_being_written(&database, &format)?,
-        );
-        let (mut page, mut differing) = (vec![0; format.page_size], BTreeMap::new());
+        let skipped = skipped_pages(file, &head)?;
+        let was_written = is_being_written(&database, &format)?;
+        let mut page = vec![0; format.page_size];
+        let mut differing = BTreeMap::new();
         let is_open = |no: &u32| {
             suspects.as_ref().is_none_or(|pages| pages.contains_key(no)) && !skipped.contains(no)
         };
@@ -87,7 +85,7 @@ fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<
         .map(|journal| journal.read_array(0))
         .transpose()?;
     Ok(journal.flatten() == Some(MAGIC)
-        || !format.is_wal && database.lock()? == Some(LockMode::Exclusive))
+        || (!format.is_wal && database.lock()? == Some(LockMode::Exclusive)))
 }
 
 /// Returns the pages of the WAL, and the free pages, which a rollback does not restore.
@@ -99,7 +97,8 @@ fn skipped_pages(file: &Path, head: &Snapshot) -> Result<BTreeSet<u32>> {
         }
         .page_numbers()
     });
-    let (mut pages, mut trunks) = (wal.transpose()?.unwrap_or_default(), BTreeSet::new());
+    let mut pages = wal.transpose()?.unwrap_or_default();
+    let mut trunks = BTreeSet::new();
     let read = |no| head.page(PageNo(no)).map_err(ConnectionError::from);
     let header = (head.page_count() > 0).then(|| read(1)).transpose()?;
     let mut trunk = header

@@ -148,11 +148,10 @@ impl FileCapture {
     ) -> Result<(Location, Arc<StatusFile>), FollowError> {
         check_format(file)?;
         check_in_place(store)?;
-        let (location, status) = (
-            Location::of(file)?,
-            Arc::new(StatusFile::open(store, Open::Create)?),
-        );
-        let (path, is_running) = (location.path.clone(), is_running(store)?);
+        let location = Location::of(file)?;
+        let status = Arc::new(StatusFile::open(store, Open::Create)?);
+        let path = location.path.clone();
+        let is_running = is_running(store)?;
         let refuse = |reason: &str| {
             Err(FollowError::refused(
                 file,
@@ -302,7 +301,8 @@ fn wait(
         } else if !on_progress(phase, bytes) {
             return Err(FollowError::Interrupted);
         } else if status.has_advanced_since(&earlier) {
-            (earlier, progressed_at) = (status, Instant::now());
+            earlier = status;
+            progressed_at = Instant::now();
         } else if progressed_at.elapsed() >= timeout {
             return Err(FollowError::Timeout {
                 store: store.path().to_owned(),

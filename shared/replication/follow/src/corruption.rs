@@ -80,13 +80,11 @@ impl CorruptionMonitor {
     /// Checks a transaction that is about to be committed with `page_count` pages. The tag and the
     /// report precede the commit, so that neither a crash nor pruning can come between them.
     pub fn check(&mut self, transaction: &Transaction, page_count: u32) -> Result<()> {
-        let (base, pages) = (
-            transaction.base(),
-            Resized {
-                transaction,
-                page_count,
-            },
-        );
+        let base = transaction.base();
+        let pages = Resized {
+            transaction,
+            page_count,
+        };
         let is_settled = match &mut self.condition {
             Condition::Unknown => false,
             Condition::Sound(structure) => structure
@@ -106,7 +104,7 @@ impl CorruptionMonitor {
                 Condition::Sound(structure)
             }
             Err(reason) => {
-                if was_sound || base.page_count() > 0 && check_all(base, &self.status)?.is_ok() {
+                if was_sound || (base.page_count() > 0 && check_all(base, &self.status)?.is_ok()) {
                     keep(base)?;
                 }
                 write_reason(base.store(), Some(&reason))?;
@@ -218,7 +216,8 @@ fn read_reason(store: &Store) -> Result<Option<String>> {
 
 /// The file needs no sync, because the first recorder after a reboot begins with a full check.
 fn write_reason(store: &Store, reason: Option<&str>) -> Result<()> {
-    let (disk, path) = (&**store.disk(), store.path().join(NAME));
+    let disk = &**store.disk();
+    let path = store.path().join(NAME);
     let written = match reason {
         Some(reason) => replace_whole(disk, &path, |file| file.write_all_at(reason.as_bytes(), 0)),
         None => disk.remove(&path),

@@ -54,7 +54,8 @@ impl Location {
     pub fn check_link(&self) -> Result<()> {
         match (self.named != self.path).then(|| Os.resolve(&self.named)) {
             Some(Ok(other)) if other != self.path => {
-                let (other, path) = (other.display(), self.path.display());
+                let other = other.display();
+                let path = self.path.display();
                 let reason =
                     format!("it now leads to {other} instead of {path}. Start following it again");
                 Err(FollowError::refused(&self.named, reason))

@@ -39,10 +39,8 @@ impl Recorder {
     pub fn new(store: &Arc<Store>, status: Arc<StatusFile>) -> Result<Recorder> {
         // An attempt may fail before it writes anything, and must still give space back.
         restore_min_free(store);
-        let (writer, monitor) = (
-            PageWriter::new(store)?,
-            CorruptionMonitor::new(store, status)?,
-        );
+        let writer = PageWriter::new(store)?;
+        let monitor = CorruptionMonitor::new(store, status)?;
         Ok(Recorder {
             store: store.clone(),
             writer,

@@ -122,7 +122,8 @@ impl<J: Job> Scheduled<J> {
             timing.next_step = None;
             let next = MutexGuard::unlocked(&mut timing, || self.step());
             // A file event during the step must not end the pause after it.
-            let (now, is_urgent) = (Instant::now(), timing.next_step == Some(timing.last_step));
+            let now = Instant::now();
+            let is_urgent = timing.next_step == Some(timing.last_step);
             timing.next_step = timing.next_step.map(|time| {
                 if is_urgent {
                     time

@@ -82,7 +82,8 @@ impl Session {
         events.restart();
         let path = events.database();
         let database = DatabaseFile::open(path)?;
-        let (file_bytes, page_size) = (database.file.stat()?.length, store.page_size() as usize);
+        let file_bytes = database.file.stat()?.length;
+        let page_size = store.page_size() as usize;
         let Some(header) = database.header()? else {
             return match store.newest_snapshot(BranchId::MAIN)?.1.page_count() {
                 0 => Ok(Session {
@@ -110,13 +111,14 @@ impl Session {
         let has_wal = Os
             .stat(&Role::Wal.path(path))
             .is_ok_and(|wal| wal.length > 0);
-        let reader = match has_wal || header.is_wal && journal.flatten() != Some(MAGIC) {
-            true => Reader::Wal(Box::new(WalReader::new(
+        let reader = if has_wal || (header.is_wal && journal.flatten() != Some(MAGIC)) {
+            Reader::Wal(Box::new(WalReader::new(
                 database, header, file_bytes, baseline,
-            ))),
-            false => Reader::Rollback(Box::new(RollbackReader::new(
+            )))
+        } else {
+            Reader::Rollback(Box::new(RollbackReader::new(
                 database, header, recorded, baseline,
-            ))),
+            )))
         };
         Ok(Session {
             reader,

@@ -114,7 +114,9 @@ impl Structure {
             if run.len() > 1 {
                 write(run.len() as u64);
             }
-            run[0].iter().for_each(|node| write(node.parent.0.into()));
+            for node in run[0].iter() {
+                write(node.parent.0.into());
+            }
         }
     }
 
@@ -180,7 +182,8 @@ impl Structure {
     /// Opens a page and its ancestors, up to a loose one. Fails without one, because the page is
     /// then in use.
     fn open_path(&mut self, old: &Database<'_>, no: PageNo) -> Result<()> {
-        let (mut path, mut next) = (Vec::new(), no);
+        let mut path = Vec::new();
+        let mut next = no;
         while next != LOOSE {
             let node = self.node(next).filter(|_| path.len() < self.nodes.len());
             let node =
@@ -190,9 +193,9 @@ impl Structure {
         }
         for (no, role) in path {
             self.set(no, None);
-            links(old, (no, role))?
-                .into_iter()
-                .for_each(|(child, _)| self.loosen(child, no));
+            for (child, _) in links(old, (no, role))? {
+                self.loosen(child, no);
+            }
         }
         Ok(())
     }
@@ -228,13 +231,14 @@ impl Structure {
                 self.open_path(old, no)?;
             }
         }
-        match self.free_pages == new.header().freelist_count {
-            true => Ok(()),
-            false => Err(FormatError::malformed(
+        if self.free_pages == new.header().freelist_count {
+            Ok(())
+        } else {
+            Err(FormatError::malformed(
                 FIRST,
                 FREELIST_COUNT_OFFSET,
                 "the freelist has another length",
-            )),
+            ))
         }
     }
 }

@@ -65,7 +65,8 @@ impl Reporter {
         if self.answered != request {
             self.status.answer(store, request)?;
         }
-        (self.answered, self.pending) = (request, None);
+        self.answered = request;
+        self.pending = None;
         Ok(())
     }
 
@@ -282,7 +283,8 @@ impl Worker {
         } else if let Err(error) = maniac_remote::resume(&self.store) {
             tracing::error!(%error, "cannot start the uploader");
         }
-        self.reporter.status.heartbeat().map(|()| true)
+        self.reporter.status.heartbeat()?;
+        Ok(true)
     }
 
     /// Looks for the changes that raise no file event.
@@ -331,8 +333,10 @@ impl Worker {
     }
 
     fn open_session(&mut self) -> Result<()> {
-        (self.comparison_time, self.compared_at) = (Duration::ZERO, Instant::now());
-        let (status, mut baseline) = (&self.reporter.status, None);
+        self.comparison_time = Duration::ZERO;
+        self.compared_at = Instant::now();
+        let status = &self.reporter.status;
+        let mut baseline = None;
         self.location.check_link()?;
         self.location.save(&self.store, status)?;
         let recorder = match &mut self.recorder {
@@ -395,7 +399,8 @@ impl Worker {
             recorder.set_access(&self.location.path, stat.access)?;
         }
         recorder.maintain()?;
-        let (start, was_comparing) = (Instant::now(), session.compared_bytes().is_some());
+        let start = Instant::now();
+        let was_comparing = session.compared_bytes().is_some();
         let stat = self
             .events
             .stable_database_stat()
@@ -404,8 +409,8 @@ impl Worker {
         match session.compared_bytes() {
             Some(bytes) => {
                 if !matches!(poll, Ok(Poll::Unproven(_))) {
-                    (self.comparison_time, self.compared_at) =
-                        (self.comparison_time + start.elapsed(), Instant::now());
+                    self.comparison_time = self.comparison_time + start.elapsed();
+                    self.compared_at = Instant::now();
                 }
                 self.reporter
                     .status
@@ -440,7 +445,8 @@ impl Worker {
 
     /// Answers a request once its transactions are recorded.
     fn serve(&mut self, poll: Poll, request: u64) -> Result<Next> {
-        let (backlog, reporter) = (self.backlog(), &mut self.reporter);
+        let backlog = self.backlog();
+        let reporter = &mut self.reporter;
         reporter.pending = reporter
             .pending
             .map(|(request, polls)| (request, polls - 1));
@@ -504,10 +510,8 @@ impl Worker {
     /// Reports an error, unless it is likely to pass.
     fn report(&mut self, error: &FollowError, request: u64) -> Result<Next> {
         self.events.end_batching();
-        let (is_busy, reporter) = (
-            matches!(error, FollowError::Busy { .. }),
-            &mut self.reporter,
-        );
+        let is_busy = matches!(error, FollowError::Busy { .. });
+        let reporter = &mut self.reporter;
         let stale_time = reporter
             .stale_since
             .get_or_insert_with(Instant::now)
@@ -516,17 +520,15 @@ impl Worker {
         let is_progressing = self.session.is_some()
             && !self.comparison_time.is_zero()
             && self.compared_at.elapsed() < RETRY_DELAY;
-        if !is_busy || stale_time >= STALE_TIMEOUT && !is_progressing {
+        if !is_busy || (stale_time >= STALE_TIMEOUT && !is_progressing) {
             if reporter.set_error(error.kind().label(error))? {
                 tracing::error!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed; see maniac_capture");
             }
             reporter.answer(&self.store, request)?;
         }
         if !is_busy {
-            (self.comparison_time, self.compared_at) = (
-                self.comparison_time.max(RETRY_DELAY / PAUSE_FACTOR),
-                Instant::now(),
-            );
+            self.comparison_time = self.comparison_time.max(RETRY_DELAY / PAUSE_FACTOR);
+            self.compared_at = Instant::now();
         }
         let interval = stale_time.min(self.events.idle_time()) / IDLE_TIME_PER_INTERVAL;
         Ok(Next::After(

@@ -101,7 +101,8 @@ impl Admin {
         if leader == self.config.id {
             return self.apply(change, should_continue);
         }
-        let (peers, change) = (self.proposer.peers.clone(), change.clone());
+        let peers = self.proposer.peers.clone();
+        let change = change.clone();
         await_change(&self.handle, should_continue, async move {
             peers.at(leader, &address)?.change(change).await
         })
@@ -214,7 +215,8 @@ impl Admin {
         change: impl FnOnce(Raft) -> F,
     ) -> Result<(), StoreError> {
         self.check_leads()?;
-        let (proposer, change) = (self.proposer.clone(), change(self.proposer.raft.clone()));
+        let proposer = self.proposer.clone();
+        let change = change(self.proposer.raft.clone());
         await_change(&self.handle, should_continue, async move {
             let _paused = proposer
                 .proposals
@@ -249,7 +251,8 @@ impl Admin {
 
     /// Checks that node `id` of this cluster responds at `address`.
     fn probe(&self, id: u64, address: &str) -> Result<(), StoreError> {
-        let (peers, at) = (self.proposer.peers.clone(), address.to_owned());
+        let peers = self.proposer.peers.clone();
+        let at = address.to_owned();
         wait(&self.handle, async move {
             peers.at(id, &at)?.identity(PEER_TIMEOUT).await.map(drop)
         })?
@@ -307,7 +310,8 @@ impl Admin {
         learner: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
-        let (address, head) = (Address(address.to_owned()), self.proposer.store.head());
+        let address = Address(address.to_owned());
+        let head = self.proposer.store.head();
         if let Some(known) = self
             .nodes()
             .iter()
@@ -388,11 +392,11 @@ impl Admin {
                 "the cluster has no node {id}: see maniac_cluster"
             )));
         }
-        let change = match voters.remove(&id) {
-            true => self
-                .check_quorum(&voters)
-                .map(|()| ChangeMembers::RemoveVoters([id].into()))?,
-            false => ChangeMembers::RemoveNodes([id].into()),
+        let change = if voters.remove(&id) {
+            self.check_quorum(&voters)
+                .map(|()| ChangeMembers::RemoveVoters([id].into()))?
+        } else {
+            ChangeMembers::RemoveNodes([id].into())
         };
         self.change(should_continue, |raft| async move {
             raft.change_membership(change, false).await
@@ -419,7 +423,8 @@ impl Admin {
             return self.change(should_continue, |_| async { Ok::<_, StoreError>(()) });
         }
         self.check_leads()?;
-        let (started, head) = (Instant::now(), Some(self.proposer.store.head().0));
+        let started = Instant::now();
+        let head = Some(self.proposer.store.head().0);
         let is_ready = |node: &MemberState| {
             node.id == to && has_responded(node, started) && node.version >= head
         };
@@ -437,13 +442,14 @@ impl Admin {
         self.change(should_continue, |raft| async move {
             raft.trigger().transfer_leader(to).await
         })?;
-        match poll_until(Instant::now() + self.config.timeout(), || {
+        if poll_until(Instant::now() + self.config.timeout(), || {
             self.leader() == Some(to)
         }) {
-            true => Ok(()),
-            false => Err(cluster_error(format!(
+            Ok(())
+        } else {
+            Err(cluster_error(format!(
                 "node {to} has not been elected yet: check maniac_cluster for the outcome"
-            ))),
+            )))
         }
     }
 }

@@ -47,7 +47,8 @@ pub fn discover(
     config: &Config,
     should_continue: &dyn Fn() -> bool,
 ) -> Result<Decision<Identified>, StoreError> {
-    let (runtime, tls) = (new_runtime(1)?, config.tls()?);
+    let runtime = new_runtime(1)?;
+    let tls = config.tls()?;
     let own = Candidate {
         key_id: store.log().master_key_id()?,
         ..candidate(config, store.last_written() > Version(0))
@@ -135,7 +136,9 @@ fn decide<C, K: PartialEq>(
     answers: Vec<(String, Answer<C>)>,
     key: impl Fn(&C) -> K,
 ) -> Result<Decision<C>, String> {
-    let (mut clusters, mut obstacles, mut voters) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut clusters = Vec::new();
+    let mut obstacles = Vec::new();
+    let mut voters = BTreeMap::new();
     for (name, answer) in answers
         .into_iter()
         .chain([(own.name.clone(), Answer::Candidate(own.clone()))])
@@ -190,12 +193,13 @@ fn check_bucket(config: &Config, should_continue: &dyn Fn() -> bool) -> Result<(
         return Ok(());
     };
     let bucket = Bucket::open(url, options).map_err(|error| error.to_string())?;
-    match maniac_remote::has_backup(&bucket, should_continue).map_err(|error| error.to_string())? {
-        true => Err(format!(
+    if maniac_remote::has_backup(&bucket, should_continue).map_err(|error| error.to_string())? {
+        Err(format!(
             "{} is not empty: restore it as the `seed`, and give the cluster a new prefix",
             bucket.url()
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -145,7 +145,8 @@ fn ask_for_nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else {
         return Ok(Vec::new());
     };
-    let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
+    let runtime = BackgroundRuntime::start(1)?;
+    let id = store.id();
     let ask = async move {
         match Peer::on_socket(&socket, id, config.id).await {
             Ok(peer) => peer.nodes(config.timeout()).await,
@@ -187,7 +188,8 @@ pub fn change(
     }
     let stopped = || not_running(store);
     let NodeFile { socket, config, .. } = NodeFile::current(store).map_err(|_| stopped())?;
-    let (runtime, id) = (BackgroundRuntime::start(1)?, store.id());
+    let runtime = BackgroundRuntime::start(1)?;
+    let id = store.id();
     let peer = wait(runtime.handle(), async move {
         Peer::on_socket(&socket, id, config.id).await
     })?;
@@ -232,7 +234,8 @@ impl Cluster for Client {
     ) -> Result<Acknowledged, StoreError> {
         let deadline = Instant::now() + timeout(store) + transfer_time(entry.bytes().len());
         let left = || deadline.saturating_duration_since(Instant::now());
-        let (mut entry, mut is_in_doubt) = (entry.clone(), false);
+        let mut entry = entry.clone();
+        let mut is_in_doubt = false;
         let version = loop {
             let committed = match running(store) {
                 Some(member) => member.commit(&entry, durability, left(), written),
@@ -244,8 +247,8 @@ impl Cluster for Client {
                 Err(failure) => {
                     // Once an attempt is in doubt, the commit stays in doubt even if later attempts
                     // are rejected.
-                    (is_in_doubt, durability) =
-                        (is_in_doubt || failure.is_in_doubt, Durability::Full);
+                    is_in_doubt = is_in_doubt || failure.is_in_doubt;
+                    durability = Durability::Full;
                     if failure.is_final || left() < 2 * RETRY_DELAY {
                         tracing::warn!(is_in_doubt, reason = failure.reason, "commit failed");
                         return Err(CommitError {
@@ -480,7 +483,8 @@ impl Client {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
         let (runtime, peer) = self.connect(store).map_err(CommitError::rejected)?;
-        let (entry, (reporter, progress)) = (entry.clone(), Progress::new());
+        let entry = entry.clone();
+        let (reporter, progress) = Progress::new();
         drop(runtime.spawn(async move {
             let notify = |stage, version| {
                 if stage == Stage::Acknowledged {
@@ -540,7 +544,8 @@ impl Client {
             return Ok((runtime.clone(), peer.clone()));
         }
         check_in_place(store)?;
-        let (NodeFile { socket, config, .. }, id) = (NodeFile::current(store)?, store.id());
+        let NodeFile { socket, config, .. } = NodeFile::current(store)?;
+        let id = store.id();
         let peer = wait(runtime, async move {
             Peer::on_socket(&socket, id, config.id).await
         })?

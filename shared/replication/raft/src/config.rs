@@ -172,19 +172,18 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
         address_of("seed")?;
     }
     let address = address_of("name")?;
-    let listen = match is_local(address) {
-        true => address.replace("localhost", "127.0.0.1"),
-        false => {
-            format!(
-                "{}:{}",
-                if address.starts_with('[') {
-                    "[::]"
-                } else {
-                    "0.0.0.0"
-                },
-                port(address).unwrap_or(0)
-            )
-        }
+    let listen = if is_local(address) {
+        address.replace("localhost", "127.0.0.1")
+    } else {
+        format!(
+            "{}:{}",
+            if address.starts_with('[') {
+                "[::]"
+            } else {
+                "0.0.0.0"
+            },
+            port(address).unwrap_or(0)
+        )
     };
     settings.entry("listen").or_insert(listen.into());
     settings.extend([

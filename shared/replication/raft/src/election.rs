@@ -57,10 +57,12 @@ pub async fn vote<R: AsyncRuntime>(
 pub async fn log_state_changes<R: AsyncRuntime>(raft: &Raft<TypeConfig<R>, StateMachine<R>>) {
     // The full metrics would wake this task on every commit.
     let mut metrics = raft.server_metrics();
-    let (mut last_election, mut last_members) = (None, None);
+    let mut last_election = None;
+    let mut last_members = None;
     loop {
         let current = metrics.borrow_watched().clone();
-        let (node, members) = (current.id, current.membership_config);
+        let node = current.id;
+        let members = current.membership_config;
         let election @ (role, term, leader) = (
             current.state,
             current.vote.leader_id.term,

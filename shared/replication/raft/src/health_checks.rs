@@ -49,7 +49,8 @@ pub async fn check_defects(admin: Arc<Admin>) {
         health,
         ..
     } = &*admin.proposer;
-    let (mut verified, tls) = (None, peers.tls.as_deref());
+    let mut verified = None;
+    let tls = peers.tls.as_deref();
     loop {
         let corruption = store.corruption_marker().read();
         if std::mem::replace(&mut verified, corruption.clone()) != corruption

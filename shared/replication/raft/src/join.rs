@@ -17,12 +17,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// # Errors
 /// `Cluster` if it does not respond, and `BadNode` if this node's id is taken.
 pub fn query_cluster(config: &Config, address: &str) -> Result<Identified, StoreError> {
-    let (runtime, tls) = (BackgroundRuntime::start(1)?, config.tls()?);
-    let (join, tls_hint, within) = (
-        address.to_owned(),
-        tls_hint(tls.as_deref()),
-        config.timeout(),
-    );
+    let runtime = BackgroundRuntime::start(1)?;
+    let tls = config.tls()?;
+    let join = address.to_owned();
+    let tls_hint = tls_hint(tls.as_deref());
+    let within = config.timeout();
     let found = wait(runtime.handle(), async move {
         let found = identify(&join, tls.as_ref()).await?;
         let deadline = Instant::now() + within;

@@ -145,7 +145,9 @@ pub fn stand_by(
     config: &Config,
     failure: Option<String>,
 ) -> Result<(), StoreError> {
-    let (weak, config, mut has_failed) = (Arc::downgrade(store), config.clone(), failure.is_some());
+    let weak = Arc::downgrade(store);
+    let config = config.clone();
+    let mut has_failed = failure.is_some();
     STANDBYS.lock().push(Standby {
         store: weak.clone(),
         failure,
@@ -196,8 +198,10 @@ pub fn run(
     lock: TaskLock,
     origin: Origin,
 ) -> Result<(), StoreError> {
-    let (tls, runtime) = (config.tls()?, new_runtime(THREADS)?);
-    let (id, listen) = (config.id, config.listen);
+    let tls = config.tls()?;
+    let runtime = new_runtime(THREADS)?;
+    let id = config.id;
+    let listen = config.listen;
     // A killed node leaves its last confirmation behind, and the cluster may have moved on since.
     store.log().head().set_current_until(0);
     // Bind first, so that the store does not become a node if the address is in use.
@@ -243,10 +247,8 @@ pub fn run(
         pace: pace.clone(),
     };
     let begin = async move {
-        let (log, machine) = (
-            LogStore::new(node.clone())?,
-            StateMachine::new(node.clone()),
-        );
+        let log = LogStore::new(node.clone())?;
+        let machine = StateMachine::new(node.clone());
         let (listener, socket) = socket::listen(&**node.log().disk(), node.store.path())?;
         let raft = Raft::new(id, settings, network, log, machine)
             .await
@@ -350,7 +352,8 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
         let Some(member) = member.upgrade() else {
             return;
         };
-        let (store, config) = (member.proposer.store.clone(), member.admin.config.clone());
+        let store = member.proposer.store.clone();
+        let config = member.admin.config.clone();
         if member.shut_down() {
             tracing::error!(node = config.id, error, "node failed; restarting");
             drop(member);
@@ -399,7 +402,8 @@ impl Member {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
         let (reporter, progress) = Progress::new();
-        let (watcher, listener) = (reporter.clone(), reporter.clone());
+        let watcher = reporter.clone();
+        let listener = reporter.clone();
         let registration = self
             .proposer
             .node
@@ -420,13 +424,12 @@ impl Member {
         if notify.is_some_and(|notify| self.proposer.proposals.write(entry, durability, notify)) {
             return progress.follow(within, written);
         }
-        let (proposer, leasing, entry) = (
-            self.proposer.clone(),
-            self.admin.leasing.clone(),
-            entry.clone(),
-        );
+        let proposer = self.proposer.clone();
+        let leasing = self.admin.leasing.clone();
+        let entry = entry.clone();
         drop(self.admin.handle.spawn(async move {
-            let (_registration, branch) = (registration, entry.header().branch);
+            let _registration = registration;
+            let branch = entry.header().branch;
             let outcome = proposer
                 .commit(entry, durability, within, |version| {
                     reporter.acknowledged(version)

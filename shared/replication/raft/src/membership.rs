@@ -24,7 +24,9 @@ pub fn encode(members: &Members) -> Vec<u8> {
     out.extend(count(sets.len()));
     for set in sets {
         out.extend(count(set.len()));
-        set.iter().for_each(|id| out.extend(id.to_le_bytes()));
+        for id in set.iter() {
+            out.extend(id.to_le_bytes());
+        }
     }
     let nodes: Vec<_> = members.nodes().collect();
     out.extend(count(nodes.len()));
@@ -91,8 +93,9 @@ mod tests {
             let bytes = encode(&members);
             assert_eq!(decode(&bytes), Some(members));
             // Truncated input and trailing bytes are rejected.
-            (0..bytes.len())
-                .for_each(|length| assert_eq!(decode(&bytes[..length]), None, "{length} bytes"));
+            for length in 0..bytes.len() {
+                assert_eq!(decode(&bytes[..length]), None, "{length} bytes");
+            }
             assert_eq!(decode(&[&bytes[..], &[0]].concat()), None);
         }
         assert_eq!(decode(&[0xFF; 64]), None);

@@ -44,11 +44,12 @@ fn directory(store: &Store) -> Result<(u64, u64), StoreError> {
 }
 
 pub fn check_in_place(store: &Store) -> Result<(), StoreError> {
-    match store.is_in_place() {
-        true => Ok(()),
-        false => Err(cluster_error(
+    if store.is_in_place() {
+        Ok(())
+    } else {
+        Err(cluster_error(
             "this store has been replaced by another one: open it again",
-        )),
+        ))
     }
 }
 
@@ -175,7 +176,8 @@ impl NodeFile {
     }
 
     pub fn write(&self, store: &Store) -> Result<(), StoreError> {
-        let (disk, path) = (store.disk(), path_of(store));
+        let disk = store.disk();
+        let path = path_of(store);
         let bytes = serde_json::to_vec(self).map_err(cluster_error)?;
         let written = replace_whole(&**disk, &path, |file| {
             file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())

@@ -49,7 +49,9 @@ impl Progress {
         within: Duration,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
-        let (started, mut effective, mut acknowledged) = (Instant::now(), None, None);
+        let started = Instant::now();
+        let mut effective = None;
+        let mut acknowledged = None;
         loop {
             match self
                 .0

@@ -29,7 +29,9 @@ pub async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes: u64) {
         let metrics = raft.metrics().borrow_watched().clone();
         // `next_index` is the index plus one, which is the entry's version.
         let purged = Version(metrics.purged.next_index());
-        let (store, mut others, mut needs_snapshot) = (node.store.clone(), Vec::new(), false);
+        let store = node.store.clone();
+        let mut others = Vec::new();
+        let mut needs_snapshot = false;
         for (id, matched) in metrics.replication.iter().flatten() {
             let heard = metrics
                 .heartbeat
@@ -80,7 +82,8 @@ fn purgeable(
     if purgeable <= purged {
         return Ok(purgeable);
     }
-    let (mut bytes, mut oldest_retained) = (0, purgeable);
+    let mut bytes = 0;
+    let mut oldest_retained = purgeable;
     for first in store
         .log()
         .list()?

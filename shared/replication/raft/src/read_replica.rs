@@ -168,7 +168,8 @@ impl Cluster for ReadReplica {
 
     fn read_within(&self, store: &Arc<Store>, _: Duration) -> Result<(), StoreError> {
         let nodes = self.nodes.clone();
-        let (started, had) = (Instant::now(), store.head());
+        let started = Instant::now();
+        let had = store.head();
         let head = wait(self.runtime.handle(), async move {
             nodes.leader_head(started + TIMEOUT).await
         })?;
@@ -312,7 +313,8 @@ impl Upstreams {
 
 /// Distinguishes an idle cluster from a disconnected replica, whichever process writes the replica.
 async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
-    let (mut seen, mut logged) = (None, HashSet::new());
+    let mut seen = None;
+    let mut logged = HashSet::new();
     loop {
         sleep(IDLE_INTERVAL).await;
         let open = store.clone();
@@ -322,9 +324,8 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
             return;
         };
         let asked = Instant::now();
-        let reason = match seen.replace(progress) == Some(progress) {
-            false => None,
-            true => match nodes
+        let reason = if seen.replace(progress) == Some(progress) {
+            match nodes
                 .leader_head(asked)
                 .await
                 .map(|head| progress.0.cmp(&head))
@@ -341,7 +342,9 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
                 ),
                 Ok(Ordering::Greater) => Some(AHEAD.to_owned()),
                 Err(status) => Some(no_leader_reason(&status)),
-            },
+            }
+        } else {
+            None
         };
         let mut stalled = nodes.stalled.lock();
         if let Some(reason) = reason
@@ -406,7 +409,8 @@ async fn follow(
     nodes: &Upstreams,
     writer: ReplicaWriter,
 ) -> Result<(), Status> {
-    let (node, saved) = (nodes.connect().await?, writer.saved);
+    let node = nodes.connect().await?;
+    let saved = writer.saved;
     tracing::debug!(
         address = node.address,
         version = writer.since.version,
@@ -436,7 +440,8 @@ async fn follow_one(
     mut writer: ReplicaWriter,
 ) -> Result<(), Status> {
     let mut feed = peer.follow(writer.since).await?;
-    let (mut committed_before, mut has_received) = (0, false);
+    let mut committed_before = 0;
+    let mut has_received = false;
     loop {
         let Ok(next) = timeout(IDLE_INTERVAL, feed.try_next()).await else {
             // A partitioned node sends nothing and cannot reach the leader. A removed node can

@@ -36,7 +36,8 @@ pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), Store
     else {
         return Ok(());
     };
-    let (id, written) = (config.id, store.last_written());
+    let id = config.id;
+    let written = store.last_written();
     let peers = Peers::new(store.id(), cluster, id, config.tls()?);
     let Some(members) = membership::decode(&members) else {
         return Ok(());
@@ -72,11 +73,10 @@ pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), Store
     else {
         return Ok(());
     };
-    let advice = match config.members.is_empty() {
-        true => {
-            format!("Start an empty store with a new \"id\" and \"join\", and remove node {id}")
-        }
-        false => "Delete it and restart the service, which then joins as a new node".into(),
+    let advice = if config.members.is_empty() {
+        format!("Start an empty store with a new \"id\" and \"join\", and remove node {id}")
+    } else {
+        "Delete it and restart the service, which then joins as a new node".into()
     };
     let reason = format!(
         "{} is an older copy of node {id}: its log ends at version {written}, but the node has acknowledged \

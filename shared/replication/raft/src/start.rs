@@ -119,10 +119,8 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
         _ if config.members.is_empty() => config.id,
         Some(last) if last.address() == config.address() => last.id,
         last if has_cluster(store)? => {
-            let (last, address) = (
-                last.map_or("an unknown address".into(), |last| last.address()),
-                config.address(),
-            );
+            let last = last.map_or("an unknown address".into(), |last| last.address());
+            let address = config.address();
             return Err(misconfigured(format!(
                 "{path} belongs to the member at {last}, not at {address}: correct `name`. To change the address, \
                  run `maniac cluster remove` for the old node, and start with an empty store"
@@ -218,5 +216,6 @@ fn prepare_to_found(store: &Arc<Store>) -> Result<(), StoreError> {
     }
     // Packs are sent unchanged and each node drops old keys independently, so all packs must use the
     // current key.
-    store.key_rotation().reencrypt().map(drop)
+    store.key_rotation().reencrypt()?;
+    Ok(())
 }

@@ -107,10 +107,8 @@ impl StoreBuilder<Config, LogStore<TokioRuntime>, AppendingMachine, tempfile::Te
     ) -> Result<(tempfile::TempDir, LogStore<TokioRuntime>, AppendingMachine), StorageError<Config>>
     {
         let dir = tempfile::tempdir().unwrap();
-        let (one, other) = (
-            node(&dir.path().join("log")),
-            node(&dir.path().join("machine")),
-        );
+        let one = node(&dir.path().join("log"));
+        let other = node(&dir.path().join("machine"));
         let machine = AppendingMachine {
             log: LogStore::new(other.clone()).unwrap(),
             machine: StateMachine::new(other),

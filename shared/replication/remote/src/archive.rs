@@ -52,7 +52,8 @@ pub fn scratch_beside(replica: &Path) -> PathBuf {
 }
 
 fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), RemoteError> {
-    let (log, (oldest, oldest_ms)) = (request.log, request.oldest);
+    let log = request.log;
+    let (oldest, oldest_ms) = request.oldest;
     let bucket = match &request.remote {
         Some(remote) => Some(bucket_in_use(remote)?),
         None => origin::read(&host_disk(), log.path())?.map(|origin| origin.bucket),
@@ -128,7 +129,7 @@ fn precedes(state: &BucketState, request: &ArchiveRequest<'_>) -> bool {
         .remote
         .as_ref()
         .is_some_and(|remote| WriterId(remote.writer).matches(writer))
-        || request.log.is_replica() && is_node(writer);
+        || (request.log.is_replica() && is_node(writer));
     state.root.store == request.log.id().0
         && state.root.end.version >= request.oldest.0
         && (is_own

@@ -65,7 +65,8 @@ fn erase_both(
     first: Version,
     should_continue: ShouldContinue<'_>,
 ) -> Result<ErasurePlan, RemoteError> {
-    let (bucket, uploads) = (uploader.bucket().clone(), store.upload_state());
+    let bucket = uploader.bucket().clone();
+    let uploads = store.upload_state();
     // If this process is killed, uploads continue after the segment that the erasure splits.
     let end = store.log().end_segment(0)?;
     store
@@ -83,14 +84,12 @@ fn erase_both(
     let plan = store.eraser(first).erase(should_continue)?;
     uploader.start_generation(store, should_continue)?;
     let state = uploader.read_owned(should_continue)?;
-    let (
-        LogPosition {
-            version,
-            segment,
-            offset,
-        },
-        time_ms,
-    ) = (state.root.end, state.root.time_ms);
+    let LogPosition {
+        version,
+        segment,
+        offset,
+    } = state.root.end;
+    let time_ms = state.root.time_ms;
     uploads.set_progress(&UploadProgress {
         version,
         segment,

@@ -54,7 +54,8 @@ fn commit(store: &Arc<Store>, version: Version) {
     transaction
         .write(page_number(version.0), &page(version.0))
         .unwrap();
-    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let changed = transaction.changed().unwrap();
+    let payload = Payload::default();
     let commit = Commit {
         transaction: &transaction,
         lock: &lock,
@@ -255,7 +256,8 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
     let calls = fill_bucket("memory:///upload");
     let outcomes = each_seed("upload", 100, |seed| {
         let machine = Machine::new(seed, &format!("memory:///upload-{seed}"));
-        let (mut acknowledged, mut uploaded) = (Version(0), Version(0));
+        let mut acknowledged = Version(0);
+        let mut uploaded = Version(0);
         // The second crash hits recovery or the resumed upload.
         for calls in [calls, calls / 4] {
             machine.crash(calls, || machine.run_workload(&mut acknowledged));
@@ -302,7 +304,8 @@ fn a_crashed_compaction_keeps_every_version() {
         machine.count_calls(|machine| machine.run_workload(&mut Version(0)));
         machine
     };
-    let (first, mut segments) = (filled(0, "memory:///compaction"), 0);
+    let first = filled(0, "memory:///compaction");
+    let mut segments = 0;
     let calls = first.count_calls(|machine| segments = compact(machine));
     assert!(segments > 1, "the workload must close several segments");
     let outcomes = each_seed("compaction", 20, |seed| {
@@ -311,7 +314,8 @@ fn a_crashed_compaction_keeps_every_version() {
         machine.crash(calls, || compacted = Some(compact(&machine)));
         assert_eq!(restorable_version(&machine.url), LAST);
         machine.count_calls(|machine| assert_eq!(compact(machine), segments));
-        let (other, version) = (Machine::new(seed, &machine.url), Version(1 + seed % LAST.0));
+        let other = Machine::new(seed, &machine.url);
+        let version = Version(1 + seed % LAST.0);
         assert_eq!(
             other.restore(Some(version), FetchMode::Now).unwrap(),
             version
@@ -334,7 +338,8 @@ fn a_crashed_restore_is_complete_or_absent() {
     let outcomes = each_seed("restore", 200, |seed| {
         let machine = Machine::new(seed, url);
         let pick = || Version(1 + machine.world.below(2 * LAST.0)).min(LAST);
-        let (mut version, mut is_acknowledged) = (pick(), false);
+        let mut version = pick();
+        let mut is_acknowledged = false;
         // A crash on a download thread reaches the caller as an error.
         machine.crash(calls, || {
             is_acknowledged = machine.restore(Some(version), FetchMode::Now).is_ok()
@@ -426,13 +431,11 @@ impl tracing::Subscriber for PanickingLog {
 #[test]
 fn an_upload_that_panics_is_reported_and_starts_again() {
     tracing::subscriber::set_global_default(PanickingLog).unwrap();
-    let (directory, options) = (
-        tempfile::tempdir().unwrap(),
-        OpenOptions {
-            create: true,
-            ..OpenOptions::default()
-        },
-    );
+    let directory = tempfile::tempdir().unwrap();
+    let options = OpenOptions {
+        create: true,
+        ..OpenOptions::default()
+    };
     let store = Store::open_on(
         files::host_disk(),
         &directory.path().join("s.maniac"),
@@ -448,10 +451,8 @@ fn an_upload_that_panics_is_reported_and_starts_again() {
         &|| true,
     )
     .unwrap();
-    let (error, timeout) = (
-        || store.upload_state().progress().unwrap().error,
-        std::time::Duration::from_secs(60),
-    );
+    let error = || store.upload_state().progress().unwrap().error;
+    let timeout = std::time::Duration::from_secs(60);
     assert!(crate::wait(&store, Version(1), timeout, &|| error().is_none()).is_err());
     assert!(error().unwrap().contains("\"maniac-upload\" has panicked"));
     assert!(store.status().unwrap().thread_error.is_some());
@@ -469,8 +470,11 @@ fn commit_bulk(store: &Arc<Store>, count: u64) -> Version {
     lock.acquire().unwrap();
     let mut transaction =
         Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
-    (1..=PAGES).for_each(|no| transaction.write(page_number(no), &page(count)).unwrap());
-    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    for no in 1..=PAGES {
+        transaction.write(page_number(no), &page(count)).unwrap();
+    }
+    let changed = transaction.changed().unwrap();
+    let payload = Payload::default();
     let commit = Commit {
         transaction: &transaction,
         lock: &lock,
@@ -510,10 +514,12 @@ fn bulk_transactions_are_published_with_their_packs() {
             }
         }
     };
-    let (first, mut versions) = (Machine::new(0, "memory:///bulk"), Vec::new());
+    let first = Machine::new(0, "memory:///bulk");
+    let mut versions = Vec::new();
     let calls = first.count_calls(|machine| workload(machine, &mut versions, &mut 0));
     let outcomes = each_seed("bulk upload", 100, |seed| {
-        let (machine, mut uploaded) = (Machine::new(seed, &format!("memory:///bulk-{seed}")), 0);
+        let machine = Machine::new(seed, &format!("memory:///bulk-{seed}"));
+        let mut uploaded = 0;
         machine.crash(calls, || workload(&machine, &mut Vec::new(), &mut uploaded));
         let count = match restored_count(&machine.url, None, "main") {
             Err(

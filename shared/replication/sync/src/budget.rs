@@ -60,10 +60,8 @@ impl Budget {
 
 impl Drop for Budget {
     fn drop(&mut self) {
-        let (text, path) = (
-            format!("{:?}", self.state.get()),
-            self.store.path().join(NAME),
-        );
+        let text = format!("{:?}", self.state.get());
+        let path = self.store.path().join(NAME);
         if self.state.get() != self.saved
             && let Err(error) = replace_whole(&**self.store.disk(), &path, |file| {
                 file.write_all_at(text.as_bytes(), 0)

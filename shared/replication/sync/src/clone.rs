@@ -41,14 +41,15 @@ pub fn clone(
     }
     let Some(first) = read_header(&location, &commit_name(1), should_continue)? else {
         return Err(
-            match maniac_remote::has_backup(&location.bucket, should_continue)? {
-                true => SyncError::mismatch(
+            if maniac_remote::has_backup(&location.bucket, should_continue)? {
+                SyncError::mismatch(
                     location.url(),
                     "has a backup, and not an origin: use maniac_restore",
-                ),
-                false => SyncError::Empty {
+                )
+            } else {
+                SyncError::Empty {
                     url: location.url().to_owned(),
-                },
+                }
             },
         );
     };

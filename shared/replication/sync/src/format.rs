@@ -69,9 +69,10 @@ pub struct Header {
 
 impl Header {
     pub fn part_name(&self, part: u32) -> String {
-        match self.is_snapshot {
-            true => format!("snapshots/{:016x}-{part:08x}", self.position.sequence),
-            false => format!("parts/{:016x}-{part:08x}", self.position.id),
+        if self.is_snapshot {
+            format!("snapshots/{:016x}-{part:08x}", self.position.sequence)
+        } else {
+            format!("parts/{:016x}-{part:08x}", self.position.id)
         }
     }
 
@@ -223,7 +224,7 @@ impl PageChange<'_> {
 }
 
 fn xor(page: &mut [u8], other: &[u8]) {
-    page.iter_mut()
-        .zip(other)
-        .for_each(|(byte, other)| *byte ^= other);
+    for (byte, other) in page.iter_mut().zip(other) {
+        *byte ^= other;
+    }
 }

@@ -101,7 +101,8 @@ impl Location {
 
     pub(crate) fn save(&self, store: &Store) -> Result<()> {
         let setting = json!({"url": self.url(), "options": self.bucket.public_options(), KEYFILE: self.keyfile});
-        let (disk, path) = (&**store.disk(), store.path().join(NAME));
+        let disk = &**store.disk();
+        let path = store.path().join(NAME);
         replace_whole(disk, &path, |file| {
             file.write_all_at(setting.to_string().as_bytes(), 0)
                 .and_then(|()| file.sync_data())

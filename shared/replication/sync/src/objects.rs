@@ -28,7 +28,8 @@ pub struct Objects<'a> {
 impl Objects<'_> {
     /// Returns the header of the first object of a commit.
     pub fn header(&self, content: &Snapshot, position: Position, parent_id: u64) -> Header {
-        let (page_size, page_count) = (content.page_size() as u32, content.page_count());
+        let page_size = content.page_size() as u32;
+        let page_count = content.page_count();
         let key_id = self.key.as_ref().map_or(0, |key| key.id().0);
         Header {
             is_snapshot: false,
@@ -96,9 +97,11 @@ impl Objects<'_> {
         };
         let all = || Ok((1..=content.page_count()).map(PageNo).collect());
         let numbers = base.map_or_else(all, |base| base.differing_pages(content))?;
-        let (mut pages, page_size) = (Pages::default(), u64::from(header.page_size));
+        let mut pages = Pages::default();
+        let page_size = u64::from(header.page_size);
         for (done, no) in numbers.iter().enumerate() {
-            let (old, new) = (base_page(base, *no)?, content.page(*no)?);
+            let old = base_page(base, *no)?;
+            let new = content.page(*no)?;
             if old != new {
                 pages.push(*no, &old, &new);
             }

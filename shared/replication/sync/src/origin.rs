@@ -231,7 +231,8 @@ impl<'a> Origin<'a> {
                 .refs()
                 .create_tag(COPY_TAG, writer.head().branch(), None)?;
         }
-        let (page_count, before) = (writer.head().page_count(), self.objects.bytes.get());
+        let page_count = writer.head().page_count();
+        let before = self.objects.bytes.get();
         let transaction = self
             .objects
             .download(writer.head(), &name, object, &header)?;
@@ -259,7 +260,8 @@ impl<'a> Origin<'a> {
             main.branch(),
             Some(VersionRef::Version(main.version())),
         )?;
-        let (bucket, before) = (&self.objects.location.bucket, self.objects.bytes.get());
+        let bucket = &self.objects.location.bucket;
+        let before = self.objects.bytes.get();
         let mut header = self.objects.header(main, position, tracking.position.id);
         let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
         let object = self.objects.upload_parts(base, main, &mut header)?;
@@ -373,9 +375,8 @@ impl<'a> Origin<'a> {
     }
 
     fn writer(&self, position: Position) -> Result<BranchWriter> {
-        let (branch, stop) = (self.store.refs().branch(TRACKING_BRANCH)?.id, || {
-            !(self.should_continue)()
-        });
+        let branch = self.store.refs().branch(TRACKING_BRANCH)?.id;
+        let stop = || !(self.should_continue)();
         let mut writer = BranchWriter::lock(
             self.process,
             &self.store,

@@ -87,7 +87,8 @@ impl Snapshots<'_> {
 
     /// Makes the tracking branch the snapshot if a clone costs too much. Returns the new budget.
     pub fn compact(&self, tracking: &Tracking) -> Result<u64> {
-        let (bucket, should_continue) = (&self.0.location.bucket, self.0.should_continue);
+        let bucket = &self.0.location.bucket;
+        let should_continue = self.0.should_continue;
         let (mut sequence, mut version) = self.current()?;
         // The names of commits sort first, so this omits only those that the snapshot includes.
         let listed = bucket.list_after(Some(&commit_name(sequence)), should_continue)?;
@@ -95,10 +96,8 @@ impl Snapshots<'_> {
             is_snapshot: true,
             ..self.0.header(&tracking.snapshot, tracking.position, 0)
         };
-        let (data, mut cost) = (
-            self.0.measure(&tracking.snapshot, header)?,
-            self.cost(&listed, sequence)?,
-        );
+        let data = self.0.measure(&tracking.snapshot, header)?;
+        let mut cost = self.cost(&listed, sequence)?;
         if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {
             let last = self.0.upload_parts(None, &tracking.snapshot, &mut header)?;
             // A snapshot never replaces a newer one, whose writer may have deleted these parts.
@@ -125,7 +124,8 @@ impl Snapshots<'_> {
 
     /// Returns the bytes that a clone downloads if it starts from the snapshot of commit `start`.
     fn cost(&self, listed: &[ListedObject], start: u64) -> Result<u64> {
-        let (mut bytes, mut sequences) = (0, HashMap::new());
+        let mut bytes = 0;
+        let mut sequences = HashMap::new();
         for object in listed {
             let id = number(object, "parts/");
             if let Some(id) = id.filter(|id| !sequences.contains_key(id)) {

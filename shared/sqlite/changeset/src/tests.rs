@@ -39,9 +39,9 @@ fn update(old: &[u8], new: &[u8]) -> Vec<u8> {
 
 fn net(changesets: &[Vec<u8>]) -> Vec<u8> {
     let mut group = Group::new();
-    changesets
-        .iter()
-        .for_each(|changeset| group.add(changeset).unwrap());
+    for changeset in changesets.iter() {
+        group.add(changeset).unwrap();
+    }
     group.finish()
 }
 
@@ -120,7 +120,9 @@ fn equal_rows_produce_no_update() {
 
 #[test]
 fn pairs_of_changes_combine_as_documented() {
-    let (a, b, c) = (row(1, "a", 0.0), row(1, "b", 1.0), row(1, "c", 0.0));
+    let a = row(1, "a", 0.0);
+    let b = row(1, "b", 1.0);
+    let c = row(1, "c", 0.0);
     assert_eq!(net(&[insert(&a), update(&a, &b)]), insert(&b));
     assert_eq!(net(&[insert(&a), delete(&a)]), []);
     assert_eq!(net(&[update(&a, &b), update(&b, &c)]), update(&a, &c));
@@ -151,7 +153,8 @@ fn a_table_that_changed_its_columns_cannot_be_joined() {
 
 #[test]
 fn inverting_twice_changes_nothing() {
-    let (a, b) = (row(1, "a", 0.0), row(1, "b", 0.0));
+    let a = row(1, "a", 0.0);
+    let b = row(1, "b", 0.0);
     assert_eq!(invert(&insert(&a)).unwrap(), delete(&a));
     assert_eq!(invert(&update(&a, &b)).unwrap(), update(&b, &a));
     let all = [insert(&a), update(&a, &b), delete(&b)].concat();

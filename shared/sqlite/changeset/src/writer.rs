@@ -44,15 +44,17 @@ impl Writer {
     /// Appends an insert, given the values of all columns.
     pub fn insert(&mut self, new: &[Value<'_>]) {
         self.start(Op::Insert, false);
-        new.iter()
-            .for_each(|value| push_value(&mut self.out, value));
+        for value in new.iter() {
+            push_value(&mut self.out, value);
+        }
     }
 
     /// Appends a delete, given the values of all columns.
     pub fn delete(&mut self, old: &[Value<'_>]) {
         self.start(Op::Delete, false);
-        old.iter()
-            .for_each(|value| push_value(&mut self.out, value));
+        for value in old.iter() {
+            push_value(&mut self.out, value);
+        }
     }
 
     /// Appends an insert or a delete of an already encoded record.
@@ -102,8 +104,8 @@ impl Writer {
 
     pub(crate) fn raw(&mut self, op: Op, indirect: bool, records: &[&[u8]]) {
         self.start(op, indirect);
-        records
-            .iter()
-            .for_each(|record| self.out.extend_from_slice(record));
+        for record in records.iter() {
+            self.out.extend_from_slice(record);
+        }
     }
 }

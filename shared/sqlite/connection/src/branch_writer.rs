@@ -156,13 +156,12 @@ impl BranchWriter {
         payload: &Payload,
         durability: Durability,
     ) -> Result<Version, ConnectionError> {
-        let (store, lock) = (
-            self.head.store(),
-            self.database
-                .state
-                .reserved_lock()
-                .ok_or(ConnectionError::Broken)?,
-        );
+        let store = self.head.store();
+        let lock = self
+            .database
+            .state
+            .reserved_lock()
+            .ok_or(ConnectionError::Broken)?;
         let durability = if store.is_replica() {
             Durability::Full
         } else {
@@ -208,7 +207,8 @@ pub fn has_same_pages(one: &Snapshot, other: &Snapshot) -> Result<bool, Connecti
         return Ok(false);
     }
     for no in one.differing_pages(other)? {
-        let (page, mut other) = (one.page(no)?, other.page(no)?);
+        let page = one.page(no)?;
+        let mut other = other.page(no)?;
         if no == FIRST {
             page_one::copy_counters(&page, other.to_mut());
             other.to_mut()[file_attributes::BYTES].copy_from_slice(&page[file_attributes::BYTES]);

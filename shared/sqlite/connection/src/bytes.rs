@@ -12,7 +12,8 @@ pub fn length(pages: &dyn PageSource) -> u64 {
 /// # Errors
 /// Fails if a page is unavailable or corrupt.
 pub fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool, PageError> {
-    let (size, count) = (pages.page_size(), pages.page_count());
+    let size = pages.page_size();
+    let count = pages.page_count();
     let mut done = 0;
     while done < out.len() {
         let at = offset + done as u64;

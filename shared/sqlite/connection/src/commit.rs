@@ -71,7 +71,8 @@ impl Database {
             write_state,
         } = writing;
         let snapshot = transaction.base().clone();
-        let (capture, committer) = (self.capture.clone(), self.committer.clone());
+        let capture = self.capture.clone();
+        let committer = self.committer.clone();
         // A cluster may lose an uncommitted entry, and SQLite would keep using its cached schema.
         let is_at_risk =
             self.store().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);

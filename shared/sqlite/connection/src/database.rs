@@ -199,7 +199,8 @@ impl Database {
             if let (Level::Exclusive, Some(connection), None) =
                 (level, connection, &write_state.registration)
             {
-                let (writers, journalled) = (self.process.writers.clone(), self.journalled.clone());
+                let writers = self.process.writers.clone();
+                let journalled = self.journalled.clone();
                 write_state.registration =
                     Some(WriterRegistration::new(writers, connection, journalled));
             }

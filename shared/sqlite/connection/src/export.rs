@@ -31,7 +31,9 @@ pub fn export(
 ) -> Result<u64, ConnectionError> {
     let target = NewFile::begin(path).map_err(StoreError::io(path, "create"))?;
     let total = u64::from(snapshot.page_count()) * snapshot.page_size() as u64;
-    let (mut chunk, mut written, mut has_checksums) = (Vec::new(), 0, false);
+    let mut chunk = Vec::new();
+    let mut written = 0;
+    let mut has_checksums = false;
     for no in 1..=snapshot.page_count() {
         let start = chunk.len();
         chunk.resize(start + snapshot.page_size(), 0);

@@ -133,9 +133,8 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
         }
     })?;
     drop(commits);
-    members
-        .iter_mut()
-        .zip(versions)
-        .for_each(|(member, version)| member.version = Some(version));
+    for (member, version) in members.iter_mut().zip(versions) {
+        member.version = Some(version);
+    }
     Ok(())
 }

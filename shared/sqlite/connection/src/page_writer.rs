@@ -183,10 +183,8 @@ impl PageWriter {
     }
 
     fn commit_marked(&mut self, is_resync: bool) -> Result<(), ConnectionError> {
-        let (transaction, cookie) = (
-            &mut self.transaction,
-            self.source_cookie.wrapping_add(self.cookie_offset),
-        );
+        let transaction = &mut self.transaction;
+        let cookie = self.source_cookie.wrapping_add(self.cookie_offset);
         let mut first = page_one::editable(transaction)?;
         self.is_committed = true;
         if page_one::cookie_of(&first) == cookie

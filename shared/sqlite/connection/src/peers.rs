@@ -93,10 +93,9 @@ impl WriterRegistration {
             return Joining::Alone(member);
         }
         let shared = Arc::new(Mutex::new(Some(member)));
-        writers
-            .iter_mut()
-            .filter(|writer| self.is(writer))
-            .for_each(|writer| writer.member = Some(shared.clone()));
+        for writer in writers.iter_mut().filter(|writer| self.is(writer)) {
+            writer.member = Some(shared.clone());
+        }
         if to_come {
             Joining::Waits(shared)
         } else {
@@ -119,7 +118,9 @@ impl WriterRegistration {
         commit_all(members).inspect_err(|_| {
             // A later commit must not include the members of this failed one.
             if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
-                writers.iter_mut().for_each(|writer| writer.member = None);
+                for writer in writers.iter_mut() {
+                    writer.member = None;
+                }
             }
         })
     }
@@ -127,10 +128,9 @@ impl WriterRegistration {
     /// Withdraws the database from a multi-database commit.
     pub fn leave(&self) {
         if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
-            writers
-                .iter_mut()
-                .filter(|writer| self.is(writer))
-                .for_each(|writer| writer.member = None);
+            for writer in writers.iter_mut().filter(|writer| self.is(writer)) {
+                writer.member = None;
+            }
         }
     }
 

@@ -379,7 +379,7 @@ fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration)
         return true;
     };
     let committed = view.newest().ok().and_then(|newest| schema_cookie(&newest));
-    committed.is_some() && committed == schema_cookie(snapshot)
+    (committed.is_some() && committed == schema_cookie(snapshot))
         || snapshot
             .store()
             .appender()
@@ -394,7 +394,8 @@ fn reserve(
     view: &mut View,
     waited: Duration,
 ) -> Result<WriteLock, ConnectionError> {
-    let (store, branch) = (snapshot.store(), snapshot.branch());
+    let store = snapshot.store();
+    let branch = snapshot.branch();
     let mut lock = match kept.take() {
         Some(lock) => lock,
         None => store.write_lock(branch)?,

@@ -62,7 +62,7 @@ impl View {
         }
         let head = self.store.head();
         if let Some((made_at, snapshot)) = &*self.cache.recent.lock()
-            && (*made_at == head && snapshot.is_in_current_epoch() || self.fixed.is_some())
+            && ((*made_at == head && snapshot.is_in_current_epoch()) || self.fixed.is_some())
         {
             return Ok(snapshot.clone());
         }
@@ -168,12 +168,13 @@ impl View {
         held: PendingCommit,
         lock: &WriteLock,
     ) -> Result<Snapshot, ConnectionError> {
-        let own = match self.store.head() >= version {
-            true => self.committed(version, lock),
-            false => lock.take_handover_snapshot().map_or_else(
+        let own = if self.store.head() >= version {
+            self.committed(version, lock)
+        } else {
+            lock.take_handover_snapshot().map_or_else(
                 || Ok(self.store.appender().snapshot_to_write(self.branch)?),
                 Ok,
-            ),
+            )
         };
         // This check comes last, because another entry may reuse the version number at any time.
         if self.store.is_lost(version, held.truncations) {

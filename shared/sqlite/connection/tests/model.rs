@@ -97,8 +97,9 @@ impl<'w> Model<'w> {
             target(main),
         );
         first.lock(Level::Reserved, None).unwrap();
-        (0..crate::common::TABLES)
-            .for_each(|n| write_table(&mut first, n, &Default::default()).unwrap());
+        for n in 0..crate::common::TABLES {
+            write_table(&mut first, n, &Default::default()).unwrap();
+        }
         first.write(&first_page(0), 0).unwrap();
         first.commit(None).unwrap();
         let head = first.version().unwrap();
@@ -125,8 +126,12 @@ impl<'w> Model<'w> {
                 let durability = [Durability::Full, Durability::Normal, Durability::Off]
                     [world.below(3) as usize];
                 database.set_durability(durability);
-                let (level, base, written) = (Level::Unlocked, head, None);
-                let (branch, committed, joined) = (*branch, false, false);
+                let level = Level::Unlocked;
+                let base = head;
+                let written = None;
+                let branch = *branch;
+                let committed = false;
+                let joined = false;
                 handles.push(Handle {
                     database,
                     connection,
@@ -142,7 +147,8 @@ impl<'w> Model<'w> {
         let contents = (0..BRANCHES)
             .map(|branch| ((branch, head), Content::default()))
             .collect();
-        let (heads, writers) = (vec![head; BRANCHES], [None; BRANCHES]);
+        let heads = vec![head; BRANCHES];
+        let writers = [None; BRANCHES];
         Model {
             world,
             stores,
@@ -197,17 +203,16 @@ impl<'w> Model<'w> {
             },
             None => {
                 outcome.unwrap();
-                (handle.level, self.writers[handle.branch]) = (Level::Reserved, Some(n));
+                handle.level = Level::Reserved;
+                self.writers[handle.branch] = Some(n);
             }
         }
     }
 
     fn write(&mut self, n: usize) {
-        let (table, key, value) = (
-            self.below(crate::common::TABLES),
-            self.below(12) as i64,
-            self.below(1000) as i64,
-        );
+        let table = self.below(crate::common::TABLES);
+        let key = self.below(12) as i64;
+        let value = self.below(1000) as i64;
         let content = &self.contents[&(self.handles[n].branch, self.handles[n].base)];
         let handle = &mut self.handles[n];
         let before = match &handle.written {
@@ -225,7 +230,8 @@ impl<'w> Model<'w> {
         }
         outcome.unwrap();
         // What was synced before is given up by that.
-        (handle.written, handle.joined) = (Some(tables), false);
+        handle.written = Some(tables);
+        handle.joined = false;
     }
 
     /// A connection commits all that it has written, as SQLite does.
@@ -281,9 +287,9 @@ impl<'w> Model<'w> {
             self.roll_back(left);
         }
         if let (Ok(()), Some(name)) = (&outcome, group) {
-            ours.iter()
-                .filter(|n| Some(**n) != left)
-                .for_each(|n| self.check(*n));
+            for n in ours.iter().filter(|n| Some(**n) != left) {
+                self.check(*n);
+            }
             outcome = process.commit_group(name);
         }
         for n in &ours {
@@ -298,7 +304,9 @@ impl<'w> Model<'w> {
                 .for_each(|n| self.has_committed(*n)),
             Err(error) => {
                 assert!(by_disk(&error), "{error}");
-                ours.iter().for_each(|n| self.roll_back(*n));
+                for n in ours.iter() {
+                    self.roll_back(*n);
+                }
             }
         }
     }
@@ -331,7 +339,9 @@ impl<'w> Model<'w> {
                 .head,
             version
         );
-        (handle.base, handle.committed, self.heads[handle.branch]) = (version, true, version);
+        handle.base = version;
+        handle.committed = true;
+        self.heads[handle.branch] = version;
         self.contents.insert((handle.branch, version), content);
         self.commits += 1;
     }
@@ -363,12 +373,10 @@ impl<'w> Model<'w> {
         handle.database.stop_writing();
         if handle.level >= Level::Reserved {
             self.writers[handle.branch] = None;
-            (
-                handle.level,
-                handle.written,
-                handle.committed,
-                handle.joined,
-            ) = (Level::Shared, None, false, false);
+            handle.level = Level::Shared;
+            handle.written = None;
+            handle.committed = false;
+            handle.joined = false;
         }
     }
 
@@ -444,15 +452,20 @@ fn case(seed: u64) -> u64 {
     let world = World::new(seed);
     let sync_fails = [0, 0, 20_000][world.below(3) as usize];
     let commits = Mutex::new(0);
-    let (inner, counted) = (&world, &commits);
+    let inner = &world;
+    let counted = &commits;
     let mut model = None;
     // The disk doesn't fail before there is a store.
     let set_up = Box::new(|_: usize| model = Some(Model::new(inner)));
     world.run(Chances::default(), vec![set_up]);
     let run = Box::new(move |_: usize| {
         let mut model = model.expect("set up");
-        (0..400).for_each(|_| model.step());
-        (0..model.handles.len()).for_each(|n| model.unlock(n));
+        for _ in 0..400 {
+            model.step();
+        }
+        for n in 0..model.handles.len() {
+            model.unlock(n);
+        }
         model.check_log();
         *counted.lock().unwrap() = model.commits;
     });

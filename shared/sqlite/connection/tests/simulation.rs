@@ -114,7 +114,8 @@ impl Writer<'_> {
             Err(error) => Outcome::Failed(error.to_string()),
         };
         ledger.lock().unwrap().record(id, reported);
-        outcome.map(drop)
+        outcome?;
+        Ok(())
     }
 
     /// Reads what it could have built on, and doesn't: then others have to see it, too, unless the
@@ -167,9 +168,9 @@ impl Writer<'_> {
     }
 
     fn unlock(&mut self) {
-        self.databases
-            .iter_mut()
-            .for_each(|database| drop(database.unlock()));
+        for database in self.databases.iter_mut() {
+            drop(database.unlock());
+        }
     }
 }
 
@@ -249,7 +250,8 @@ fn look(writer: &mut Writer<'_>) -> Result<(), ConnectionError> {
         }
         database.lock(Level::Shared, None)?;
         let version = database.version()?;
-        let (one, other) = (read_table(database, 0)?, read_table(database, 1)?);
+        let one = read_table(database, 0)?;
+        let other = read_table(database, 1)?;
         assert_eq!(one, other, "version {version}");
         database.unlock();
         assert!(
@@ -370,7 +372,8 @@ fn case(seed: u64) -> u64 {
         let shared = Mutex::new(std::mem::take(&mut ledger));
         let count = 1 + world.below(4);
         let writers = (0..count).map(|_| {
-            let (world, shared) = (&world, &shared);
+            let world = &world;
+            let shared = &shared;
             Box::new(move |n| {
                 if let Err(error) = write(world, n, shared, chances.sync_fails > 0) {
                     assert!(by_disk(&error), "{error}");

@@ -67,8 +67,9 @@ impl Host {
     fn filled(self) -> Host {
         let mut database = self.open("main");
         database.lock(Level::Reserved, None).unwrap();
-        (0..crate::common::TABLES)
-            .for_each(|n| write_table(&mut database, n, &Rows::new()).unwrap());
+        for n in 0..crate::common::TABLES {
+            write_table(&mut database, n, &Rows::new()).unwrap();
+        }
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
         database.unlock();
@@ -93,7 +94,8 @@ fn begin(database: &mut Database) {
 #[test]
 fn a_reader_sees_one_version_until_it_unlocks() {
     let host = Host::with_database();
-    let (mut reader, mut writer) = (host.open("main"), host.open("main"));
+    let mut reader = host.open("main");
+    let mut writer = host.open("main");
     assert_eq!(reader.level(), Level::Unlocked);
     reader.lock(Level::Shared, None).unwrap();
     let before = reader.version().unwrap();
@@ -118,7 +120,8 @@ fn a_reader_sees_one_version_until_it_unlocks() {
 #[test]
 fn a_second_writer_is_queued() {
     let host = Host::with_database();
-    let (mut first, mut second) = (host.open("main"), host.open("main"));
+    let mut first = host.open("main");
+    let mut second = host.open("main");
     begin(&mut first);
     assert!(matches!(
         second.lock(Level::Reserved, None),
@@ -141,7 +144,8 @@ fn a_second_writer_is_queued() {
 #[test]
 fn a_snapshot_that_is_not_the_head_cannot_be_written_on() {
     let host = Host::with_database();
-    let (mut late, mut writer) = (host.open("main"), host.open("main"));
+    let mut late = host.open("main");
+    let mut writer = host.open("main");
     late.lock(Level::Shared, None).unwrap();
     let base = late.version().unwrap();
     begin(&mut writer);
@@ -286,7 +290,8 @@ fn a_rollback_leaves_no_version() {
 #[test]
 fn unlocking_discards_uncommitted_writes() {
     let host = Host::with_database();
-    let (mut database, mut other) = (host.open("main"), host.open("main"));
+    let mut database = host.open("main");
+    let mut other = host.open("main");
     let base = host.head("main");
     for stop in [Database::stop_writing, |database: &mut Database| {
         drop(database.unlock())
@@ -516,8 +521,9 @@ fn one_that_rolls_back_has_left_its_group() {
     let base = host.store.head();
     let mut both = two(&host, [true, true]);
     host.process.open_group(b"all");
-    both.iter_mut()
-        .for_each(|database| database.commit(Some(b"all")).unwrap());
+    for database in both.iter_mut() {
+        database.commit(Some(b"all")).unwrap();
+    }
     write_table(&mut both[0], 0, &Rows::new()).unwrap();
     both[0].commit(None).unwrap();
     host.process.commit_group(b"all").unwrap();
@@ -594,9 +600,9 @@ fn a_failed_group_commit_commits_no_member() {
     }
     assert_eq!(host.store.head(), base);
     let mut other = two(&host, [true, true]);
-    other
-        .iter_mut()
-        .for_each(|database| database.commit(None).unwrap());
+    for database in other.iter_mut() {
+        database.commit(None).unwrap();
+    }
     check_two(&host, &mut other, base);
 }
 

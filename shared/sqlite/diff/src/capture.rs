@@ -148,9 +148,10 @@ impl Tracker {
         let mut counts = Vec::new();
         let visitor: TableVisitor<'_> = &mut |pages| {
             let mut rows = RowList::default();
-            match pages.is_small()? {
-                true => rows.add(pages)?,
-                false => counts.push((pages.table.name.clone(), pages.estimate()?)),
+            if pages.is_small()? {
+                rows.add(pages)?
+            } else {
+                counts.push((pages.table.name.clone(), pages.estimate()?))
             }
             counts.extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
             Ok(false)
@@ -244,7 +245,8 @@ impl Tracker {
 }
 
 pub(crate) fn same_geometry(old: &Database<'_>, new: &Database<'_>) -> bool {
-    let (old, new) = (old.header(), new.header());
+    let old = old.header();
+    let new = new.header();
     (old.page_size, old.usable, old.auto_vacuum, old.encoding)
         == (new.page_size, new.usable, new.auto_vacuum, new.encoding)
 }
@@ -310,22 +312,20 @@ impl Capture<'_, '_> {
             OverflowMap::default()
         };
 
-        let (mut changeset, mut references) =
-            (Vec::new(), references.filter(|_| schema.is_empty()));
+        let mut changeset = Vec::new();
+        let mut references = references.filter(|_| schema.is_empty());
         for tree in &trees {
             let Some((table, shape)) = &tree.rows else {
                 continue;
             };
-            let (old, new) = (
-                Side {
-                    db: Some(self.old),
-                    root: tree.old,
-                },
-                Side {
-                    db: Some(self.new),
-                    root: tree.new,
-                },
-            );
+            let old = Side {
+                db: Some(self.old),
+                root: tree.old,
+            };
+            let new = Side {
+                db: Some(self.new),
+                root: tree.new,
+            };
             let pages = TablePages {
                 table,
                 shape,
@@ -402,7 +402,8 @@ impl Capture<'_, '_> {
             return Ok((Vec::new(), delta, TreeDiff::default()));
         }
         let shape = TableShape::of_schema(Some(self.old), Some(self.new));
-        let (dirty, untouched) = (self.chains.dirty.clone(), self.chains.untouched);
+        let dirty = self.chains.dirty.clone();
+        let untouched = self.chains.untouched;
         let chains = Chains {
             unexplained: unknown.clone(),
             dirty,
@@ -493,8 +494,12 @@ impl Capture<'_, '_> {
             };
             let rows = new.map(|table| (table.clone(), Arc::new(shape(table))));
             let new = new.map(|table| table.root);
-            old.iter().for_each(|root| _ = old_roots.remove(root));
-            new.iter().for_each(|root| _ = new_roots.remove(root));
+            for root in old.iter() {
+                _ = old_roots.remove(root);
+            }
+            for root in new.iter() {
+                _ = new_roots.remove(root);
+            }
             if old.is_some() || new.is_some() {
                 trees.push(tree(old, new, rows, true));
             }
@@ -545,7 +550,9 @@ impl Capture<'_, '_> {
             {
                 owners.push(owner);
                 chains.dirty.insert(chain[0]);
-                chain.iter().for_each(|page| _ = unknown.remove(page));
+                for page in chain.iter() {
+                    _ = unknown.remove(page);
+                }
             }
         }
         explain_by_freelist(self.new, &mut unknown, |_| true).map_err(DiffError::New)?;

@@ -136,7 +136,8 @@ impl CommitTracker {
             && !dirty.iter().any(is_in_schema)
             && same_schema_page(&old, &new)?
         {
-            (tracker.header, tracker.overflow) = (Some(*new.header()), None);
+            tracker.header = Some(*new.header());
+            tracker.overflow = None;
             return tracker
                 .map
                 .invalidate(&old, dirty, new.page_count())

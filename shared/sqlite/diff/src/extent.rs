@@ -54,7 +54,8 @@ impl Sample {
 impl TablePages<'_, '_> {
     /// Estimates the size of the changes.
     pub fn extent(&self) -> Result<Extent, DiffError> {
-        let (&TablePages { old, new, diff, .. }, by_rowid) = (self, !self.table.without_rowid);
+        let &TablePages { old, new, diff, .. } = self;
+        let by_rowid = !self.table.without_rowid;
         let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS)
             .map_err(DiffError::Old)?;
         let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid, CELLS)
@@ -75,7 +76,8 @@ impl TablePages<'_, '_> {
     /// Estimates the changes by operation. It samples whole pages, so that it finds changes of
     /// every second row as well as of one row in each page.
     pub fn estimate(&self) -> Result<RowCounts, DiffError> {
-        let (&TablePages { old, new, diff, .. }, by_rowid) = (self, !self.table.without_rowid);
+        let &TablePages { old, new, diff, .. } = self;
+        let by_rowid = !self.table.without_rowid;
         // Leaves alternate with single interior cells, so a regular sample could miss all of them.
         let leaves = |all: &[Segment]| {
             all.iter()
@@ -83,7 +85,8 @@ impl TablePages<'_, '_> {
                 .copied()
                 .collect::<Vec<_>>()
         };
-        let (from, to) = (leaves(&diff.old), leaves(&diff.new));
+        let from = leaves(&diff.old);
+        let to = leaves(&diff.new);
         let before =
             take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
         let after =
@@ -157,12 +160,13 @@ fn take_sample(
             let cell = page.cell(cell)?;
             sample.sampled += 1;
             sample.bytes += cell.len as u64;
-            match by_rowid {
-                true => match find(other, &cell)? {
+            if by_rowid {
+                match find(other, &cell)? {
                     None => sample.missing += 1,
                     Some(same) => sample.differing += u64::from(!same),
-                },
-                false => sample.missing += u64::from(!known.contains(cell.local)),
+                }
+            } else {
+                sample.missing += u64::from(!known.contains(cell.local))
             }
         }
     }

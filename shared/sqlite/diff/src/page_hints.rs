@@ -90,7 +90,8 @@ impl PageHints {
             if map.parent(owner).is_none() {
                 continue;
             }
-            let (cells, mut found) = (db.tree_page(owner, owner, 0)?, None);
+            let cells = db.tree_page(owner, owner, 0)?;
+            let mut found = None;
             if cells.kind().is_table() && !cells.kind().is_leaf() {
                 continue;
             }

@@ -71,7 +71,8 @@ impl PageMap {
         db: &Database<'_>,
         root: PageNo,
     ) -> Result<(), (FormatError, Option<PageNo>)> {
-        let (mut overlaps, mut last_parent) = (None, None);
+        let mut overlaps = None;
+        let mut last_parent = None;
         let added = tree_pages(db, root, |page, parent| {
             if last_parent.replace(parent) != Some(parent) {
                 self.expanded.insert(parent);

@@ -110,7 +110,8 @@ impl Readable {
         match read().map_err(DiffError::New) {
             Ok(()) => Ok(None),
             Err(error) if error.is_invalid_content() => {
-                let (rowid, name) = (table.schema_rowid, table.name.clone());
+                let rowid = table.schema_rowid;
+                let name = table.name.clone();
                 Ok(Some(UnreadableTable {
                     rowid,
                     name,
@@ -220,9 +221,10 @@ impl Excluded {
 
     /// Excludes a b-tree. Only tables are reported, because indexes do not appear in changesets.
     fn owner(&mut self, owner: &Owner, reason: String) {
-        match owner.is_table {
-            true => self.table(owner.rowid, &owner.name, reason),
-            false => _ = self.rowids.insert(owner.rowid),
+        if owner.is_table {
+            self.table(owner.rowid, &owner.name, reason)
+        } else {
+            _ = self.rowids.insert(owner.rowid);
         }
     }
 }
@@ -265,10 +267,9 @@ fn read(
         );
     }
     if which == Trees::Tables {
-        owners
-            .iter()
-            .filter(|owner| !owner.is_table)
-            .for_each(|owner| _ = out.rowids.insert(owner.rowid));
+        for owner in owners.iter().filter(|owner| !owner.is_table) {
+            _ = out.rowids.insert(owner.rowid);
+        }
     }
     let map = loop {
         let readable: Vec<&Owner> = owners
@@ -294,7 +295,8 @@ fn read(
     out.unreadable.sort_by_key(|table| table.rowid);
     let schema = TrackedSchema::none(selection).with(schema, &db)?;
     let schema_chains = map_chains(&db, [PageNo(1)])?;
-    let (schema, header) = (schema.into(), Some(*db.header()));
+    let schema = schema.into();
+    let header = Some(*db.header());
     let tracker = Tracker {
         map,
         schema,

@@ -81,10 +81,8 @@ fn each_table(
             "the database is empty",
         ))
     };
-    let (old, new) = (
-        &open(old).map_err(DiffError::Old)?,
-        &open(new).map_err(DiffError::New)?,
-    );
+    let old = &open(old).map_err(DiffError::Old)?;
+    let new = &open(new).map_err(DiffError::New)?;
     let tables = decode(references)?;
     let schema = Schema::read_part(new, &[], tables.iter().map(|table| table.name))
         .map_err(DiffError::New)?;
@@ -93,7 +91,8 @@ fn each_table(
             table: table.name.to_owned(),
             reason: "it does not exist".into(),
         };
-        let (found, positions) = (schema.table(table.name).ok_or_else(missing), table.rows);
+        let found = schema.table(table.name).ok_or_else(missing);
+        let positions = table.rows;
         let (table, shape) = &found
             .and_then(|found| tracked(found, new, Selection::Changeset))
             .map_err(DiffError::New)?;
@@ -128,15 +127,11 @@ impl<'s> ReferencedRows<'_, 's> {
         &self,
         mut visit: impl FnMut(Option<&Cell<'_>>, Option<&Cell<'_>>) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
-        let (mut before, mut after) = (
-            CellReader::new(Some(self.old)),
-            CellReader::new(Some(self.new)),
-        );
+        let mut before = CellReader::new(Some(self.old));
+        let mut after = CellReader::new(Some(self.new));
         for &[from, to] in &self.positions {
-            let (from, to) = (
-                before.cell_at(from).map_err(DiffError::Old)?,
-                after.cell_at(to).map_err(DiffError::New)?,
-            );
+            let from = before.cell_at(from).map_err(DiffError::Old)?;
+            let to = after.cell_at(to).map_err(DiffError::New)?;
             visit(from.as_ref(), to.as_ref())?;
         }
         Ok(())
@@ -161,7 +156,9 @@ impl<'s> ReferencedRows<'_, 's> {
     fn count(&self) -> Result<RowCounts, DiffError> {
         let has_side = |side: usize| self.positions.iter().any(|row| row[side].is_some());
         let may_move = !self.shape.by_rowid && has_side(0) && has_side(1);
-        let (mut differ, mut count, mut others) = (self.differ(), RowCounts::default(), Vec::new());
+        let mut differ = self.differ();
+        let mut count = RowCounts::default();
+        let mut others = Vec::new();
         self.each(|old, new| {
             match old.zip(new) {
                 None if !may_move && old.is_some() => count.deletes += 1,
@@ -190,7 +187,8 @@ impl<'s> ReferencedRows<'_, 's> {
         let (Some(mut from), Some(mut to)) = (old.overflow, new.overflow) else {
             return Ok(false);
         };
-        let (len, capacity) = (new.len - new.local.len(), self.new.header().usable - 4);
+        let len = new.len - new.local.len();
+        let capacity = self.new.header().usable - 4;
         if len / capacity > self.new.page_count() as usize {
             let error = FormatError::malformed(
                 new.page,
@@ -223,7 +221,8 @@ impl<'s> ReferencedRows<'_, 's> {
 /// record's whole header.
 fn trailing_blob(start: &[u8]) -> Option<(usize, u64)> {
     let (header_len, length) = read_varint(start)?;
-    let (mut types, mut field) = (start.get(length..usize::try_from(header_len).ok()?)?, 0);
+    let mut types = start.get(length..usize::try_from(header_len).ok()?)?;
+    let mut field = 0;
     loop {
         let (serial, length) = read_varint(types)?;
         types = &types[length..];

@@ -266,11 +266,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
             old.skip_same(&mut new).map_err(DiffError::New)?;
         }
         loop {
-            let (before, after) = (
-                old.current().map_err(DiffError::Old)?,
-                new.current().map_err(DiffError::New)?,
-            );
-            let (before, after) = (before.as_ref(), after.as_ref());
+            let before = old.current().map_err(DiffError::Old)?;
+            let after = new.current().map_err(DiffError::New)?;
+            let before = before.as_ref();
+            let after = after.as_ref();
             let step = self.step(before, after)?;
             if step == Step::Done {
                 return Ok(());
@@ -318,8 +317,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
         } else {
             (0, 0)
         };
-        let (mut at_old, mut at_new) = (front, front);
-        let (end_old, end_new) = (old.cell_count() - back, new.cell_count() - back);
+        let mut at_old = front;
+        let mut at_new = front;
+        let end_old = old.cell_count() - back;
+        let end_new = new.cell_count() - back;
         loop {
             let before = (at_old < end_old)
                 .then(|| old.cell(at_old))
@@ -465,7 +466,8 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Compares two rows with the same b-tree key. They may turn out equal once decoded.
     fn both(&mut self, old: &Cell<'_>, new: &Cell<'_>) -> Result<(), DiffError> {
-        let (before, after) = (&mut self.scratch.0, &mut self.scratch.1);
+        let before = &mut self.scratch.0;
+        let after = &mut self.scratch.1;
         before.clear();
         after.clear();
         encode(self.old_db, self.old, old, before).map_err(DiffError::Old)?;

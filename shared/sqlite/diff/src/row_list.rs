@@ -68,10 +68,8 @@ impl RowList {
         let Some(table) = self.tables.front_mut() else {
             return Ok(None);
         };
-        let (old, new) = (
-            Database::open(old).map_err(DiffError::Old)?,
-            Database::open(new).map_err(DiffError::New)?,
-        );
+        let old = Database::open(old).map_err(DiffError::Old)?;
+        let new = Database::open(new).map_err(DiffError::New)?;
         let mut piece = table.encode(old.as_ref(), new.as_ref())?;
         if piece.len() < RowList::PIECE_BYTES {
             piece.append(&mut table.null_keys);
@@ -96,13 +94,13 @@ struct TableList {
 impl TableList {
     /// Compares the rows. A new row is an update if `keys` has its key.
     fn scan(pages: &TablePages<'_, '_>, keys: &mut DeletedKeys) -> Result<TableList, DiffError> {
-        let (shape, mut differ, mut old_cells) = (
-            pages.shape.clone(),
-            pages.differ(),
-            CellReader::new(pages.old.db),
-        );
+        let shape = pages.shape.clone();
+        let mut differ = pages.differ();
+        let mut old_cells = CellReader::new(pages.old.db);
         let [mut deleted, mut from, mut to, mut inserted] = <[CellList; 4]>::default();
-        let (mut before, mut after, mut null_keys) = (Vec::new(), Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut after = Vec::new();
+        let mut null_keys = Vec::new();
         differ.walk(pages.diff, |differ, mut old, mut new, [old_id, new_id]| {
             old.map_or(Ok(()), |old| differ.encode_old(old, &mut before))?;
             new.map_or(Ok(()), |new| differ.encode_new(new, &mut after))?;
@@ -161,10 +159,14 @@ impl TableList {
         old: Option<&Database<'_>>,
         new: Option<&Database<'_>>,
     ) -> Result<Vec<u8>, DiffError> {
-        let (chains, header) = (Chains::default(), self.shape.header());
+        let chains = Chains::default();
+        let header = self.shape.header();
         let differ = RowDiffer::new(&self.shape, old, new, &chains);
-        let (mut old, mut new) = (CellReader::new(old), CellReader::new(new));
-        let (mut writer, mut before, mut after) = (Writer::new(), Vec::new(), Vec::new());
+        let mut old = CellReader::new(old);
+        let mut new = CellReader::new(new);
+        let mut writer = Writer::new();
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         while writer.len() < RowList::PIECE_BYTES {
             let (from, to) = match self.deleted.pop() {
                 None => (
@@ -216,8 +218,9 @@ fn key_hash(shape: &TableShape, record: &[u8]) -> u32 {
 
 impl DeletedKeys {
     fn read(pages: &TablePages<'_, '_>, mut deleted: CellList) -> Result<DeletedKeys, DiffError> {
-        let (differ, mut cells, mut record) =
-            (pages.differ(), CellReader::new(pages.old.db), Vec::new());
+        let differ = pages.differ();
+        let mut cells = CellReader::new(pages.old.db);
+        let mut record = Vec::new();
         let mut keys = Vec::with_capacity(deleted.count() as usize);
         while let Some(id) = deleted.pop() {
             differ.encode_old(&cells.cell(id).map_err(DiffError::Old)?, &mut record)?;

@@ -48,7 +48,8 @@ pub(crate) fn match_changes(tables: &[Changed<Table>]) -> Vec<TableMatch> {
     let side = |side: fn(&Changed<Table>) -> &Option<Arc<Table>>| {
         tables.iter().flat_map(side).cloned().collect()
     };
-    let (old, new): (Vec<_>, Vec<_>) = (side(|table| &table.old), side(|table| &table.new));
+    let old: Vec<_> = side(|table| &table.old);
+    let new: Vec<_> = side(|table| &table.new);
     match_lists(&old, &new)
 }
 
@@ -59,7 +60,8 @@ pub(crate) fn differing<T>(
     rowid_of: fn(&T) -> i64,
 ) -> Vec<Changed<T>> {
     let mut changed = Vec::new();
-    let (mut olds, mut news) = (old.iter().peekable(), new.iter().peekable());
+    let mut olds = old.iter().peekable();
+    let mut news = new.iter().peekable();
     loop {
         let rowid = match (olds.peek(), news.peek()) {
             (None, None) => return changed,
@@ -82,7 +84,8 @@ pub(crate) fn differing<T>(
 }
 
 fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
-    let (older, newer) = (Names::of(olds), Names::of(news));
+    let older = Names::of(olds);
+    let newer = Names::of(news);
     let mut matches = Vec::new();
     let mut taken = vec![false; olds.len()];
     for table in news {
@@ -172,7 +175,8 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
         }
         let gap = (from..old.columns.len()).take_while(|&old| !columns.contains(&Some(old)));
         let same = |&before: &usize| {
-            let (before, after) = (&old.columns[before], &new.columns[i]);
+            let before = &old.columns[before];
+            let after = &new.columns[i];
             before.declared_type == after.declared_type && before.generated == after.generated
         };
         if let Some(renamed) = gap.into_iter().find(same) {

@@ -45,10 +45,8 @@ pub fn diff(
     sink: Sink<'_>,
 ) -> Result<Vec<u8>, DiffError> {
     let open = |source| Database::open(source);
-    let (old, new) = (
-        open(old).map_err(DiffError::Old)?,
-        open(new).map_err(DiffError::New)?,
-    );
+    let old = open(old).map_err(DiffError::Old)?;
+    let new = open(new).map_err(DiffError::New)?;
     let read = |db: &Option<Database<'_>>| db.as_ref().map(Schema::read_from).transpose();
     let old_schema = read(&old).map_err(DiffError::Old)?.unwrap_or_default();
     let new_schema = read(&new).map_err(DiffError::New)?.unwrap_or_default();
@@ -97,10 +95,8 @@ pub fn list_table(
     new: &dyn PageSource,
     pair: &TableMatch,
 ) -> Result<RowList, DiffError> {
-    let (old, new) = (
-        Database::open(old).map_err(DiffError::Old)?,
-        Database::open(new).map_err(DiffError::New)?,
-    );
+    let old = Database::open(old).map_err(DiffError::Old)?;
+    let new = Database::open(new).map_err(DiffError::New)?;
     let mut rows = RowList::default();
     if let Some(table) = &pair.new {
         let list: TableVisitor<'_> = &mut |pages| rows.add(pages).map(|()| false);
@@ -125,7 +121,8 @@ pub(crate) fn rows_of_pair(
     filter: &mut Option<TableVisitor<'_>>,
     changeset: &mut Vec<u8>,
 ) -> Result<(), DiffError> {
-    let (map, touched) = (PageMap::default(), Touched::default());
+    let map = PageMap::default();
+    let touched = Touched::default();
     let differ = TreeDiffer {
         map: &map,
         touched: &touched,
@@ -140,16 +137,14 @@ pub(crate) fn rows_of_pair(
     let before = pair.old.as_ref().map(|table| table.root);
     let tree = differ.run(before, Some(table.root), &mut MapDelta::default())?;
     let shape = &Arc::new(TableShape::new(pair, table, selection, (old, new)));
-    let (old, new) = (
-        Side {
-            db: old,
-            root: before,
-        },
-        Side {
-            db: new,
-            root: Some(table.root),
-        },
-    );
+    let old = Side {
+        db: old,
+        root: before,
+    };
+    let new = Side {
+        db: new,
+        root: Some(table.root),
+    };
     let pages = TablePages {
         table,
         shape,
@@ -197,7 +192,8 @@ pub(crate) fn schema_rows<'s>(
     old: Option<&Database<'s>>,
     new: Option<&Database<'s>>,
 ) -> Result<Vec<u8>, DiffError> {
-    let (map, touched) = (PageMap::default(), Touched::default());
+    let map = PageMap::default();
+    let touched = Touched::default();
     let differ = TreeDiffer {
         map: &map,
         touched: &touched,

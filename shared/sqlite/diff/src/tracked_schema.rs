@@ -131,22 +131,18 @@ impl TrackedSchema {
 
     pub fn apply(&mut self, step: SchemaStep) {
         let SchemaStep { changes, tracked } = step;
-        changes
-            .rows
-            .iter()
-            .flat_map(|row| &row.old)
-            .for_each(|row| _ = self.owners.remove(&row.root));
+        for row in changes.rows.iter().flat_map(|row| &row.old) {
+            _ = self.owners.remove(&row.root);
+        }
         let added = changes
             .rows
             .iter()
             .flat_map(|row| &row.new)
             .filter(|row| row.root != 0);
         self.owners.extend(added.map(|row| (row.root, row.rowid)));
-        changes
-            .tables
-            .iter()
-            .flat_map(|table| &table.old)
-            .for_each(|table| _ = self.by_root.remove(&table.root));
+        for table in changes.tables.iter().flat_map(|table| &table.old) {
+            _ = self.by_root.remove(&table.root);
+        }
         self.by_root
             .extend(tracked.into_iter().map(|tracked| (tracked.0.root, tracked)));
         self.schema.apply(&changes);

@@ -28,7 +28,8 @@ pub(crate) fn same_cells(
     };
     let above_tail = |offset: &[u8; 2]| u16::from_be_bytes(*offset).wrapping_sub(tail);
     let is_within = |offset: &[u8; 2]| above_tail(offset) < width;
-    let (old, new) = (old.cell_offsets(), new.cell_offsets());
+    let old = old.cell_offsets();
+    let new = new.cell_offsets();
     let mut front = common_prefix_len(old, new);
     // Usually the whole prefix qualifies, which a branch-free maximum confirms.
     if old[..front].iter().map(above_tail).fold(0, u16::max) >= width {
@@ -74,7 +75,8 @@ fn common_suffix_start(old: &[u8], new: &[u8]) -> usize {
     while end > 0 {
         let start = end.saturating_sub(STEP);
         if old[start..end] != new[start..end] {
-            let (old, new) = (old[start..end].iter().rev(), new[start..end].iter().rev());
+            let old = old[start..end].iter().rev();
+            let new = new[start..end].iter().rev();
             return end - old.zip(new).take_while(|(old, new)| old == new).count();
         }
         end = start;

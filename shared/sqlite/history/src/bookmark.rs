@@ -31,9 +31,10 @@ impl Bookmark {
     pub fn at_head(store: &Arc<Store>, branch: BranchId) -> Result<Bookmark, HistoryError> {
         let version = store.branch_head(branch)?;
         // The files at the path of a replaced store may have another history.
-        let time_ms = match store.is_in_place() {
-            true => commit_time(store, branch, version)?,
-            false => store.recent_commit_time(version),
+        let time_ms = if store.is_in_place() {
+            commit_time(store, branch, version)?
+        } else {
+            store.recent_commit_time(version)
         };
         Ok(Bookmark {
             store: store.id(),
@@ -65,7 +66,7 @@ impl Bookmark {
         } else {
             commit_time(store, branch, version)?
         };
-        if version == Version(0) || stored.is_some() && stored == time_ms {
+        if version == Version(0) || (stored.is_some() && stored == time_ms) {
             return Ok(Presence::Present);
         }
         let Some(time_ms) = time_ms else {

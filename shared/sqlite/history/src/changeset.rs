@@ -30,7 +30,8 @@ pub fn changeset(
     for entry in Stream::new(store, branch).follow(from)?.up_to(to) {
         let entry = entry?;
         if !entry.schema.is_empty() || !entry.unreadable.is_empty() || entry.reaches != entry.base {
-            let (older, newer) = (store.snapshot(branch, from)?, store.snapshot(branch, to)?);
+            let older = store.snapshot(branch, from)?;
+            let newer = store.snapshot(branch, to)?;
             return whole_difference(&older, &newer);
         }
         group

@@ -96,7 +96,9 @@ impl Stream {
                 header.changeset_len
             }
         };
-        let (mut last, mut transactions, mut bytes) = (first, 1, bytes_of(&first));
+        let mut last = first;
+        let mut transactions = 1;
+        let mut bytes = bytes_of(&first);
         for header in headers {
             last = header?;
             transactions += 1;
@@ -105,7 +107,8 @@ impl Stream {
         if transactions == 1 {
             return Ok(None);
         }
-        let (before, after) = (self.snapshot(after)?, self.snapshot(last.version)?);
+        let before = self.snapshot(after)?;
+        let after = self.snapshot(last.version)?;
         let pages = before.differing_pages(&after)?;
         Ok(Some(Backlog {
             first: first.version,

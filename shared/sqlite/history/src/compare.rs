@@ -51,7 +51,8 @@ pub fn derive_changesets(
     [before, after]: [&Snapshot; 2],
     wanted: EntryFilter<'_>,
 ) -> Result<(), DiffError> {
-    let (before, after) = (&ScannedSnapshot::new(before), &ScannedSnapshot::new(after));
+    let before = &ScannedSnapshot::new(before);
+    let after = &ScannedSnapshot::new(after);
     let mut left_out = Vec::new();
     let filter: TableFilter<'_> = &mut |table, extent| {
         let wanted = wanted(entry.version, table, extent);

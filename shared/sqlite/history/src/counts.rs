@@ -32,7 +32,8 @@ pub fn derive_counts(
             is_estimate: false,
         });
     }
-    let (old, new) = (ScannedSnapshot::new(before), ScannedSnapshot::new(after));
+    let old = ScannedSnapshot::new(before);
+    let new = ScannedSnapshot::new(after);
     Ok(Counts {
         tables: Tracker::new(before)?.estimate_rows(&old, &new, &entry.pages)?,
         is_estimate: true,

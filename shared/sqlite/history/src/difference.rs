@@ -108,7 +108,8 @@ fn compare_pages<T>(
 /// Reads the difference from the log if exactly one transaction separates the snapshots. Also
 /// returns `None` if that entry is pruned or corrupt, because the pages can still be compared.
 fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (branch, version) = (to.branch(), to.version());
+    let branch = to.branch();
+    let version = to.version();
     if from.branch() != branch || from.version() >= version || from.is_draft() || to.is_draft() {
         return None;
     }

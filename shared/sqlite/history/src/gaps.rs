@@ -371,12 +371,14 @@ impl GapReader<'_> {
         after: Side,
     ) -> Result<Changesets, HistoryError> {
         let since = self.gaps.all_unreadable_since.take().unwrap_or(entry.base);
-        (entry.since, entry.reaches) = (since, since);
+        entry.since = since;
+        entry.reaches = since;
         let recovered = self.recovered(&after)?;
         self.scan_leaves(&after, Some(since))?;
         let mut changeset = Vec::new();
         for table in &after.readable.schema().tables {
-            let (rowid, name) = (table.schema_rowid, &table.name);
+            let rowid = table.schema_rowid;
+            let name = &table.name;
             if self.gaps.tables.contains_key(&rowid) {
                 continue;
             }
@@ -416,9 +418,8 @@ fn find_table<'s>(side: &'s Side, rowid: i64, name: &str) -> Option<&'s Arc<Tabl
 pub fn unreadable_reason(unreadable: &Unreadable) -> String {
     let mut object = JsonObject::default();
     object.add("reason", &Value::text(&unreadable.reason));
-    unreadable
-        .was
-        .iter()
-        .for_each(|was| object.add("was", &Value::text(was)));
+    for was in unreadable.was.iter() {
+        object.add("was", &Value::text(was));
+    }
     object.finish()
 }

@@ -23,16 +23,17 @@ pub fn sql_literal(value: &Value<'_>) -> String {
 
 fn blob(bytes: &[u8]) -> String {
     let mut out = "x'".to_owned();
-    bytes
-        .iter()
-        .for_each(|byte| write!(out, "{byte:02X}").expect("writing to a string does not fail"));
+    for byte in bytes.iter() {
+        write!(out, "{byte:02X}").expect("writing to a string does not fail");
+    }
     out + "'"
 }
 
 /// SQLite does not round all decimals correctly. It is exact for few decimal places, and for 18
 /// digits with a small exponent. Other numbers are an integer scaled by powers of two.
 fn real(number: f64) -> String {
-    let (shortest, size) = (format!("{number:?}"), number.abs());
+    let shortest = format!("{number:?}");
+    let size = number.abs();
     let places = shortest.split_once('.').map(|(_, places)| places);
     if !number.is_finite() {
         return if number > 0.0 { "9e999" } else { "-9e999" }.to_owned();
@@ -42,15 +43,12 @@ fn real(number: f64) -> String {
     } else if (1e-9..1e18).contains(&size) {
         return format!("{number:.17e}");
     }
-    let (biased, fraction) = (
-        (size.to_bits() >> 52) as i32,
-        size.to_bits() & ((1 << 52) - 1),
-    );
-    let (mantissa, exponent) = (fraction | u64::from(biased > 0) << 52, biased.max(1) - 1075);
-    let (operator, bits) = (
-        if exponent < 0 { '/' } else { '*' },
-        exponent.unsigned_abs() as usize,
-    );
+    let biased = (size.to_bits() >> 52) as i32;
+    let fraction = size.to_bits() & ((1 << 52) - 1);
+    let mantissa = fraction | u64::from(biased > 0) << 52;
+    let exponent = biased.max(1) - 1075;
+    let operator = if exponent < 0 { '/' } else { '*' };
+    let bits = exponent.unsigned_abs() as usize;
     let steps = format!(" {operator} (1 << 62)").repeat(bits / 62);
     format!(
         "({:?} * {mantissa}{steps} {operator} (1 << {}))",

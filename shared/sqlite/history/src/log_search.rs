@@ -53,19 +53,20 @@ impl LogSearch {
     ) -> Result<LogSearch, HistoryError> {
         let names = operations.into_iter().flat_map(|list| list.split(','));
         let operations: Vec<_> = names.map(|name| name.trim().to_ascii_lowercase()).collect();
-        match operations
+        if operations
             .iter()
             .all(|name| name == "schema" || ROW_OPERATIONS.iter().any(|(known, _)| name == known))
         {
-            true => Ok(LogSearch {
+            Ok(LogSearch {
                 store: store.clone(),
                 branch,
                 table,
                 operations,
-            }),
-            false => Err(HistoryError::BadFilter(
+            })
+        } else {
+            Err(HistoryError::BadFilter(
                 "an operation must be insert, update, delete or schema",
-            )),
+            ))
         }
     }
 
@@ -143,12 +144,13 @@ impl LogSearch {
     }
 
     fn summary(&self, (entry, counts): (Entry, Counts)) -> Result<Summary, HistoryError> {
-        let objects = match entry.schema.is_empty() {
-            true => Vec::new(),
-            false => match summarise(&entry.schema, self.snapshots(&entry)?.each_ref()) {
+        let objects = if entry.schema.is_empty() {
+            Vec::new()
+        } else {
+            match summarise(&entry.schema, self.snapshots(&entry)?.each_ref()) {
                 Err(error) if error.kind() == Kind::Corrupt => Vec::new(),
                 objects => objects.map_err(schema_failed(entry.version))?,
-            },
+            }
         };
         Ok(Summary {
             entry,
@@ -184,14 +186,14 @@ impl LogSearch {
             .tables
             .iter()
             .filter(|(table, _)| self.has_table(table));
-        self.table.is_none() && self.operations.is_empty()
+        (self.table.is_none() && self.operations.is_empty())
             || tables.any(|(_, rows)| {
                 ROW_OPERATIONS
                     .iter()
                     .any(|(name, op)| self.has_operation(name) && rows.of(*op) > 0)
             })
-            || self.has_operation("schema")
-                && objects.iter().any(|object| self.has_table(&object.table))
+            || (self.has_operation("schema")
+                && objects.iter().any(|object| self.has_table(&object.table)))
             || entry
                 .unreadable
                 .iter()

@@ -52,11 +52,9 @@ impl Stream {
 
     /// Like [`Stream::follow`], but includes the entries that are not transactions.
     pub(crate) fn entries(&self, after: Version) -> Result<StreamReader, HistoryError> {
-        let (stream, stored, gaps) = (
-            self.clone(),
-            self.store.entries(self.branch, after)?,
-            Gaps::default(),
-        );
+        let stream = self.clone();
+        let stored = self.store.entries(self.branch, after)?;
+        let gaps = Gaps::default();
         Ok(StreamReader {
             stream,
             stored,
@@ -226,10 +224,8 @@ impl StreamReader {
     fn skip_to_head(&mut self) -> Result<Entry, HistoryError> {
         let Stream { store, branch, .. } = &self.stream;
         let head = store.refs().branch_by_id(*branch)?.head;
-        let (before, after) = (
-            self.stream.snapshot(self.position)?,
-            self.stream.snapshot(head)?,
-        );
+        let before = self.stream.snapshot(self.position)?;
+        let after = self.stream.snapshot(head)?;
         tracing::info!(
             from = self.position.0,
             to = head.0,
@@ -258,7 +254,9 @@ impl StreamReader {
     fn refresh(&mut self) -> Result<(), HistoryError> {
         self.stored = self.stored.restart_after(self.position)?;
         if self.failed {
-            (self.failed, self.started, self.gaps) = (false, false, Gaps::default());
+            self.failed = false;
+            self.started = false;
+            self.gaps = Gaps::default();
         }
         Ok(())
     }
@@ -296,15 +294,13 @@ impl StreamReader {
         if entry.fast_forward {
             entry.pages = entry.differing_pages(&self.stream.store, self.stream.branch)?;
         }
-        if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
+        if entry.kind != EntryKind::Transaction || (!entry.derived && self.gaps.is_empty()) {
             return Ok((entry, None));
         }
         entry.derived = false;
         if self.gaps.is_empty() {
-            let (before, after) = (
-                self.stream.snapshot(entry.base)?,
-                self.stream.snapshot(entry.version)?,
-            );
+            let before = self.stream.snapshot(entry.base)?;
+            let after = self.stream.snapshot(entry.version)?;
             match derive(&mut entry, [&before, &after]) {
                 Ok(derived) => {
                     return Ok((

@@ -30,11 +30,12 @@ impl RowKey {
             .key_columns()
             .into_iter()
             .map(|index| &table.columns[index]);
-        let columns: Vec<_> = match null_key || table.key.is_empty() {
-            true => vec![(ROWID_COLUMN, Affinity::Integer)],
-            false => declared
+        let columns: Vec<_> = if null_key || table.key.is_empty() {
+            vec![(ROWID_COLUMN, Affinity::Integer)]
+        } else {
+            declared
                 .map(|column| (column.name.as_str(), column.affinity))
-                .collect(),
+                .collect()
         };
         let values: Option<Vec<_>> = match &json {
             Json::Array(values) => values.iter().map(value).collect(),

@@ -75,10 +75,8 @@ impl RowProbe {
         to: &Snapshot,
     ) -> Result<Option<RowStep>, HistoryError> {
         let name = self.table.as_str();
-        let (mut older, mut newer) = (
-            Arc::new(part_of(from, [name])?),
-            Arc::new(part_of(to, [name])?),
-        );
+        let mut older = Arc::new(part_of(from, [name])?);
+        let mut newer = Arc::new(part_of(to, [name])?);
         if older.table(name).is_some() != newer.table(name).is_some() {
             // The table may have been renamed.
             (older, newer) = (sound_schema_of(from)?, sound_schema_of(to)?);
@@ -112,10 +110,8 @@ impl RowProbe {
                 .filter(|table| table.is_tracked())
                 .map_or(Ok(None), |table| read_row(snapshot, schema, table, &key))
         };
-        let (old, new) = (
-            read(from, &older, &tables.old)?,
-            read(to, &newer, &tables.new)?,
-        );
+        let old = read(from, &older, &tables.old)?;
+        let new = read(to, &newer, &tables.new)?;
         Ok(Some(RowStep {
             tables,
             old,
@@ -200,13 +196,13 @@ pub fn read_row(
 ) -> Result<Option<Values>, HistoryError> {
     let by_column = |row: maniac_sqlite_format::Row<'_>| {
         let mut values = vec![None; table.columns.len()];
-        table
-            .changeset_columns()
-            .zip(row.values())
-            .for_each(|((at, _), value)| values[at] = Some(value.into_owned()));
+        for ((at, _), value) in table.changeset_columns().zip(row.values()) {
+            values[at] = Some(value.into_owned());
+        }
         values
     };
-    let (columns, by_rowid) = (table.key_columns(), key.null_key || table.key.is_empty());
+    let columns = table.key_columns();
+    let by_rowid = key.null_key || table.key.is_empty();
     let has_key = |row: &Values| {
         by_rowid
             || columns
@@ -241,7 +237,8 @@ pub fn read_row(
         let Some((page, index)) = found else {
             return Ok(None);
         };
-        let (cell, mut fields) = (page.cell(index)?, RecordFields::default());
+        let cell = page.cell(index)?;
+        let mut fields = RecordFields::default();
         let payload = full_payload(&db, &cell)?;
         fields
             .parse(&payload)

@@ -66,7 +66,9 @@ impl TableRows {
 
     /// Continues with another changeset of the same schema.
     pub(crate) fn restart(&mut self, changeset: Vec<u8>) {
-        (self.changeset, self.at, self.table) = (changeset, 0, None);
+        self.changeset = changeset;
+        self.at = 0;
+        self.table = None;
     }
 
     fn read(&mut self) -> Result<Option<TableRow>, ChangesetError> {
@@ -139,7 +141,9 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
             .map(|(_, column)| column.name.clone());
         rowid.into_iter().chain(declared).collect()
     };
-    (names.len()..header.columns()).for_each(|n| names.push(format!("column {}", n + 1)));
+    for n in names.len()..header.columns() {
+        names.push(format!("column {}", n + 1));
+    }
     names
 }
 

@@ -27,7 +27,8 @@ pub fn summarise(
     [before, after]: [&Snapshot; 2],
 ) -> Result<Vec<ObjectChange>, FormatError> {
     let rowids = changed_rows(changeset);
-    let (mut old, mut new) = (objects(before, &rowids)?, objects(after, &rowids)?);
+    let mut old = objects(before, &rowids)?;
+    let mut new = objects(after, &rowids)?;
     let mut changes = Vec::new();
     let mut add = |object: &Object, summary| {
         changes.push(ObjectChange {
@@ -62,8 +63,9 @@ pub fn summarise(
             None => add(object, format!("drop {kind} {name}")),
         }
     }
-    new.iter()
-        .for_each(|((kind, name), object)| add(object, format!("create {kind} {name}")));
+    for ((kind, name), object) in new.iter() {
+        add(object, format!("create {kind} {name}"));
+    }
     Ok(changes)
 }
 
@@ -73,7 +75,8 @@ fn objects(
     snapshot: &Snapshot,
     rowids: &[i64],
 ) -> Result<BTreeMap<(String, String), Object>, FormatError> {
-    let (mut objects, mut fields) = (BTreeMap::new(), RecordFields::default());
+    let mut objects = BTreeMap::new();
+    let mut fields = RecordFields::default();
     let Some(db) = Database::open(snapshot)? else {
         return Ok(objects);
     };

@@ -122,7 +122,9 @@ mod tests {
     #[test]
     fn the_oldest_schema_is_evicted() {
         let mut schemas = SchemaCache::default();
-        (1..=4).for_each(|version| schemas.add(Version(version), &Arc::default()));
+        for version in 1..=4 {
+            schemas.add(Version(version), &Arc::default());
+        }
         assert_eq!(
             [1, 2, 3, 4].map(|version| schemas.at(Version(version)).is_some()),
             [false, true, true, true]

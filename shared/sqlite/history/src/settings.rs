@@ -93,7 +93,8 @@ impl Settings {
                 .filter(|name| !self.sequences.contains_key(*name)),
         );
         for name in names {
-            let (old, new) = (self.sequences.get(name), to.sequences.get(name));
+            let old = self.sequences.get(name);
+            let new = to.sequences.get(name);
             if old == new {
                 continue;
             }

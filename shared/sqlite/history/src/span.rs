@@ -41,9 +41,9 @@ impl Span {
         let objects = Database::open(from).ok()??.last_rowid(PageNo(1)).ok()??;
         let mut left = TABLE * objects.unsigned_abs() + PAGE * u64::from(from.page_count());
         let mut span = Span::default();
-        [from, to]
-            .into_iter()
-            .try_for_each(|snapshot| span.add(snapshot, parted, &mut left))?;
+        for snapshot in [from, to] {
+            span.add(snapshot, parted, &mut left)?;
+        }
         Some(span)
     }
 
@@ -61,7 +61,7 @@ impl Span {
         for entry in entries.transactions() {
             let entry = entry.ok()?;
             *left = left.checked_sub(ENTRY + entry.bytes)?;
-            if entry.base > at || entry.derived && entry.references.is_none() {
+            if entry.base > at || (entry.derived && entry.references.is_none()) {
                 return None;
             }
             at = entry.version;

@@ -94,7 +94,8 @@ impl Stream {
         after: Version,
         limit: usize,
     ) -> Result<(usize, Option<i64>), HistoryError> {
-        let (mut count, mut since) = (0, None);
+        let mut count = 0;
+        let mut since = None;
         for header in self.headers(after)?.take(limit) {
             let header = match header {
                 // `catch_up` returns the pruned range as one transaction.

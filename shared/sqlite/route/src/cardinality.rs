@@ -41,11 +41,12 @@ impl<'a> Tree<'a> {
     /// Returns the share of the rows that precede `key`, or with `is_after` do not follow it.
     pub fn fraction(&self, key: &[Value<'_>], is_after: bool) -> Option<f64> {
         let search = |page: &TreePage<'_>, _| {
-            let (mut low, mut high) = (0, page.cell_count());
+            let mut low = 0;
+            let mut high = page.cell_count();
             while low < high {
                 let middle = (low + high) / 2;
                 let order = self.compare(&self.key_at(page, middle, key.len())?, key);
-                if order.is_lt() || is_after && order.is_eq() {
+                if order.is_lt() || (is_after && order.is_eq()) {
                     low = middle + 1
                 } else {
                     high = middle
@@ -78,7 +79,9 @@ impl<'a> Tree<'a> {
         &self,
         choose: impl Fn(&TreePage<'_>, usize) -> Option<usize>,
     ) -> Option<Position<'a>> {
-        let (mut number, mut fraction, mut rows) = (self.root, 0.0, 1.0);
+        let mut number = self.root;
+        let mut fraction = 0.0;
+        let mut rows = 1.0;
         for _ in 0..MAX_DEPTH {
             let page = self.database.tree_page(number, number, 0).ok()?;
             let count = if page.kind().is_leaf() {

@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_timeout_within_a_message_loses_nothing() {
-        let ((client, mut server), mut frame) = (LocalStream::pair().unwrap(), Vec::new());
+        let (client, mut server) = LocalStream::pair().unwrap();
+        let mut frame = Vec::new();
         client
             .set_read_timeout(Some(Duration::from_millis(1)))
             .unwrap();

@@ -96,7 +96,8 @@ impl Estimator {
             .peek(&key(shape, work))
             .copied()
             .unwrap_or_default();
-        let (mut costs, mut stage) = (self.formulas(work), Stage::Cost);
+        let mut costs = self.formulas(work);
+        let mut stage = Stage::Cost;
         for ((cost, observed), model) in costs.iter_mut().zip(ratios).zip(&self.models) {
             let learned = || {
                 model

@@ -36,19 +36,18 @@ pub fn estimate_work<'a>(
         ..Interpreter::default()
     };
     // The first instruction jumps to the end of the program, where the constants are loaded.
-    code.iter()
-        .skip(code.first().map_or(0, |init| init.p2))
-        .for_each(|instruction| interpreter.load(instruction));
+    for instruction in code.iter().skip(code.first().map_or(0, |init| init.p2)) {
+        interpreter.load(instruction);
+    }
     let loops: Vec<usize> = (0..code.len())
         .rev()
         .filter(|end| code[*end].ends_loop() && code[*end].p2 < *end)
         .collect();
     for (address, instruction) in code.iter().enumerate() {
         interpreter.change_scopes(address);
-        loops
-            .iter()
-            .filter(|end| code[**end].p2 == address)
-            .for_each(|end| interpreter.enter_loop(address, *end));
+        for end in loops.iter().filter(|end| code[**end].p2 == address) {
+            interpreter.enter_loop(address, *end);
+        }
         interpreter.frequencies.push(interpreter.frequency);
         interpreter.execute(address, instruction, database);
     }
@@ -77,7 +76,8 @@ struct Cursor<'a> {
 impl Cursor<'_> {
     /// Returns the share of the rows within the bounds.
     fn selectivity(&self) -> Option<f64> {
-        let (tree, bounds) = (self.tree?, &self.bounds);
+        let tree = self.tree?;
+        let bounds = &self.bounds;
         if bounds
             .iter()
             .all(|bound| bound.known.len() == bound.columns)
@@ -157,7 +157,8 @@ impl<'a> Interpreter<'a> {
     }
 
     fn enter_loop(&mut self, start: usize, end: usize) {
-        let (first, number) = (&self.code[start], self.code[end].p1);
+        let first = &self.code[start];
+        let number = self.code[end].p1;
         let last = match (&first.opcode, &self.code[start + 1]) {
             (
                 &Opcode::RangeEnd {
@@ -220,9 +221,9 @@ impl<'a> Interpreter<'a> {
                 .code
                 .get(start + 2)
                 .filter(|next| matches!(next.opcode, Opcode::Seek { .. } | Opcode::Lookup));
-            search
-                .into_iter()
-                .for_each(|search| self.compare_all(self.frequency, search.p1));
+            for search in search {
+                self.compare_all(self.frequency, search.p1);
+            }
         }
         self.enter((start, end), self.frequency * rows.max(1.0), true);
     }
@@ -313,10 +314,8 @@ impl<'a> Interpreter<'a> {
             }
             // The previous instruction reads the rowid from the cursor that this branch searches.
             Opcode::Deduplicate if address > 0 => {
-                let (cursor, own_loop) = (
-                    self.code[address - 1].p1,
-                    self.scopes.last().filter(|scope| scope.end == p2),
-                );
+                let cursor = self.code[address - 1].p1;
+                let own_loop = self.scopes.last().filter(|scope| scope.end == p2);
                 let searches = own_loop.map_or(self.frequency, |scope| scope.outer_frequency);
                 self.compare_all(searches, cursor);
             }
@@ -381,9 +380,9 @@ impl<'a> Interpreter<'a> {
                 .copied()
                 .filter(|rows| *rows > self.frequency);
             self.rows_without_limit = unfiltered.fold(self.rows_without_limit, f64::max);
-            self.frequencies[scope.start..]
-                .iter_mut()
-                .for_each(|frequency| *frequency *= share);
+            for frequency in self.frequencies[scope.start..].iter_mut() {
+                *frequency *= share;
+            }
         }
         self.frequency *= share;
     }

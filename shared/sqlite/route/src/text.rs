@@ -95,10 +95,9 @@ impl<'t> StatementText<'t> {
     /// Returns a hash that is equal for statements that differ only in literals and comments.
     pub fn shape(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.tokens
-            .iter()
-            .filter(|token| !is_literal(token))
-            .for_each(|token| token.text.hash(&mut hasher));
+        for token in self.tokens.iter().filter(|token| !is_literal(token)) {
+            token.text.hash(&mut hasher);
+        }
         hasher.finish()
     }
 
@@ -133,7 +132,8 @@ impl<'t> StatementText<'t> {
     /// `names` has the name of each parameter by its index, as SQLite reports it.
     pub fn parameterized(&self, names: &[String]) -> Parameterized {
         let numbered = self.numbered(names);
-        let (text, mut constants) = (StatementText::new(&numbered), Vec::new());
+        let text = StatementText::new(&numbered);
+        let mut constants = Vec::new();
         let sql = text.replaced(|rest| {
             let length = constant_length(rest)?;
             let constant = numbered[rest[0].start..rest[length - 1].end()].to_string();
@@ -175,7 +175,9 @@ impl<'t> StatementText<'t> {
 
     /// Calls `find` at each token. It returns how many tokens to replace by which parameter.
     fn replaced(&self, mut find: impl FnMut(&[Token<'t>]) -> Option<(usize, usize)>) -> String {
-        let (mut sql, mut copied, mut rest) = (String::new(), 0, self.tokens.as_slice());
+        let mut sql = String::new();
+        let mut copied = 0;
+        let mut rest = self.tokens.as_slice();
         while let Some(first) = rest.first() {
             let found = find(rest);
             if let Some((length, index)) = found {
@@ -210,7 +212,7 @@ fn constant_length(tokens: &[Token<'_>]) -> Option<usize> {
     let mut end = 2;
     while !tokens.get(end)?.is_sign(")") {
         let is_plain = is_literal(&tokens[end])
-            || tokens[end].kind == TokenKind::Other && !tokens[end].is_sign("(");
+            || (tokens[end].kind == TokenKind::Other && !tokens[end].is_sign("("));
         end += if is_plain {
             1
         } else {

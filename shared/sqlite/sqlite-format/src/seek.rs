@@ -88,12 +88,14 @@ pub(crate) fn partition(
     count: usize,
     mut before: impl FnMut(usize) -> Result<bool, FormatError>,
 ) -> Result<usize, FormatError> {
-    let (mut low, mut high) = (0, count);
+    let mut low = 0;
+    let mut high = count;
     while low < high {
         let middle = low + (high - low) / 2;
-        match before(middle)? {
-            true => low = middle + 1,
-            false => high = middle,
+        if before(middle)? {
+            low = middle + 1;
+        } else {
+            high = middle;
         }
     }
     Ok(low)

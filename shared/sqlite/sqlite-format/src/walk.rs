@@ -112,7 +112,8 @@ impl<'s> TreeWalk<'s> {
             };
             match child {
                 Some(child) if child < page.child_count() => {
-                    let (no, from) = (page.child(child)?, page.no());
+                    let no = page.child(child)?;
+                    let from = page.no();
                     self.descend(no, from, 0)?;
                 }
                 None if at / 2 < page.cell_count() => break at / 2,
@@ -141,7 +142,8 @@ pub fn tree_pages(
     visit(root, root)?;
     let height = height(db, root)?;
     let mut level = if height > 0 { vec![root] } else { Vec::new() };
-    let (mut seen, page_count) = (1u64, db.page_count());
+    let mut seen = 1u64;
+    let page_count = db.page_count();
     for depth in 1..=height {
         let mut below = Vec::new();
         for parent in level {

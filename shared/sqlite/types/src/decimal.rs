@@ -101,10 +101,8 @@ impl Decimal {
         let Some(unit) = 10u128.checked_pow(surplus) else {
             return Decimal::new(false, 0, 0);
         };
-        let (digits, rest) = (
-            u128::from(self.digits) / unit,
-            u128::from(self.digits) % unit,
-        );
+        let digits = u128::from(self.digits) / unit;
+        let rest = u128::from(self.digits) % unit;
         let digits = digits as u64 + u64::from(rest >= unit / 2);
         Decimal::new(self.negative, digits, self.exponent + surplus as i32)
     }

@@ -37,10 +37,8 @@ pub fn date(text: &str) -> Option<i64> {
 pub fn days_of_date(year: u32, month: u32, day: u32) -> Option<i64> {
     const BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
     let from_january = usize::try_from(month.checked_sub(1)?).ok()?;
-    let (before, after) = (
-        BEFORE_MONTH[..12].get(from_january)?,
-        BEFORE_MONTH[from_january + 1],
-    );
+    let before = BEFORE_MONTH[..12].get(from_january)?;
+    let after = BEFORE_MONTH[from_january + 1];
     let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let last = after - before + u32::from(leap && month == 2);
     if day == 0 || day > last {
@@ -70,7 +68,8 @@ pub fn timestamp_text(micros: i64) -> Option<String> {
 
 /// Formats microseconds since midnight as DuckDB does.
 pub fn time_text(of_day: i64) -> String {
-    let (seconds, fraction) = (of_day / MICROS_PER_SECOND, of_day % MICROS_PER_SECOND);
+    let seconds = of_day / MICROS_PER_SECOND;
+    let fraction = of_day % MICROS_PER_SECOND;
     let mut text = format!(
         "{:02}:{:02}:{:02}",
         seconds / 3600,
@@ -111,9 +110,12 @@ pub fn plain_timestamp(text: &[u8]) -> Option<i64> {
     // The last eight bytes overlap the previous group.
     let end = numerals(text[11..].try_into().ok()?, *b"00:00:00")?;
     let two = |from: &[u8; 8], at: usize| u32::from(from[at]) * 10 + u32::from(from[at + 1]);
-    let (year, month) = (two(&start, 0) * 100 + two(&start, 2), two(&start, 5));
+    let year = two(&start, 0) * 100 + two(&start, 2);
+    let month = two(&start, 5);
     let days = days_of_date(year, month, two(&middle, 0))?;
-    let (hour, minute, second) = (two(&end, 0), two(&end, 3), two(&end, 6));
+    let hour = two(&end, 0);
+    let minute = two(&end, 3);
+    let second = two(&end, 6);
     let seconds =
         (hour <= 23 && minute <= 59 && second <= 59).then(|| (hour * 60 + minute) * 60 + second)?;
     Some(days * MICROS_PER_DAY + i64::from(seconds) * MICROS_PER_SECOND)
@@ -140,9 +142,10 @@ fn numerals(text: [u8; 8], form: [u8; 8]) -> Option<[u8; 8]> {
 /// Other numbers in their range are more likely the milliseconds of a day from 1968 to 1978.
 pub fn timestamp_of_number(number: f64) -> Option<i64> {
     let is_julian = (0.0..LAST_JULIAN_DAY).contains(&number);
-    let julian_ms = match is_julian {
-        true => number * MS_PER_DAY,
-        false => number * 1000.0 + UNIX_EPOCH_JULIAN_MS,
+    let julian_ms = if is_julian {
+        number * MS_PER_DAY
+    } else {
+        number * 1000.0 + UNIX_EPOCH_JULIAN_MS
     };
     let micros = ((julian_ms + 0.5) as i64)
         .saturating_sub(UNIX_EPOCH_JULIAN_MS as i64)
@@ -178,7 +181,8 @@ fn clock(text: &str) -> Option<(i64, &str)> {
     if bytes.len() < 5 || bytes[2] != b':' || !bytes.is_ascii() {
         return None;
     }
-    let (hour, minute) = (digits(&bytes[..2])?, digits(&bytes[3..5])?);
+    let hour = digits(&bytes[..2])?;
+    let minute = digits(&bytes[3..5])?;
     let mut second = 0;
     let mut micros = 0;
     let mut at = 5;
@@ -225,7 +229,8 @@ fn offset(zone: &str) -> Option<i64> {
     if bytes.len() != 6 || bytes[3] != b':' {
         return None;
     }
-    let (hours, minutes) = (digits(&bytes[1..3])?, digits(&bytes[4..])?);
+    let hours = digits(&bytes[1..3])?;
+    let minutes = digits(&bytes[4..])?;
     (hours <= 14 && minutes <= 59)
         .then_some(sign * i64::from((hours * 60 + minutes) * 60) * MICROS_PER_SECOND)
 }
@@ -241,7 +246,8 @@ fn digits(bytes: &[u8]) -> Option<u32> {
 /// the leap day ends one.
 pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+    let era = days.div_euclid(146_097);
+    let day_of_era = days.rem_euclid(146_097);
     let year_of_era =
         (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);

@@ -151,9 +151,10 @@ impl ColumnType {
             (Some(Ok(width)), Some(Ok(scale))) => (width, scale),
             _ => return ColumnType::Double,
         };
-        match (1..=MAX_WIDTH).contains(&width) && scale <= width {
-            true => ColumnType::Decimal { width, scale },
-            false => ColumnType::Double,
+        if (1..=MAX_WIDTH).contains(&width) && scale <= width {
+            ColumnType::Decimal { width, scale }
+        } else {
+            ColumnType::Double
         }
     }
 }

@@ -98,7 +98,8 @@ impl BulkPages {
         dictionary: Option<&Dictionary>,
         min_pack_bytes: u64,
     ) -> Result<BulkPages, ChunkError> {
-        let (first, chunks) = (numbers.start, BTreeMap::new());
+        let first = numbers.start;
+        let chunks = BTreeMap::new();
         let threads =
             std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
         let mut pages = BulkPages {
@@ -206,10 +207,8 @@ impl BulkPages {
         let (form, stored) = compressed.map_or((Form::Plain, page), |stored| {
             (writer.encoder.form(), stored)
         });
-        let (slot, (chunk, index)) = (
-            writer.append_encoded(form, stored, checksum(page))?,
-            position(no),
-        );
+        let slot = writer.append_encoded(form, stored, checksum(page))?;
+        let (chunk, index) = position(no);
         let written = self.chunks.entry(chunk).or_insert(Written {
             pages: 0,
             record: PackAddress::NULL,
@@ -219,8 +218,8 @@ impl BulkPages {
         written.slots.push((index, slot));
         if written.pages == u64::MAX {
             let slots = written.write_over(writer, [None; CHUNK as usize])?;
-            (written.record, written.slots) =
-                (writer.append_chunk(&slots, PackAddress::NULL)?, Vec::new());
+            written.record = writer.append_chunk(&slots, PackAddress::NULL)?;
+            written.slots = Vec::new();
         }
         Ok(())
     }

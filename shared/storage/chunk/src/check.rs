@@ -94,10 +94,12 @@ impl Packs {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<bool, ChunkError> {
         // An open pack stays readable if a newer checkpoint removes it.
-        new.iter()
-            .try_for_each(|number| self.pack(*number).map(drop))?;
-        let (new, mut seen, mut outcome) =
-            (FxHashSet::from_iter(new), FxHashSet::default(), Ok(true));
+        for number in new.iter() {
+            self.pack(*number).map(drop)?;
+        }
+        let new = FxHashSet::from_iter(new);
+        let mut seen = FxHashSet::default();
+        let mut outcome = Ok(true);
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 _ if !matches!(outcome, Ok(true)) => false,
@@ -117,8 +119,9 @@ impl Packs {
             })?;
         }
         if matches!(outcome, Ok(true)) {
-            new.into_iter()
-                .try_for_each(|number| self.check_names(*number))?;
+            for number in new {
+                self.check_names(*number)?;
+            }
         }
         outcome
     }
@@ -131,7 +134,8 @@ impl Packs {
         &self,
         roots: impl IntoIterator<Item = &'r Root>,
     ) -> Result<(), ChunkError> {
-        let (mut seen, mut needed) = (FxHashSet::default(), FxHashSet::default());
+        let mut seen = FxHashSet::default();
+        let mut needed = FxHashSet::default();
         for root in roots {
             // The walk itself fails on a missing node, chunk or base.
             root.walk(self, &mut |visit| match visit {

@@ -62,7 +62,9 @@ pub fn encode(slots: &Slots) -> Vec<u8> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&CHUNK.to_le_bytes());
     out.extend_from_slice(&name_of(slots).to_le_bytes());
-    slots.iter().for_each(|slot| encode_slot(slot, &mut out));
+    for slot in slots.iter() {
+        encode_slot(slot, &mut out);
+    }
     with_checksum(out)
 }
 
@@ -79,9 +81,9 @@ pub fn encode_difference(slots: &Slots, base: PackAddress, of_base: &Slots) -> O
     out.extend_from_slice(&name_of(slots).to_le_bytes());
     out.extend_from_slice(&base.to_bytes());
     out.extend_from_slice(&listed.to_le_bytes());
-    (0..CHUNK)
-        .filter(|n| listed >> n & 1 == 1)
-        .for_each(|n| encode_slot(&slots[n as usize], &mut out));
+    for n in (0..CHUNK).filter(|n| listed >> n & 1 == 1) {
+        encode_slot(&slots[n as usize], &mut out);
+    }
     Some(with_checksum(out))
 }
 

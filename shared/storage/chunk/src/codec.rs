@@ -55,11 +55,11 @@ impl Encoder {
                 // The page's slot already identifies the dictionary.
                 CParameter::DictIdFlag(false),
             ];
-            set.into_iter().for_each(|parameter| {
+            for parameter in set {
                 context
                     .set_parameter(parameter)
                     .expect("a parameter of every build");
-            });
+            }
             if let Some(dictionary) = dictionary {
                 context
                     .load_dictionary(dictionary.bytes())

@@ -61,7 +61,8 @@ impl Writer {
         address: PackAddress,
         is_obsolete: &dyn Fn(u32) -> bool,
     ) -> Result<PackAddress, ChunkError> {
-        let (old, (base, _)) = (self.slots(address)?, self.base(address)?);
+        let old = self.slots(address)?;
+        let (base, _) = self.base(address)?;
         let mut slots = old;
         for slot in slots
             .iter_mut()

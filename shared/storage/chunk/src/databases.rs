@@ -53,8 +53,10 @@ impl Packs {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn live(&self, roots: &[Root]) -> Result<BTreeMap<u32, u64>, ChunkError> {
-        let (mut live, mut seen) = (BTreeMap::new(), FxHashSet::default());
-        let (mut dictionaries, mut walked) = (FxHashSet::default(), FxHashSet::default());
+        let mut live = BTreeMap::new();
+        let mut seen = FxHashSet::default();
+        let mut dictionaries = FxHashSet::default();
+        let mut walked = FxHashSet::default();
         let mut count = |address: PackAddress, bytes: u64, once: bool| {
             let new = !once || seen.insert(address);
             if new {

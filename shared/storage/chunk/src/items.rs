@@ -117,9 +117,10 @@ pub(crate) trait Items {
     /// Returns a node, after checking that it has the expected level.
     fn node(&self, address: PackAddress, level: u8) -> Result<Bytes<'_>, ChunkError> {
         let bytes = self.item(address, Kind::Node)?;
-        match Node::new(&bytes).level() == level {
-            true => Ok(bytes),
-            false => Err(self.corrupt(address, "a node's level does not match its parent")),
+        if Node::new(&bytes).level() == level {
+            Ok(bytes)
+        } else {
+            Err(self.corrupt(address, "a node's level does not match its parent"))
         }
     }
 
@@ -159,7 +160,8 @@ pub(crate) trait Items {
 
     /// Returns a page's bytes, decrypted but still compressed.
     fn decrypted(&self, slot: &Slot) -> Result<Cow<'_, [u8]>, ChunkError> {
-        let (address, length) = (slot.address, slot.bytes as usize);
+        let address = slot.address;
+        let length = slot.bytes as usize;
         let Some(cipher) = self.cipher(address.pack())? else {
             return self.stored(address, length);
         };
@@ -200,11 +202,12 @@ pub(crate) trait Items {
         };
         // The tag authenticates the bytes, but only the checksum detects a wrong dictionary.
         let is_proven = cipher.is_some() && dictionary.is_none();
-        match codec::decode(&stored, slot.form, dictionary, page)
+        if codec::decode(&stored, slot.form, dictionary, page)
             && (is_proven || checksum(page) == slot.checksum)
         {
-            true => Ok(()),
-            false => Err(self.corrupt(address, "a page does not match its checksum")),
+            Ok(())
+        } else {
+            Err(self.corrupt(address, "a page does not match its checksum"))
         }
     }
 
@@ -212,9 +215,10 @@ pub(crate) trait Items {
     fn slot_page(&self, slot: &Slot) -> Result<Cow<'_, [u8]>, ChunkError> {
         if slot.form == Form::Plain && self.cipher(slot.address.pack())?.is_none() {
             let page = self.stored(slot.address, slot.bytes as usize)?;
-            return match checksum(&page) == slot.checksum {
-                true => Ok(page),
-                false => Err(self.corrupt(slot.address, "a page does not match its checksum")),
+            return if checksum(&page) == slot.checksum {
+                Ok(page)
+            } else {
+                Err(self.corrupt(slot.address, "a page does not match its checksum"))
             };
         }
         let mut page = vec![0; self.page_size()];

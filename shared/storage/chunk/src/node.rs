@@ -21,9 +21,9 @@ pub fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&[level, 0]);
     out.extend_from_slice(&(count as u16).to_le_bytes());
-    children[..count]
-        .iter()
-        .for_each(|address| out.extend_from_slice(&address.to_bytes()));
+    for address in children[..count].iter() {
+        out.extend_from_slice(&address.to_bytes());
+    }
     with_checksum(out)
 }
 

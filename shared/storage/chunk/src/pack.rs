@@ -360,7 +360,8 @@ impl Pack {
 
     /// Returns the offsets of all chunks with this name.
     pub(crate) fn chunks_named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
-        let (mut low, mut high) = (0, self.names);
+        let mut low = 0;
+        let mut high = self.names;
         while low < high {
             let middle = (low + high) / 2;
             if self.named(middle).0 < name {

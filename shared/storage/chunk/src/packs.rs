@@ -65,7 +65,8 @@ impl Packs {
     /// Returns the addresses of all chunks with this name.
     pub(crate) fn chunks_named(&self, name: u64) -> Result<Vec<PackAddress>, ChunkError> {
         // Most packs share a key, so reuse the keyed hash of the previous pack.
-        let (mut found, mut last) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut last = None;
         for number in self.numbers() {
             let pack = self.pack(number)?;
             let stored = match (pack.key(), last) {
@@ -107,7 +108,7 @@ impl Packs {
         let mut both = self.with(self.numbers());
         for (number, pack) in &others.packs {
             let known = both.packs.entry(*number).or_default();
-            if known.get().is_none() || key(pack).is_some() && key(pack) < key(known) {
+            if known.get().is_none() || (key(pack).is_some() && key(pack) < key(known)) {
                 *known = pack.clone();
             }
         }
@@ -145,10 +146,9 @@ impl Packs {
 
     /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
-        self.packs
-            .values()
-            .filter_map(OnceLock::get)
-            .for_each(|pack| pack.release());
+        for pack in self.packs.values().filter_map(OnceLock::get) {
+            pack.release();
+        }
     }
 
     /// Retries `read` if it may have failed because cached blocks were evicted concurrently.

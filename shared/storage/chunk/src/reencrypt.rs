@@ -37,14 +37,13 @@ impl Packs {
     /// `Corrupt` if an item is invalid; `Io` if a file operation fails. The pack may have been
     /// replaced.
     pub fn reencrypt(&self, number: u32, roots: &[Root]) -> Result<(), ChunkError> {
-        let (old, path) = (self.pack(number)?, pack_path(&self.dir, number));
+        let old = self.pack(number)?;
+        let path = pack_path(&self.dir, number);
         let needed = self.live_items(old, number, roots)?;
         let key = self.keys.as_ref().expect("the store is encrypted").newest();
         let salt = old.header().salt.expect("the pack is encrypted");
-        let (old_cipher, cipher) = (
-            old.cipher().expect("the pack is encrypted"),
-            pack::cipher(&key, number, salt),
-        );
+        let old_cipher = old.cipher().expect("the pack is encrypted");
+        let cipher = pack::cipher(&key, number, salt);
         let created = self.disk.create_temporary(&self.dir, "pack-", UNFINISHED);
         let (partial, file) = created.map_err(ChunkError::io(&self.dir, "create a file in"))?;
         let written = (|| {
@@ -123,7 +122,8 @@ impl Packs {
             let bytes = pack.dictionary()?.item().len() as u32;
             return Ok(vec![prefixed(HEADER, bytes, false)]);
         }
-        let (mut needed, mut nodes) = (Vec::new(), FxHashSet::default());
+        let mut needed = Vec::new();
+        let mut nodes = FxHashSet::default();
         let here = |address: PackAddress| address.pack() == number;
         for root in roots {
             root.walk(self, &mut |visit| match visit {
@@ -139,7 +139,8 @@ impl Packs {
                     true
                 }
                 Visit::Page(slot) => {
-                    let (offset, length) = (slot.address.offset(), slot.bytes + TAG as u32);
+                    let offset = slot.address.offset();
+                    let length = slot.bytes + TAG as u32;
                     let page = LiveItem {
                         offset,
                         length,

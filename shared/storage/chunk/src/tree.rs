@@ -110,7 +110,8 @@ impl Root {
         )?;
         let mut pages = Vec::new();
         for (no, one, other) in chunks {
-            let (one, other) = (packs.slots(one)?, packs.slots(other)?);
+            let one = packs.slots(one)?;
+            let other = packs.slots(other)?;
             let differ = (0..CHUNK).filter(|n| one[*n as usize] != other[*n as usize]);
             pages.extend(differ.map(|n| PageNo(no * CHUNK + n + 1)));
         }
@@ -157,9 +158,9 @@ fn walk(
                     bytes: bytes as u32,
                 });
             }
-            packs.slots(address)?.iter().flatten().for_each(|slot| {
+            for slot in packs.slots(address)?.iter().flatten() {
                 visit(Visit::Page(*slot));
-            });
+            }
         }
         return Ok(());
     }
@@ -201,7 +202,8 @@ fn differing(
         }
         Ok(children(packs, tree.0, level)?.map(|address| (address, level - 1)))
     };
-    let (a, b) = (children(one)?, children(other)?);
+    let a = children(one)?;
+    let b = children(other)?;
     for n in 0..FANOUT {
         let first = first + (n << (8 * (u32::from(level) - 1)));
         differing(

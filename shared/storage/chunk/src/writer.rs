@@ -87,7 +87,8 @@ impl Writer {
             .map(|_| fresh_salt(&*packs.disk, &number.to_le_bytes()))
             .transpose();
         let salt = salt.map_err(ChunkError::io(&packs.dir, "generate random bytes"))?;
-        let (store, page_size) = (packs.store, packs.page_size);
+        let store = packs.store;
+        let page_size = packs.page_size;
         Ok(Writer {
             packs: packs.with(packs.numbers()),
             number,
@@ -237,7 +238,8 @@ impl Writer {
         pages: u32,
         chunks: &mut BTreeMap<u32, PackAddress>,
     ) -> Result<(), ChunkError> {
-        let (kept, last) = (pages.div_ceil(CHUNK), root.pages.div_ceil(CHUNK));
+        let kept = pages.div_ceil(CHUNK);
+        let last = root.pages.div_ceil(CHUNK);
         chunks.extend((kept..last).map(|no| (no, PackAddress::NULL)));
         let inside = pages % CHUNK;
         if inside > 0 {
@@ -309,7 +311,8 @@ impl Writer {
         stored: &[u8],
         checksum: u64,
     ) -> Result<Slot, ChunkError> {
-        let (address, bytes) = (self.append_stored_page(stored)?, stored.len() as u32);
+        let address = self.append_stored_page(stored)?;
+        let bytes = stored.len() as u32;
         let dictionary = if form == Form::Zstd {
             self.dictionary
         } else {
@@ -411,12 +414,11 @@ impl Writer {
         slots: &Slots,
         from: PackAddress,
     ) -> Result<PackAddress, ChunkError> {
-        let difference = match from.is_null() {
-            true => None,
-            false => {
-                let base = self.base(from)?.0.unwrap_or(from);
-                chunk::encode_difference(slots, base, &self.slots(base)?)
-            }
+        let difference = if from.is_null() {
+            None
+        } else {
+            let base = self.base(from)?.0.unwrap_or(from);
+            chunk::encode_difference(slots, base, &self.slots(base)?)
         };
         let bytes = difference.unwrap_or_else(|| chunk::encode(slots));
         let address = self.append(&bytes)?;

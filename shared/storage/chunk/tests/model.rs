@@ -56,9 +56,9 @@ fn reencrypted(dir: &Path, numbers: &[u32], roots: &[Root]) -> Packs {
     let new = DataKey::new(STORE, 1, [8; 32]);
     let both = TwoKeys([DataKey::new(STORE, 0, [7; 32]), new.clone()]);
     let there = packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(both)));
-    numbers
-        .iter()
-        .for_each(|number| there.reencrypt(*number, roots).unwrap());
+    for number in numbers.iter() {
+        there.reencrypt(*number, roots).unwrap();
+    }
     packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(new)))
 }
 
@@ -167,12 +167,12 @@ fn fill(no: u32, fill: u8, noise: bool) -> Vec<u8> {
     let mut page = vec![fill; PAGE];
     if noise {
         let mut state = u64::from(no) << 8 | u64::from(fill) | 1 << 60;
-        page.iter_mut().for_each(|byte| {
+        for byte in page.iter_mut() {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
             *byte = (state >> 56) as u8;
-        });
+        }
     }
     page
 }
@@ -462,18 +462,20 @@ fn forged(page: &[u8], of: &[u8]) -> Vec<u8> {
             (checksum(&with) ^ zero, 1 << bit)
         })
         .collect();
-    let (mut wanted, mut bits) = (checksum(of) ^ zero, 0);
+    let mut wanted = checksum(of) ^ zero;
+    let mut bits = 0;
     for column in 0..64 {
         let pivot = rows
             .iter()
             .position(|(sum, _)| sum >> column & 1 == 1)
             .expect("the bits are independent");
         let (sum, bit) = rows.swap_remove(pivot);
-        rows.iter_mut()
-            .filter(|(row, _)| row >> column & 1 == 1)
-            .for_each(|row| *row = (row.0 ^ sum, row.1 ^ bit));
+        for row in rows.iter_mut().filter(|(row, _)| row >> column & 1 == 1) {
+            *row = (row.0 ^ sum, row.1 ^ bit);
+        }
         if wanted >> column & 1 == 1 {
-            (wanted, bits) = (wanted ^ sum, bits ^ bit);
+            wanted = wanted ^ sum;
+            bits = bits ^ bit;
         }
     }
     forged[PAGE - 8..].copy_from_slice(&u64::to_le_bytes(bits));

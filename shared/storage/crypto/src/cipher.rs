@@ -178,9 +178,9 @@ pub fn counter_nonce(number: u64) -> Nonce {
 pub fn fresh_salt(disk: &dyn Disk, content: &[u8]) -> std::io::Result<[u8; 16]> {
     let hashed = fresh_nonce(disk.random()?, disk.monotonic_ns(), content);
     let mut salt = disk.random()?.to_le_bytes();
-    salt.iter_mut()
-        .zip(hashed)
-        .for_each(|(byte, hashed)| *byte ^= hashed);
+    for (byte, hashed) in salt.iter_mut().zip(hashed) {
+        *byte ^= hashed;
+    }
     Ok(salt)
 }
 

@@ -112,7 +112,8 @@ impl<'a> Envelope<'a> {
             .handovers()
             .find(|handover| handover[..32] == *recipient.public_key())?;
         let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
-        let (master, salt) = (self.master(), self.bytes.array_at(at::SALT));
+        let master = self.master();
+        let salt = self.bytes.array_at(at::SALT);
         Some(self.open_with(Wrapping { key, master, salt }))
     }
 
@@ -275,9 +276,9 @@ impl OpenEnvelope {
         encrypted.extend_from_slice(&self.keys[0].number.to_le_bytes());
         encrypted.extend_from_slice(&[0; 4]);
         encrypted.extend_from_slice(&self.unused_since_ms.to_le_bytes());
-        self.keys
-            .iter()
-            .for_each(|key| encrypted.extend_from_slice(&*key.key));
+        for key in self.keys.iter() {
+            encrypted.extend_from_slice(&*key.key);
+        }
         let tag = Cipher::new(&self.wrapping.key).encrypt(nonce, &out, &mut encrypted);
         out.extend_from_slice(&encrypted);
         out.extend_from_slice(&tag);
@@ -325,11 +326,9 @@ mod tests {
 
     #[test]
     fn registered_recipients_receive_a_new_key() {
-        let (old, here, away) = (
-            envelope(),
-            Recipient::new().unwrap(),
-            Recipient::new().unwrap(),
-        );
+        let old = envelope();
+        let here = Recipient::new().unwrap();
+        let away = Recipient::new().unwrap();
         let new = old
             .rekeyed(&master(2), 8, [6; KEY], &[*here.public_key()])
             .unwrap();

@@ -98,7 +98,8 @@ fn agree(
 ) -> Option<Cipher> {
     let other = UnparsedPublicKey::new(&X25519, other);
     let agreed = agree_ephemeral(private, &other, |shared| {
-        let (mut both, mut key) = (Zeroizing::new([0; KEY]), Zeroizing::new([0; KEY]));
+        let mut both = Zeroizing::new([0; KEY]);
+        let mut key = Zeroizing::new([0; KEY]);
         both.copy_from_slice(shared);
         expand(&both, secret, &[b"maniac hand-over", publics], &mut *key);
         Cipher::new(&key)

@@ -41,13 +41,12 @@ impl<'a> EntryContext<'a> {
         tag: &[u8],
     ) -> Result<(), DecryptError> {
         let mut tag: [u8; TAG] = tag.try_into().expect("sixteen bytes");
-        self.cipher
-            .decrypt_in_place(
-                piece_nonce(nonce, 0),
-                &self.context(header, frames),
-                &mut tag,
-            )
-            .map(drop)
+        self.cipher.decrypt_in_place(
+            piece_nonce(nonce, 0),
+            &self.context(header, frames),
+            &mut tag,
+        )?;
+        Ok(())
     }
 
     fn context(&self, header: &[u8], frames: &[u8]) -> Vec<u8> {
@@ -130,9 +129,8 @@ impl EntryCipher<'_> {
 /// Returns the nonce of the piece at `offset`. It is unique within the entry. Between entries, a
 /// collision is as unlikely as for random nonces.
 fn piece_nonce(mut nonce: Nonce, offset: u64) -> Nonce {
-    nonce[NONCE - 8..]
-        .iter_mut()
-        .zip(offset.to_le_bytes())
-        .for_each(|(byte, offset)| *byte ^= offset);
+    for (byte, offset) in nonce[NONCE - 8..].iter_mut().zip(offset.to_le_bytes()) {
+        *byte ^= offset;
+    }
     nonce
 }

@@ -65,10 +65,12 @@ impl Claims {
 
     /// Fails if another open log has claimed a different inode.
     pub fn check(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
-        let (region, byte) = (file.region(), file.byte(inode));
-        match self.is_held(region.start..byte)? || self.is_held(byte + 1..region.end)? {
-            true => Err(self.replaced(file)),
-            false => Ok(()),
+        let region = file.region();
+        let byte = file.byte(inode);
+        if self.is_held(region.start..byte)? || self.is_held(byte + 1..region.end)? {
+            Err(self.replaced(file))
+        } else {
+            Ok(())
         }
     }
 

@@ -46,7 +46,8 @@ impl SegmentCompressor {
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn pending(&self, end: Version) -> Result<Vec<ClosedSegment>, LogError> {
-        let (mut pending, mut closed_ms) = (Vec::new(), None);
+        let mut pending = Vec::new();
+        let mut closed_ms = None;
         for first in self
             .files
             .list()?
@@ -131,7 +132,8 @@ impl SegmentCompressor {
         header: Vec<u8>,
         key: &DataKey,
     ) -> Result<(), LogError> {
-        let (disk, dir) = (&**self.files.disk(), log_dir(self.files.path()));
+        let disk = &**self.files.disk();
+        let dir = log_dir(self.files.path());
         let (path, _) = disk
             .create_temporary(&dir, "segment-", ".new")
             .map_err(LogError::io(&dir, "create a file in"))?;
@@ -160,10 +162,8 @@ impl SegmentCompressor {
             .map(|_| disk.random())
             .transpose()
             .map_err(LogError::io(path, "generate random bytes"))?;
-        let (header, footer) = (
-            with_compression(header, true),
-            contents.footer(salt.unwrap_or(0).to_le_bytes()),
-        );
+        let header = with_compression(header, true);
+        let footer = contents.footer(salt.unwrap_or(0).to_le_bytes());
         let file = disk
             .open(path, Open::Replace)
             .map_err(LogError::io(path, "create"))?;
@@ -186,7 +186,9 @@ impl SegmentCompressor {
                 .check_body()
                 .and_then(|()| entry.parts())
                 .map_err(|defect| defect.at(old.path(), *offset))?;
-            parts.iter().try_for_each(|part| blocks.push(part))?;
+            for part in parts.iter() {
+                blocks.push(part)?;
+            }
         }
         let mut memory = MappedBytes::default();
         for n in frame_order(contents.frames.iter().map(|(_, frame)| frame.page)) {
@@ -206,7 +208,8 @@ impl SegmentCompressor {
         path: PathBuf,
         proceed: &dyn Fn() -> Result<(), Stopped>,
     ) -> Result<(), Stopped> {
-        let (files, length) = (&self.files, old.file_length()?);
+        let files = &self.files;
+        let length = old.file_length()?;
         let new = Segment::open_file(
             &**files.disk(),
             (files.path(), path),
@@ -218,13 +221,14 @@ impl SegmentCompressor {
         let mut memory = MappedBytes::default();
         let compared = new.decompress(0..length, &mut |bytes, at| {
             memory.count(bytes.len(), old);
-            match proceed().is_ok() && old.bytes(at, bytes.len() as u64)? == bytes {
-                true => Ok(()),
-                false => Err(LogError::corrupt(
+            if proceed().is_ok() && old.bytes(at, bytes.len() as u64)? == bytes {
+                Ok(())
+            } else {
+                Err(LogError::corrupt(
                     old.path(),
                     at,
                     "the compressed segment would not reproduce this entry",
-                )),
+                ))
             }
         });
         proceed()?;
@@ -276,7 +280,8 @@ impl<'s> Contents<'s> {
         };
         let length = segment.file_length()?;
         while contents.end < length || contents.entries.is_empty() {
-            let (offset, entry) = (contents.end, segment.entry(contents.end)?);
+            let offset = contents.end;
+            let entry = segment.entry(contents.end)?;
             if entry.header.kind.is_none() {
                 return Err(
                     Defect::Corrupt("an entry of an unknown kind cannot be compressed")
@@ -294,10 +299,8 @@ impl<'s> Contents<'s> {
     }
 
     fn footer(&self, salt: [u8; 16]) -> Footer {
-        let (head_bytes, last) = (
-            self.heads.len() as u64,
-            self.entries[self.entries.len() - 1].1.header,
-        );
+        let head_bytes = self.heads.len() as u64;
+        let last = self.entries[self.entries.len() - 1].1.header;
         let parts: u64 = self
             .entries
             .iter()

@@ -81,10 +81,8 @@ impl EntryCopy {
             let n = pages.partition_point(|(no, _)| *no < page);
             entry.frame(&frames[n]).map_err(corrupt)
         };
-        let (schema, changeset) = (
-            entry.schema().map_err(corrupt)?,
-            entry.changeset().map_err(corrupt)?,
-        );
+        let schema = entry.schema().map_err(corrupt)?;
+        let changeset = entry.changeset().map_err(corrupt)?;
         let kind = entry
             .header
             .kind

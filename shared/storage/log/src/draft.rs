@@ -158,7 +158,8 @@ impl<'a> Draft<'a> {
         start: u64,
         write: &WriteAt<'_>,
     ) -> Result<u64, LogError> {
-        let (mut end, mut offset) = (start, header.frames_start());
+        let mut end = start;
+        let mut offset = header.frames_start();
         let mut sink = |bytes: &[u8]| write(bytes, end).map(|()| end += bytes.len() as u64);
         let mut writer = BodyWriter::new(head, &mut sink);
         for (page, stored) in self.frames(header.encrypted) {

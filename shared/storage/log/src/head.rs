@@ -138,7 +138,8 @@ impl Head {
 
     /// Returns true if the words have this build's format, and name the given store and inode.
     pub(crate) fn belongs_to(&self, store: StoreId, inode: u64) -> bool {
-        let (words, id) = (self.words(), store.halves());
+        let words = self.words();
+        let id = store.halves();
         let is = |word: &AtomicU64, value: u64| word.load(SeqCst) == value;
         is(&words.magic, MAGIC)
             && (is(&words.format, FORMAT) || is(&words.format, REPLICA_FORMAT))

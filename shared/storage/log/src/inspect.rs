@@ -36,7 +36,8 @@ pub fn inspect(
     found: &mut dyn FnMut(LogError),
 ) -> Result<Inspected, LogError> {
     let mut segments = segment::list(disk, path)?;
-    let (mut inspected, mut n) = (Inspected::default(), 0);
+    let mut inspected = Inspected::default();
+    let mut n = 0;
     while n < segments.len() {
         let first = segments[n];
         let expected = if n == 0 { first } else { inspected.end.next() };
@@ -105,8 +106,9 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Checks the segment, and returns its last version.
     fn read(&self, found: &mut dyn FnMut(LogError)) -> Result<Version, LogError> {
-        let (segment, mut last, mut offset) =
-            (self.segment, Version(self.segment.first.0 - 1), HEADER);
+        let segment = self.segment;
+        let mut last = Version(self.segment.first.0 - 1);
+        let mut offset = HEADER;
         let corrupt = |offset, reason: String| LogError::corrupt(segment.path(), offset, reason);
         if let Some(compressed) = segment.compressed_entries() {
             self.check_compressed(compressed)
@@ -117,7 +119,8 @@ impl Reader<'_> {
             let reason = match segment.check(offset)? {
                 Checked::Valid(header) if header.version == last.next() => {
                     self.authenticate(offset, &header, found);
-                    (last, offset) = (header.version, offset + header.length);
+                    last = header.version;
+                    offset = offset + header.length;
                     continue;
                 }
                 Checked::Valid(header) => {
@@ -150,7 +153,8 @@ impl Reader<'_> {
                         offset,
                         format!("{reason}: {} lost", versions(last.next(), header.version)),
                     ));
-                    (last, offset) = (Version(header.version.0 - 1), at);
+                    last = Version(header.version.0 - 1);
+                    offset = at;
                 }
                 None if !self.is_last => {
                     found(corrupt(
@@ -180,7 +184,8 @@ impl Reader<'_> {
 
     /// Verifies the blocks of a compressed segment, and the sequence of its versions.
     fn check_compressed(&self, compressed: &CompressedEntries) -> Result<(), LogError> {
-        let (path, first) = (self.segment.path(), self.segment.first);
+        let path = self.segment.path();
+        let first = self.segment.first;
         compressed
             .blocks()
             .check()

@@ -85,7 +85,8 @@ pub fn open_key_file(
         wanted,
     })?;
     if given.key.id() != wanted {
-        let (path, from) = (store.to_owned(), given.from.clone());
+        let path = store.to_owned();
+        let from = given.from.clone();
         return Err(LogError::WrongKey {
             path,
             from,
@@ -384,8 +385,10 @@ impl Keys {
         })?;
         slot.with_lock(|slot| {
             self.reload_locked(Some(slot))?;
-            let (disk, others) = (&*self.disk, slot.others(&*self.disk, &self.store)?);
-            let (salt, key) = (random(disk, &self.store)?, random_key(disk, &self.store)?);
+            let disk = &*self.disk;
+            let others = slot.others(&*self.disk, &self.store)?;
+            let salt = random(disk, &self.store)?;
+            let key = random_key(disk, &self.store)?;
             let failed = |reason| {
                 LogError::io(&self.store, "change the key of")(std::io::Error::other(reason))
             };
@@ -423,9 +426,10 @@ impl Keys {
         })?;
         slot.with_lock(|slot| {
             self.reload_locked(Some(slot))?;
-            let (mut new, now) = ((*self.envelope()).clone(), self.disk.now_ms());
+            let mut new = (*self.envelope()).clone();
+            let now = self.disk.now_ms();
             let unused_since = new.unused_since_ms;
-            if new.keys().len() == 1 || needed && unused_since == 0 {
+            if new.keys().len() == 1 || (needed && unused_since == 0) {
                 return Ok(());
             } else if needed {
                 new.unused_since_ms = 0;

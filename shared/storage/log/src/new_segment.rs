@@ -131,10 +131,8 @@ pub(crate) fn new_cipher(
         .random()
         .map_err(LogError::io(dir, "generate random bytes"))?;
     let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
-    let (salt, key) = (
-        *nonce.first_chunk::<8>().expect("twelve bytes"),
-        keys.newest(),
-    );
+    let salt = *nonce.first_chunk::<8>().expect("twelve bytes");
+    let key = keys.newest();
     let cipher = key.cipher(Purpose::Segment, &salt);
     Ok((key, salt, cipher))
 }

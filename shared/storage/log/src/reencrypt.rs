@@ -116,8 +116,10 @@ impl<'a> LogRekeying<'a> {
                 .map(|()| true);
         }
         let new = self.files.begin_segment()?;
-        let (end, mut offset) = (old.file_length()?, HEADER);
-        let (mut written, mut buffer) = (HEADER, Vec::with_capacity(2 * BUFFER_BYTES));
+        let end = old.file_length()?;
+        let mut offset = HEADER;
+        let mut written = HEADER;
+        let mut buffer = Vec::with_capacity(2 * BUFFER_BYTES);
         let mut sink = |bytes: &[u8]| {
             buffer.extend_from_slice(bytes);
             if buffer.len() >= BUFFER_BYTES {

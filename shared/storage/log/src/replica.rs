@@ -75,7 +75,8 @@ impl<'a> ReplicaLog<'a> {
     /// # Errors
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
     pub fn begin_join(&self) -> Result<(), LogError> {
-        let (disk, path) = (&**self.files.disk(), joining_path(self.files.path()));
+        let disk = &**self.files.disk();
+        let path = joining_path(self.files.path());
         self.appender.with_lock(|_| {
             if self.head.written() == Version(0) && !self.head.is_replica() {
                 replace_whole(disk, &path, |file| file.sync_all())
@@ -112,7 +113,8 @@ impl<'a> ReplicaLog<'a> {
 
     /// Returns true after `fence`, unless the store has founded a cluster of its own since.
     pub fn is_fenced(&self) -> bool {
-        let (disk, path) = (&**self.files.disk(), self.files.path());
+        let disk = &**self.files.disk();
+        let path = self.files.path();
         disk.stat(&fenced_path(path)).is_ok() && !ReplicaState::is_at(disk, path)
     }
 
@@ -163,14 +165,17 @@ impl<'a> ReplicaLog<'a> {
             if self.head.sync_has_failed() || start.version != last {
                 return Err(self.syncer.cannot_sync());
             }
-            let (mut version, mut time_ms) = (last, last_ms);
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut version = last;
+            let mut time_ms = last_ms;
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             for (term, copy) in copies {
                 let draft = Draft {
                     term: *term,
                     ..copy.draft()
                 };
-                (version, time_ms) = (version.next(), copy.time_after(time_ms));
+                version = version.next();
+                time_ms = copy.time_after(time_ms);
                 let header = draft.header(
                     version,
                     time_ms,
@@ -229,7 +234,8 @@ impl<'a> ReplicaLog<'a> {
                     "reset the log to an earlier version",
                 )(reason));
             }
-            let (before, first) = (self.files.list()?, version.next());
+            let before = self.files.list()?;
+            let first = version.next();
             self.head.begin_append();
             // Readers find the end of a closed segment by its file length.
             self.syncer.active_segment()?.truncate(end.position)?;

@@ -106,7 +106,8 @@ mod tests {
     /// Closing a segment truncates its file, possibly during a search.
     #[test]
     fn search_tolerates_concurrent_truncation() {
-        let (directory, disk) = (tempfile::tempdir().unwrap(), Arc::new(Os) as Arc<dyn Disk>);
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Arc::new(Os) as Arc<dyn Disk>;
         let store = directory.path().join("s.maniac");
         disk.create_directory(&store).unwrap();
         create_log(&disk, &store, None).unwrap();

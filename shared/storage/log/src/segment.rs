@@ -121,7 +121,8 @@ impl Segment {
     /// Returns true if the segment's path still refers to the open file.
     pub fn is_in_place(&self, disk: &dyn Disk) -> bool {
         // The inode of an open file cannot be reused.
-        let (open, there) = (self.file.stat(), disk.stat(&self.path));
+        let open = self.file.stat();
+        let there = disk.stat(&self.path);
         there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
     }
 
@@ -400,7 +401,8 @@ impl Segment {
 
     /// Returns the encryption context of the entry at `offset`, if the store is encrypted.
     pub(crate) fn context_at(&self, offset: u64) -> Option<EntryContext<'_>> {
-        let (first, created_ms) = (self.first, self.created_ms);
+        let first = self.first;
+        let created_ms = self.created_ms;
         self.cipher.as_ref().map(|cipher| EntryContext {
             cipher,
             first,
@@ -500,7 +502,8 @@ impl Segment {
             ));
         }
         let mut clipped = |bytes: &[u8], at: u64| {
-            let (from, to) = (range.start.max(at), range.end.min(at + bytes.len() as u64));
+            let from = range.start.max(at);
+            let to = range.end.min(at + bytes.len() as u64);
             if from < to {
                 sink(&bytes[(from - at) as usize..(to - at) as usize], from)
             } else {
@@ -520,7 +523,8 @@ impl Segment {
             .map(|entry| entry.offset)
             .take_while(|offset| *offset < range.end)
         {
-            let (entry, mut at) = (self.entry(offset)?, offset);
+            let entry = self.entry(offset)?;
+            let mut at = offset;
             let mut write = |bytes: &[u8]| clipped(bytes, at).map(|()| at += bytes.len() as u64);
             entry.encode(
                 self.context_at(offset).zip(entry.nonce()),

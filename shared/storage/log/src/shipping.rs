@@ -50,7 +50,8 @@ impl<'a> LogShipping<'a> {
     pub fn excerpt(&self, segment: Version, offsets: Range<u64>) -> Result<Vec<u8>, LogError> {
         let old = self.files.open_segment(segment, false)?;
         let oldest = old.entry(offsets.start)?.header;
-        let (first, created_ms) = (oldest.version, oldest.time_ms);
+        let first = oldest.version;
+        let created_ms = oldest.time_ms;
         let encrypted = self
             .files
             .data_keys()
@@ -59,14 +60,11 @@ impl<'a> LogShipping<'a> {
         let key = encrypted
             .as_ref()
             .map(|(key, salt, _)| (key.number(), *salt));
-        let (mut file, mut offset) = (
-            segment::header(self.files.id(), first, created_ms, key).to_vec(),
-            offsets.start,
-        );
+        let mut file = segment::header(self.files.id(), first, created_ms, key).to_vec();
+        let mut offset = offsets.start;
         while offset < offsets.end {
-            let (entry, failed) = (old.entry(offset)?, |defect: Defect| {
-                defect.at(old.path(), offset)
-            });
+            let entry = old.entry(offset)?;
+            let failed = |defect: Defect| defect.at(old.path(), offset);
             // An encrypted entry is bound to its position, so it must be re-encrypted.
             let position = file.len() as u64;
             let context = encrypted.as_ref().map(|(.., cipher)| EntryContext {
@@ -101,7 +99,8 @@ impl<'a> LogShipping<'a> {
     /// # Errors
     /// Fails like `segment`.
     pub fn downloaded_segment(&self, first: Version, path: &Path) -> Result<Segment, LogError> {
-        let (files, file) = (self.files, (self.files.path(), path.to_owned()));
+        let files = self.files;
+        let file = (self.files.path(), path.to_owned());
         Segment::open_file(
             &**files.disk(),
             file,

@@ -56,7 +56,8 @@ pub fn visit_headers(
         };
         return shorten(disk, (store, key), first, keep_all).map(drop);
     };
-    let (mut offset, end) = (HEADER, segment.file_length()?);
+    let mut offset = HEADER;
+    let end = segment.file_length()?;
     while offset < end {
         let header = segment.entry(offset)?.header;
         visit(&header);
@@ -103,7 +104,8 @@ pub fn shorten(
         .open(&path, Open::Write)
         .map_err(LogError::io(&path, "open"))?;
     let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
-    let (mut at, mut end) = (HEADER, HEADER);
+    let mut at = HEADER;
+    let mut end = HEADER;
     let mut last = Version(segment.0 - 1);
     while at < length {
         let mut read = |from: u64, buffer: &mut [u8]| {
@@ -122,7 +124,8 @@ pub fn shorten(
         }
         at += header.length;
         if !header.more {
-            (end, last) = (at, header.version);
+            end = at;
+            last = header.version;
         }
     }
     file.set_length(end)

@@ -88,7 +88,8 @@ impl Syncer {
 
     /// Returns the segment that entries are appended to, opened for writing.
     pub fn active_segment(&self) -> Result<Arc<Segment>, LogError> {
-        let (truncations, first) = (self.head.truncations(), self.head.end().segment);
+        let truncations = self.head.truncations();
+        let first = self.head.end().segment;
         let mut active = self.active.lock();
         if let Some((_, segment)) = active
             .as_ref()
@@ -226,10 +227,8 @@ impl Syncer {
         let segment = self.active_segment()?;
         let started = self.files.disk().monotonic_ns();
         self.sync_segment(&segment)?;
-        let (took, known) = (
-            self.files.disk().monotonic_ns() - started,
-            self.sync_ns.load(Ordering::Relaxed),
-        );
+        let took = self.files.disk().monotonic_ns() - started;
+        let known = self.sync_ns.load(Ordering::Relaxed);
         self.sync_ns.store(
             took.min(known.saturating_add(known / 8 + 1)),
             Ordering::Relaxed,
@@ -343,11 +342,9 @@ impl ScheduledFlush {
             disk: syncer.files.disk().clone(),
             cancelled: Arc::default(),
         };
-        let (disk, cancelled, weak) = (
-            flush.disk.clone(),
-            flush.cancelled.clone(),
-            Arc::downgrade(syncer),
-        );
+        let disk = flush.disk.clone();
+        let cancelled = flush.cancelled.clone();
+        let weak = Arc::downgrade(syncer);
         let run = Box::new(move || flush_later(&*disk, &cancelled, &weak));
         flush
             .disk

@@ -109,7 +109,8 @@ impl Tail {
     ) -> Result<AppendedRange, LogError> {
         let start = self.head.end();
         let time_ms = proposal.time_ms;
-        let (durable, count) = (self.head.durable(), proposal.drafts.len());
+        let durable = self.head.durable();
+        let count = proposal.drafts.len();
         let entries = proposal
             .drafts
             .into_iter()
@@ -241,10 +242,8 @@ impl Tail {
                 }
                 None => segment.write(bytes, offset),
             };
-            let (context, nonce) = (
-                segment.context_at(end.position),
-                self.files.nonce_for(&header)?,
-            );
+            let context = segment.context_at(end.position);
+            let nonce = self.files.nonce_for(&header)?;
             let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
             let cipher = context.zip(nonce).map(|(context, nonce)| EntryCipher {
                 cipher: context.cipher,
@@ -280,9 +279,9 @@ impl Tail {
             .into_iter()
             .filter(|first| *first > end.segment)
             .collect();
-        later
-            .iter()
-            .try_for_each(|first| self.files.remove_segment(*first))?;
+        for first in later.iter() {
+            self.files.remove_segment(*first)?;
+        }
         if !later.is_empty() {
             // A removed segment must not reappear after a power failure, following newer entries.
             self.files.sync_directory()?;
@@ -296,10 +295,8 @@ impl Tail {
     pub fn discard_unsynced(&self) -> Result<(), LogError> {
         // A concurrent fsync must not mark these versions, or their replacements, as durable.
         let _syncs_stopped = self.syncer.stop_syncs()?;
-        let (end, keep) = (
-            self.head.end(),
-            self.head.visible().max(self.head.durable()),
-        );
+        let end = self.head.end();
+        let keep = self.head.visible().max(self.head.durable());
         if end.version == keep {
             return Ok(());
         }
@@ -322,10 +319,12 @@ impl Tail {
 
 /// Returns the offset after `version`, in a segment that contains it or starts right after it.
 pub fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
-    let (mut last, mut position) = (Version(segment.first.0 - 1), segment::HEADER);
+    let mut last = Version(segment.first.0 - 1);
+    let mut position = segment::HEADER;
     while last < version {
         let entry = segment.entry(position)?;
-        (last, position) = (entry.header.version, position + entry.header.length);
+        last = entry.header.version;
+        position = position + entry.header.length;
     }
     Ok(position)
 }
@@ -356,7 +355,8 @@ fn preallocate(segment: &Segment, position: u64, length: u64) -> Result<(), LogE
             .clamp(64 << 10, 256 << 10)
             .max(position / 16)
             .max(length);
-        let (start, zeroes) = (have.max(position), [0; BUFFER_BYTES]);
+        let start = have.max(position);
+        let zeroes = [0; BUFFER_BYTES];
         // A nearly full disk may still have space for the entry itself.
         let mut pieces = (start..start + more).step_by(BUFFER_BYTES);
         if let Err(error) = pieces.try_for_each(|at| segment.write(&zeroes, at)) {

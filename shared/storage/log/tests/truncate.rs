@@ -62,7 +62,8 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
 /// The version, term and first page's fill of each entry, and the number of pages.
 fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
     let (log_reader, mut cursor) = log.reader().unwrap();
-    let (mut last, mut found) = (log.start().unwrap(), Vec::new());
+    let mut last = log.start().unwrap();
+    let mut found = Vec::new();
     while last < log.head().written() {
         let entry = log_reader.read(last, &mut cursor).unwrap();
         entry.check_all().unwrap();
@@ -72,7 +73,8 @@ fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
             header.term.0,
             entry.bytes().unwrap()[header.frames_start() as usize],
         ));
-        (cursor.offset, last) = (cursor.offset + header.length, header.version);
+        cursor.offset = cursor.offset + header.length;
+        last = header.version;
     }
     found
 }

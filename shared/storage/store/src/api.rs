@@ -198,9 +198,9 @@ impl Store {
                 }
             },
         );
-        commits
-            .iter()
-            .for_each(|commit| commit.lock.finish_commit());
+        for commit in commits.iter() {
+            commit.lock.finish_commit();
+        }
         let Appended { first, pending } = outcome?;
         if let Some(bulk) = bulk {
             // The append could not start a checkpoint while this one held the lock.
@@ -208,15 +208,14 @@ impl Store {
             Checkpointer::new(self).schedule_if_due();
         }
         let versions = versions(first);
-        commits
-            .iter()
-            .for_each(|commit| commit.lock.set_unconfirmed(pending));
+        for commit in commits.iter() {
+            commit.lock.set_unconfirmed(pending);
+        }
         // A pending commit is not in the index yet.
         if pending.is_none() {
-            stored
-                .iter()
-                .zip(&versions)
-                .for_each(|(stored, version)| stored.cache_assembled(*version));
+            for (stored, version) in stored.iter().zip(&versions) {
+                stored.cache_assembled(*version);
+            }
         }
         Ok(versions.into_vec())
     }

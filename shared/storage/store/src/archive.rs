@@ -109,7 +109,8 @@ impl Archive {
         if let Some(epoch) = self.epochs.lock().iter().find(|epoch| has(epoch)) {
             return Ok(epoch.clone());
         }
-        let (remote, mut found) = (UploadState::new(log).remote()?, None);
+        let remote = UploadState::new(log).remote()?;
+        let mut found = None;
         let question = (remote.clone(), version);
         let is_before =
             |start: Version| matches!(wanted, VersionRef::Version(wanted) if *wanted < start);
@@ -119,7 +120,8 @@ impl Archive {
             .as_ref()
             .filter(|(of, start, _)| *of == question && is_before(*start))
         {
-            (*oldest, *since) = (*start, time_text(*start_ms));
+            *oldest = *start;
+            *since = time_text(*start_ms);
             return Err(error);
         }
         reader(
@@ -135,7 +137,8 @@ impl Archive {
                         .insert(Arc::new(Epoch::newest(&span)?))
                         .read_to(span.visible())?,
                     Archived::StartsAt(version, time_ms) => {
-                        (*oldest, *since) = (version, time_text(time_ms));
+                        *oldest = version;
+                        *since = time_text(time_ms);
                         *self.start.lock() = Some((question.clone(), version, time_ms));
                     }
                 }

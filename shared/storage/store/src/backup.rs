@@ -220,7 +220,8 @@ impl<'a> Backup<'a> {
         let disk = self.log.disk();
         let mut checkpoints = catalog::list(&**disk, self.log.path())?;
         checkpoints.retain(|version| *version <= head);
-        let (is_whole, mut manifests) = (self.log.start()? == Version(0), Vec::new());
+        let is_whole = self.log.start()? == Version(0);
+        let mut manifests = Vec::new();
         for version in &checkpoints {
             let manifest = Manifest::read(self.log, *version);
             match !is_whole && [checkpoints.first(), checkpoints.last()].contains(&Some(version)) {
@@ -247,7 +248,8 @@ impl<'a> Backup<'a> {
             corruption.map_or(Ok(()), Err)?;
         }
         packs.release();
-        let (chunks, mut copied) = (target.join("chunks"), 0);
+        let chunks = target.join("chunks");
+        let mut copied = 0;
         for dir in [&chunks, &catalog::directory(target)] {
             disk.create_directory(dir)
                 .map_err(StoreError::io(dir, "create the directory"))?;
@@ -258,10 +260,8 @@ impl<'a> Backup<'a> {
             .collect::<Result<Vec<u64>, _>>()?;
         let total = lengths.into_iter().sum::<u64>() + self.bytes_up_to(head)?;
         for number in numbers {
-            let (from, to) = (
-                pack_path(packs.directory(), number),
-                pack_path(&chunks, number),
-            );
+            let from = pack_path(packs.directory(), number);
+            let to = pack_path(&chunks, number);
             let source = disk
                 .open(&from, Open::Read)
                 .map_err(StoreError::io(&from, "open"))?;
@@ -289,9 +289,9 @@ impl<'a> Backup<'a> {
             store: target,
             ..ManifestFiles::of(self.log)
         };
-        manifests
-            .iter()
-            .try_for_each(|manifest| files.write(manifest))?;
+        for manifest in manifests.iter() {
+            files.write(manifest)?;
+        }
         Ok(((!is_whole).then(|| Version(oldest.segment.0 - 1)), copied))
     }
 
@@ -307,10 +307,14 @@ impl<'a> Backup<'a> {
             None => self.log.reader()?,
         };
         let mut version = Version(log_reader.segment(cursor.segment).first.0 - 1);
-        let (mut copied, total) = (before, before + self.bytes_up_to(head)?);
-        let mut report = |bytes: u64| match should_continue(bytes.min(total), total) {
-            true => Ok(()),
-            false => Err(StoreError::Interrupted { what: "the backup" }),
+        let mut copied = before;
+        let total = before + self.bytes_up_to(head)?;
+        let mut report = |bytes: u64| {
+            if should_continue(bytes.min(total), total) {
+                Ok(())
+            } else {
+                Err(StoreError::Interrupted { what: "the backup" })
+            }
         };
         let mut copy = self.begin_copy(target, log_reader.segment(cursor.segment))?;
         while version < head {
@@ -325,7 +329,8 @@ impl<'a> Backup<'a> {
                     copy.write(piece)?;
                     report(copied + copy.written)?;
                 }
-                (version, cursor.offset) = (footer.last, footer.original_bytes);
+                version = footer.last;
+                cursor.offset = footer.original_bytes;
                 continue;
             }
             entry
@@ -336,7 +341,8 @@ impl<'a> Backup<'a> {
             cursor.offset += entry.header.length;
             report(copied + cursor.offset)?;
         }
-        let (last, is_compressed) = (copy.from.first, copy.from.compressed_file().is_some());
+        let last = copy.from.first;
+        let is_compressed = copy.from.compressed_file().is_some();
         copy.finish()?;
         // The log continues in a segment without entries after a compressed segment, and possibly
         // after a checkpoint of the newest version.
@@ -344,7 +350,7 @@ impl<'a> Backup<'a> {
         let is_checkpointed = catalog::list(&**self.log.disk(), target)?.contains(&version);
         if last < next
             && (is_compressed
-                || is_checkpointed && Manifest::read(self.log, version)?.segment == next)
+                || (is_checkpointed && Manifest::read(self.log, version)?.segment == next))
         {
             let (log_reader, cursor) = self.log.reader_at(next, HEADER)?;
             let segment = log_reader.segment(cursor.segment);
@@ -394,18 +400,18 @@ impl<'a> Backup<'a> {
 
     /// Estimates the size of the log up to a version.
     fn bytes_up_to(&self, head: Version) -> Result<u64, StoreError> {
-        let (end, mut total) = (self.log.head().end(), 0);
+        let end = self.log.head().end();
+        let mut total = 0;
         for first in self.log.list()?.into_iter().filter(|first| *first <= head) {
-            total += match first == end.segment {
-                true => end.position,
-                false => {
-                    let path = segment_path(self.log.path(), first);
-                    self.log
-                        .disk()
-                        .stat(&path)
-                        .map_err(StoreError::io(&path, "look at"))?
-                        .length
-                }
+            total += if first == end.segment {
+                end.position
+            } else {
+                let path = segment_path(self.log.path(), first);
+                self.log
+                    .disk()
+                    .stat(&path)
+                    .map_err(StoreError::io(&path, "look at"))?
+                    .length
             };
         }
         Ok(total)
@@ -415,14 +421,15 @@ impl<'a> Backup<'a> {
 /// Returns true if a running node shows all that its leader has committed, or a stopped node all
 /// that it has received.
 fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
-    match node.is_writable() && TaskLock::is_taken(&**node.log().disk(), node.path(), Task::Node)? {
-        true => Ok(ReplicationTarget::new(node)
+    if node.is_writable() && TaskLock::is_taken(&**node.log().disk(), node.path(), Task::Node)? {
+        Ok(ReplicationTarget::new(node)
             .read_within(Duration::ZERO)
             .inspect_err(
                 |error| tracing::warn!(%error, "cannot catch up with the leader before a backup"),
             )
-            .is_ok()),
-        false => Ok(node.head() == node.log().head().written()),
+            .is_ok())
+    } else {
+        Ok(node.head() == node.log().head().written())
     }
 }
 

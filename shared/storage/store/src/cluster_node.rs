@@ -133,12 +133,13 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Unconfirmed` if this is a copy of a node that may hide some of them.
     pub fn check_confirmed(&self) -> Result<(), StoreError> {
-        match self.log.head().is_unconfirmed() {
-            true => Err(StoreError::Unconfirmed {
+        if self.log.head().is_unconfirmed() {
+            Err(StoreError::Unconfirmed {
                 path: self.log.path().to_owned(),
                 version: self.store.head(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

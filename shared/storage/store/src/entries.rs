@@ -228,7 +228,7 @@ impl Entries {
                 let index = self.epoch.index.read();
                 let meta = index.entry(version)?;
                 if !meta.takes_effect
-                    || self.transactions && !meta.is_transaction
+                    || (self.transactions && !meta.is_transaction)
                     || !self
                         .lineage
                         .iter()

@@ -169,7 +169,8 @@ pub(crate) fn newest_checkpoint(
     // Filter by version first, because a manifest lists all branches and can be large.
     let (before, after) =
         checkpoints.split_at(checkpoints.partition_point(|version| *version <= max));
-    let (mut next, mut unreadable) = (after.first().copied(), None);
+    let mut next = after.first().copied();
+    let mut unreadable = None;
     for version in before.iter().rev().copied() {
         let manifest = Manifest::read(log, version);
         let epoch = match &manifest {

@@ -220,7 +220,9 @@ impl EpochSet {
                 .iter()
                 .filter(|(after, epoch)| **after < start && Arc::strong_count(epoch) == 1);
             let pruned: Vec<Version> = pruned.map(|(after, _)| *after).collect();
-            pruned.iter().for_each(|after| drop(past.pop(after)));
+            for after in pruned.iter() {
+                drop(past.pop(after));
+            }
         }
     }
 
@@ -456,7 +458,8 @@ impl EpochSet {
             let index = current.index.read();
             (index.start(), index.checkpoint_ms().unwrap_or(time_ms))
         };
-        let (mut search, mut last) = (TimeSearch::new(time_ms, start), start.0);
+        let mut search = TimeSearch::new(time_ms, start);
+        let mut last = start.0;
         loop {
             {
                 let index = current.index.read();
@@ -514,7 +517,8 @@ impl EpochSet {
     pub fn pruned_error(&self, asked: String, oldest: Version) -> StoreError {
         match Manifest::read(&self.log, oldest) {
             Ok(Manifest { time_ms, .. }) => {
-                let (path, since) = (self.log.path().to_owned(), time_text(time_ms));
+                let path = self.log.path().to_owned();
+                let since = time_text(time_ms);
                 StoreError::HistoryPruned {
                     path,
                     asked,
@@ -566,10 +570,8 @@ impl EpochSet {
         if !index.is_forgotten(branch) {
             return Ok(());
         }
-        let (path, asked) = (
-            self.log.path().to_owned(),
-            format!("version {at} of a dropped branch"),
-        );
+        let path = self.log.path().to_owned();
+        let asked = format!("version {at} of a dropped branch");
         let since = time_text(index.checkpoint_ms().unwrap_or_default());
         Err(StoreError::HistoryPruned {
             path,

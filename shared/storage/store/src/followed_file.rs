@@ -42,7 +42,8 @@ impl<'a> FollowedFile<'a> {
     /// # Errors
     /// `Log` if the setting cannot be written.
     pub fn set_path(&self, path: Option<&Path>) -> Result<(), StoreError> {
-        let (disk, setting) = (&**self.log.disk(), self.log.path().join(NAME));
+        let disk = &**self.log.disk();
+        let setting = self.log.path().join(NAME);
         let changed = match path {
             Some(path) => replace_whole(disk, &setting, |file| {
                 file.write_all_at(path.as_os_str().as_encoded_bytes(), 0)

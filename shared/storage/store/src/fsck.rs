@@ -190,7 +190,9 @@ impl<'a> Fsck<'a> {
     /// Checks all files, and that the log reaches `seen`. The caller must hold the checkpoint lock
     /// if the store is writable.
     pub(crate) fn check_locked(&self, seen: Version) -> Result<Vec<FsckIssue>, StoreError> {
-        let (disk, path, keys) = (self.log.disk(), self.log.path(), self.log.shared_keys());
+        let disk = self.log.disk();
+        let path = self.log.path();
+        let keys = self.log.shared_keys();
         let there = || Ok::<_, StoreError>((catalog::list(&**disk, path)?, self.log.start()?));
         let mut earlier: Vec<FsckIssue> = Vec::new();
         loop {
@@ -219,7 +221,8 @@ impl<'a> Fsck<'a> {
                 |issue: &FsckIssue| earlier.iter().any(|other| other.file == issue.file);
             let lasts = report.issues.iter().any(was_there);
             // Without the lock, files may have been pruned during the pass.
-            if report.issues.is_empty() || lasts && (self.store.is_writable() || there()? == before)
+            if report.issues.is_empty()
+                || (lasts && (self.store.is_writable() || there()? == before))
             {
                 return Ok(report.issues);
             }
@@ -290,7 +293,8 @@ impl<'a> Fsck<'a> {
         root: &Root,
     ) -> Result<Option<String>, StoreError> {
         if (snapshot.version(), snapshot.page_count()) != (visible, root.pages) {
-            let (pages, expected) = (root.pages, snapshot.version());
+            let pages = root.pages;
+            let expected = snapshot.version();
             let more = snapshot.page_count();
             return Ok(Some(format!(
                 "version {visible} with {pages} pages, and not version {expected} with {more}"
@@ -335,7 +339,8 @@ struct FileReport {
 
 impl FileCheck<'_> {
     fn run(mut self) -> Result<FileReport, StoreError> {
-        let (path, issues) = (self.path, &mut self.issues);
+        let path = self.path;
+        let issues = &mut self.issues;
         let found = &mut |error: LogError| issues.push(FsckIssue::new(path, error.into(), ""));
         let Inspected { store, end } = inspect(&**self.disk, path, self.keys.as_deref(), found)?;
         if let Some(store) = store {
@@ -348,14 +353,17 @@ impl FileCheck<'_> {
     }
 
     fn check_checkpoints(&mut self, store: StoreId) -> Result<(), StoreError> {
-        let (disk, path, keys) = (&**self.disk, self.path, self.keys.clone());
+        let disk = &**self.disk;
+        let path = self.path;
+        let keys = self.keys.clone();
         let files = ManifestFiles {
             disk,
             store: path,
             id: store,
             keys: keys.as_deref(),
         };
-        let (mut seen, mut packs_seen) = (FxHashSet::default(), BTreeSet::new());
+        let mut seen = FxHashSet::default();
+        let mut packs_seen = BTreeSet::new();
         for version in catalog::list_copies(disk, path)? {
             if let Err(error) = files.read_copy(version) {
                 self.issues.push(FsckIssue::new(
@@ -400,7 +408,8 @@ impl FileCheck<'_> {
         packs_seen: &mut BTreeSet<u32>,
         seen: &mut FxHashSet<maniac_chunk::PackAddress>,
     ) {
-        let (path, version) = (self.path, manifest.version);
+        let path = self.path;
+        let version = manifest.version;
         let packs = manifest.packs_in(self.disk, path, store, self.keys.clone());
         let mut whole = true;
         for number in packs.sorted_numbers() {
@@ -417,9 +426,10 @@ impl FileCheck<'_> {
         }
         let mut check = |root: &Root, of: String| {
             packs.check(root, seen, &mut |pages, error| {
-                let pages = match pages.start() == pages.end() {
-                    true => format!("page {}", pages.start()),
-                    false => format!("pages {} to {}", pages.start(), pages.end()),
+                let pages = if pages.start() == pages.end() {
+                    format!("page {}", pages.start())
+                } else {
+                    format!("pages {} to {}", pages.start(), pages.end())
                 };
                 self.issues.push(FsckIssue::new(
                     path,
@@ -434,12 +444,12 @@ impl FileCheck<'_> {
                 format!("branch \"{}\" at version {version}", branch.name),
             );
         }
-        manifest.bulk_root.iter().for_each(|root| {
+        for root in manifest.bulk_root.iter() {
             check(
                 root,
                 format!("the large transaction after version {version}"),
             )
-        });
+        }
         for pin in &manifest.pins {
             let of = &manifest.branches[&pin.branch].name;
             check(&pin.root, format!("branch \"{of}\" at version {}", pin.at));

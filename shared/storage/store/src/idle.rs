@@ -161,7 +161,8 @@ pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<Ope
 fn close_expired() {
     Os.sleep(IDLE_TIMEOUT);
     loop {
-        let (mut idle, now_ns) = (IDLE.lock(), Os.monotonic_ns());
+        let mut idle = IDLE.lock();
+        let now_ns = Os.monotonic_ns();
         let expired: Vec<IdleStore> = idle
             .stores
             .extract_if(.., |store| store.expires_ns <= now_ns)

@@ -90,7 +90,8 @@ impl<'a> KeyRotation<'a> {
         if !keys.is_rotating() {
             return Ok(Some(0));
         }
-        let (disk, store) = (self.log.disk(), self.log.path());
+        let disk = self.log.disk();
+        let store = self.log.path();
         let mut paths: Vec<_> = self
             .log
             .rekeying()
@@ -153,7 +154,8 @@ impl<'a> KeyRotation<'a> {
                 return Ok(true);
             }
         }
-        let (disk, store) = (self.log.disk(), self.log.path());
+        let disk = self.log.disk();
+        let store = self.log.path();
         let manifests = Manifest::read_all(self.log)?;
         let numbers: BTreeSet<u32> = manifests
             .iter()
@@ -195,7 +197,8 @@ impl<'a> KeyRotation<'a> {
     }
 
     fn manifests_with_older_keys(&self, keys: &Keys) -> Result<Vec<Version>, StoreError> {
-        let (disk, store) = (&**self.log.disk(), self.log.path());
+        let disk = &**self.log.disk();
+        let store = self.log.path();
         let mut versions = catalog::list(disk, store)?;
         let key_of = |version| {
             let files = [

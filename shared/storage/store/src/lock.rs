@@ -120,8 +120,10 @@ impl CheckpointLock {
 
     /// Returns `None` if the lock is still busy after `timeout`.
     pub fn take(log: &Log, timeout: Duration) -> Result<Option<CheckpointLock>, StoreError> {
-        let (disk, file) = (log.disk(), LockFile::open(&**log.disk(), log.path())?);
-        let (start_ns, mut marker) = (disk.monotonic_ns(), None);
+        let disk = log.disk();
+        let file = LockFile::open(&**log.disk(), log.path())?;
+        let start_ns = disk.monotonic_ns();
+        let mut marker = None;
         while !file.try_lock(CHECKPOINT)? {
             let waited = Duration::from_nanos(disk.monotonic_ns() - start_ns);
             if waited >= timeout {

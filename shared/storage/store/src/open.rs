@@ -131,7 +131,8 @@ impl Store {
             })?;
             let keys = key_file
                 .map(|file| open_key_file(path, file, given.as_ref()).map(|keys| (file, keys)));
-            let (keys, disk): (_, Arc<dyn Disk>) = (keys.transpose()?, Arc::new(Os));
+            let keys = keys.transpose()?;
+            let disk: Arc<dyn Disk> = Arc::new(Os);
             disk.create_directory_for(path, process_access().private())
                 .map_err(StoreError::io(path, "create the directory"))?;
             maniac_log::create_log_copy(&disk, path, id, keys)?;

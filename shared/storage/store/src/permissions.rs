@@ -38,7 +38,8 @@ impl<'a> Permissions<'a> {
     /// # Errors
     /// `Log` if the store is open to such users, and this process cannot change that.
     pub fn restrict_to(&self, file: &Path, access: Access) -> Result<(), StoreError> {
-        let (disk, path) = (self.log.disk(), self.log.path());
+        let disk = self.log.disk();
+        let path = self.log.path();
         let access = limit_by_directories(access, file, path);
         restrict(path, access).map_err(StoreError::io(path, "restrict"))?;
         // A link that the owner has made may have led to any other directory.

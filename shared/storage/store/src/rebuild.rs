@@ -82,10 +82,12 @@ impl<'a> Rebuilder<'a> {
 
     /// Returns the corrupt checkpoints that follow an intact checkpoint or a complete log.
     fn corrupt_checkpoints(&self) -> Result<Vec<Version>, StoreError> {
-        let (mut sound, mut corrupt) = (FxHashSet::default(), Vec::new());
+        let mut sound = FxHashSet::default();
+        let mut corrupt = Vec::new();
         let mut has_other = self.log.start()? == Version(0);
         for version in catalog::versions(self.log)? {
-            let (mut is_intact, mut has_bulk_tree) = (false, false);
+            let mut is_intact = false;
+            let mut has_bulk_tree = false;
             if let Some(manifest) = StoreError::readable(Manifest::read(self.log, version))? {
                 has_bulk_tree = manifest.bulk_root.is_some();
                 let packs = manifest.packs(self.log);
@@ -120,7 +122,8 @@ impl<'a> Rebuilder<'a> {
     fn check_readable_without(&self, corrupt: &[Version]) -> Result<(), StoreError> {
         // Cached epochs may hold files open that have been removed.
         self.epochs.clear_past();
-        let (head, all) = (self.store.head(), catalog::versions(self.log)?);
+        let head = self.store.head();
+        let all = catalog::versions(self.log)?;
         let epoch = Arc::new(
             match all.into_iter().rfind(|version| !corrupt.contains(version)) {
                 Some(sound) => Epoch::from_checkpoint(self.log, &Manifest::read(self.log, sound)?)?,

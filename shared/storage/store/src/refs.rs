@@ -342,7 +342,9 @@ impl<'a> Refs<'a> {
         ids.iter()
             .filter(|other| **other != id)
             .try_for_each(append_drop)?;
-        tags.iter().try_for_each(|tag| self.drop_tag(&tag.name))?;
+        for tag in tags.iter() {
+            self.drop_tag(&tag.name)?;
+        }
         append_drop(&id)
     }
 

@@ -42,7 +42,8 @@ fn release(log: &Log) -> io::Result<bool> {
     let length = file.stat()?.length;
     file.set_length(length.saturating_sub(STEP_BYTES))?;
     // A journalling file system reuses the blocks only after their release is durable.
-    file.sync_all().map(|()| length > 0)
+    file.sync_all()?;
+    Ok(length > 0)
 }
 
 fn fill(log: &Log) -> io::Result<()> {

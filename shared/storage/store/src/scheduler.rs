@@ -49,7 +49,9 @@ impl CheckpointScheduler {
         if self.running.swap(true, AcqRel) {
             return;
         }
-        let (scheduler, store, clock) = (self.clone(), Arc::downgrade(store), disk.clone());
+        let scheduler = self.clone();
+        let store = Arc::downgrade(store);
+        let clock = disk.clone();
         let pause = Duration::from_nanos(
             self.next_start_ns
                 .load(Acquire)
@@ -152,8 +154,10 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
         if !is_due || self.running.swap(true, AcqRel) {
             return;
         }
-        let (store, disk) = (Arc::downgrade(store), log.disk().clone());
-        let (running, step) = (self.running.clone(), self.step);
+        let store = Arc::downgrade(store);
+        let disk = log.disk().clone();
+        let running = self.running.clone();
+        let step = self.step;
         let run = Box::new(move || {
             while let Some(store) = store.upgrade() {
                 let began = disk.monotonic_ns();
@@ -183,7 +187,8 @@ mod tests {
 
     #[test]
     fn a_checkpoint_that_panics_is_a_failure_and_can_be_retried() {
-        let (scheduler, store) = (Arc::<CheckpointScheduler>::default(), Arc::new(()));
+        let scheduler = Arc::<CheckpointScheduler>::default();
+        let store = Arc::new(());
         let disk: Arc<dyn Disk> = Arc::new(maniac_disk::os::Os);
         scheduler.spawn(&disk, &store, |_| panic!("injected"));
         while Arc::strong_count(&scheduler) > 1 {
@@ -200,7 +205,9 @@ mod tests {
 
     #[test]
     fn free_space_is_measured_once_for_each_mib_of_log() {
-        let (scheduler, capacity, mut measurements) = (CheckpointScheduler::default(), 40 << 20, 0);
+        let scheduler = CheckpointScheduler::default();
+        let capacity = 40 << 20;
+        let mut measurements = 0;
         let mut is_due = |bytes: &u64| {
             scheduler.is_short_of_space(*bytes, || {
                 measurements += 1;

@@ -66,7 +66,8 @@ impl<'a> SpaceGuard<'a> {
     /// # Errors
     /// As for [`SpaceGuard::admit`].
     pub fn check_copy(&self, bytes: u64) -> Result<(), StoreError> {
-        self.admit(bytes + bytes.min(BACKGROUND_BYTES)).map(drop)
+        self.admit(bytes + bytes.min(BACKGROUND_BYTES))?;
+        Ok(())
     }
 
     /// Admits the log entry of a transaction and the next checkpoint. If only its changeset does
@@ -79,15 +80,14 @@ impl<'a> SpaceGuard<'a> {
         transaction: &Transaction,
         payload: &mut Payload,
     ) -> Result<SpaceClaim, StoreError> {
-        let (pages, logged) = (
-            transaction.buffered_pages(),
-            self.store
-                .epochs()
-                .borrow_current()
-                .index
-                .read()
-                .page_images(),
-        );
+        let pages = transaction.buffered_pages();
+        let logged = self
+            .store
+            .epochs()
+            .borrow_current()
+            .index
+            .read()
+            .page_images();
         let checkpointed = (logged + pages).min(transaction.page_count() as usize);
         let page_bytes = transaction.page_size() as u64 + PAGE_OVERHEAD_BYTES;
         let admit = |more: usize| {
@@ -98,8 +98,9 @@ impl<'a> SpaceGuard<'a> {
         };
         match admit(payload.changeset.len()) {
             Err(StoreError::LowSpace { .. }) if !payload.changeset.is_empty() => {
-                (payload.schema, payload.changeset, payload.derived) =
-                    (Vec::new(), Vec::new(), true);
+                payload.schema = Vec::new();
+                payload.changeset = Vec::new();
+                payload.derived = true;
                 admit(0)
             }
             admitted => admitted,
@@ -116,7 +117,8 @@ impl<'a> SpaceGuard<'a> {
 
     /// `later_bytes` must also fit, but a background task writes them.
     fn admit_with(&self, bytes: u64, later_bytes: u64) -> Result<SpaceClaim, StoreError> {
-        let (needed, mut space) = (bytes + later_bytes, self.measure()?);
+        let needed = bytes + later_bytes;
+        let mut space = self.measure()?;
         let refuse = |FreeSpace { free, min_free }| {
             tracing::debug!(needed, free, min_free, "a write does not fit");
             Err(StoreError::LowSpace {
@@ -204,7 +206,8 @@ impl<'a> SpaceGuard<'a> {
         // This removes the packs of transactions whose processes were killed.
         next_pack(self.log, 0)?;
         let usage = || DiskUsage::read(self.log, &Manifest::read_all(self.log)?);
-        let (space, before) = (self.measure()?, usage()?);
+        let space = self.measure()?;
+        let before = usage()?;
         // History is not given up for a write that would not fit without it either.
         let headroom = if space.shortfall(bytes) <= before.history_bytes() {
             bytes
@@ -232,10 +235,8 @@ impl<'a> SpaceGuard<'a> {
     /// Writes a checkpoint that allows the rest of the log to be pruned. Returns false if that rest
     /// is small, or the checkpoint does not fit.
     fn checkpoint(&self, usage: &DiskUsage) -> Result<bool, StoreError> {
-        let (checkpointer, newest) = (
-            Checkpointer::new(self.store),
-            Manifest::read_all(self.log)?.pop(),
-        );
+        let checkpointer = Checkpointer::new(self.store);
+        let newest = Manifest::read_all(self.log)?.pop();
         let rest = usage.log_bytes_from(
             newest
                 .as_ref()

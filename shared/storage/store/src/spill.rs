@@ -78,7 +78,8 @@ impl SpillFile {
         let Some(blocks) = &self.encrypted else {
             return self.file.read_exact_at(out, offset);
         };
-        let (mut blocks, mut done) = (blocks.lock(), 0);
+        let mut blocks = blocks.lock();
+        let mut done = 0;
         while done < out.len() {
             let (n, at, length) = piece(offset + done as u64, out.len() - done);
             blocks.load(&*self.file, n, true)?;
@@ -96,7 +97,8 @@ impl SpillFile {
         let Some(blocks) = &self.encrypted else {
             return self.file.write_bulk_at(bytes, offset);
         };
-        let (mut blocks, mut done) = (blocks.lock(), 0);
+        let mut blocks = blocks.lock();
+        let mut done = 0;
         while done < bytes.len() {
             let (n, at, length) = piece(offset + done as u64, bytes.len() - done);
             blocks.load(&*self.file, n, length < BLOCK)?;
@@ -110,10 +112,8 @@ impl SpillFile {
 
 /// Returns the block of `offset`, the offset within it, and how many of `left` bytes fit there.
 fn piece(offset: u64, left: usize) -> (usize, usize, usize) {
-    let (n, at) = (
-        (offset / BLOCK as u64) as usize,
-        (offset % BLOCK as u64) as usize,
-    );
+    let n = (offset / BLOCK as u64) as usize;
+    let at = (offset % BLOCK as u64) as usize;
     (n, at, left.min(BLOCK - at))
 }
 

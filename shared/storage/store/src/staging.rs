@@ -30,7 +30,7 @@ pub fn check_staging(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError
     let is_ours = |name: &str| {
         NAMES
             .iter()
-            .any(|ours| name == *ours || name.starts_with(ours) && name.ends_with(".new"))
+            .any(|ours| name == *ours || (name.starts_with(ours) && name.ends_with(".new")))
     };
     // The caller's next step reports a directory that cannot be read.
     match disk

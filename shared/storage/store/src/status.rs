@@ -71,10 +71,8 @@ pub struct HistoryStatus {
 
 impl HistoryStatus {
     fn read(store: &Store) -> Result<HistoryStatus, StoreError> {
-        let (log, limits) = (
-            store.log(),
-            store.epochs().current().index.read().size_limits(),
-        );
+        let log = store.log();
+        let limits = store.epochs().current().index.read().size_limits();
         retry_during_pruning(log, || {
             // The status must also be available while a manifest is corrupt.
             let versions = catalog::versions(log)?;
@@ -82,7 +80,8 @@ impl HistoryStatus {
                 .into_iter()
                 .flat_map(|version| Manifest::read(log, version))
                 .collect();
-            let (usage, start) = (DiskUsage::read(log, &checkpoints)?, log.start()?);
+            let usage = DiskUsage::read(log, &checkpoints)?;
+            let start = log.start()?;
             let base = checkpoints.first().filter(|_| start > Version(0));
             let (oldest_version, oldest_ms) = base.map_or((start, log.created_ms()), |base| {
                 (base.version, base.time_ms)
@@ -112,7 +111,8 @@ impl Status {
             .iter()
             .flat_map(|packs| packs.numbers())
             .collect();
-        let (mut pack_bytes, mut plain_bytes) = (0, 0);
+        let mut pack_bytes = 0;
+        let mut plain_bytes = 0;
         for number in &packs {
             let pack = epoch
                 .packs

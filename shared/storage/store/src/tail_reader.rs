@@ -78,7 +78,8 @@ impl<'a> TailReader<'a> {
         visit: impl Fn(&mut T, &TailItem<'_>) -> Result<bool, StoreError>,
     ) -> Result<Visited<T>, StoreError> {
         loop {
-            let (epoch, mut found) = (self.epochs.current(), T::default());
+            let epoch = self.epochs.current();
+            let mut found = T::default();
             match self.visit_epoch(&epoch, &mut |item| visit(&mut found, item)) {
                 // Another process has pruned entries that this process has not read.
                 Err(error @ StoreError::Log(LogError::Purged { .. })) => {
@@ -105,14 +106,16 @@ impl<'a> TailReader<'a> {
         visit: &mut dyn FnMut(&TailItem<'_>) -> Result<bool, StoreError>,
     ) -> Result<Version, StoreError> {
         // The lock keeps the cursor where the index ends.
-        let (position, mut cache) = (epoch.cursor.lock(), epoch.tail.lock());
+        let position = epoch.cursor.lock();
+        let mut cache = epoch.tail.lock();
         let truncations = cache.check(self.log);
         let written = self.log.head().written();
         let (end, mut page_size) = {
             let index = epoch.index.read();
             (index.last(), index.page_size())
         };
-        let (mut cursor, mut last) = (*position, end);
+        let mut cursor = *position;
+        let mut last = end;
         let mut heads: FxHashMap<BranchId, Version> = FxHashMap::default();
         while last < written {
             let entry = match cache.next(&epoch.log_reader, last, cursor) {
@@ -148,7 +151,8 @@ impl<'a> TailReader<'a> {
                 || header
                     .kind
                     .is_some_and(|kind| !changes_nothing.contains(&kind));
-            (cursor, last) = (entry.end(), header.version);
+            cursor = entry.end();
+            last = header.version;
             if !visit(&TailItem {
                 entry,
                 epoch,

@@ -117,9 +117,9 @@ mod tests {
 
     fn search(hours: &[i64], wanted: i64, now: i64) -> Option<u64> {
         let mut search = TimeSearch::new(wanted * HOUR, (Version(0), 0));
-        (1..)
-            .zip(hours)
-            .for_each(|(version, hour)| search.visit(Version(version), hour * HOUR));
+        for (version, hour) in (1..).zip(hours) {
+            search.visit(Version(version), hour * HOUR);
+        }
         search.finish(now * HOUR).ok().map(|version| version.0)
     }
 

@@ -197,16 +197,17 @@ impl<'a> UploadState<'a> {
                  is_disabled,
                  serial,
              }| {
-                match is_disabled {
-                    true => RemoteSetting {
+                if is_disabled {
+                    RemoteSetting {
                         serial,
                         ..RemoteSetting::default()
-                    },
-                    false => RemoteSetting {
+                    }
+                } else {
+                    RemoteSetting {
                         serial,
                         url: Some(remote.url),
                         options: remote.options,
-                    },
+                    }
                 }
             },
         ))
@@ -249,10 +250,8 @@ impl<'a> UploadState<'a> {
             options: field("options"),
             writer,
         });
-        let (is_disabled, serial) = (
-            lines.contains_key("over"),
-            field("serial").parse().unwrap_or(0),
-        );
+        let is_disabled = lines.contains_key("over");
+        let serial = field("serial").parse().unwrap_or(0);
         Ok(remote.map(|remote| RemoteFile {
             remote,
             is_disabled,
@@ -271,11 +270,10 @@ impl<'a> UploadState<'a> {
         adopted: Option<u64>,
     ) -> Result<(), StoreError> {
         let next = (self.remote_setting()?.serial + 1).max(self.log.disk().now_ms() as u64);
-        let (serial, last) = (
-            adopted.unwrap_or(next),
-            self.last_remote()?.map(|file| file.remote),
-        );
-        let (disk, path) = (&**self.log.disk(), self.log.path().join(REMOTE));
+        let serial = adopted.unwrap_or(next);
+        let last = self.last_remote()?.map(|file| file.remote);
+        let disk = &**self.log.disk();
+        let path = self.log.path().join(REMOTE);
         // A node that starts and sets the same bucket again must not reset the others' progress.
         if adopted.is_none() || self.remote()?.as_ref() != remote {
             let UploadProgress {
@@ -498,7 +496,8 @@ impl<'a> UploadState<'a> {
 
     /// Removes the rebase directory. A concurrent rebase fails and must start again.
     pub fn clear_rebase_directory(&self) {
-        let (disk, directory) = (self.log.disk(), self.rebase_directory());
+        let disk = self.log.disk();
+        let directory = self.rebase_directory();
         if disk.stat(&directory).is_ok() {
             // Leftover files are harmless, and the next call removes them.
             if let Err(error) = disk.remove_directory(&directory) {

@@ -54,7 +54,8 @@ fn head(store: &Arc<Store>) -> Vec<u8> {
 fn finish(store: &Arc<Store>, mut transaction: Transaction) -> Version {
     let mut lock = store.write_lock(transaction.base().branch()).unwrap();
     lock.acquire().unwrap();
-    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let changed = transaction.changed().unwrap();
+    let payload = Payload::default();
     let commit = Commit {
         transaction: &transaction,
         lock: &lock,
@@ -102,7 +103,8 @@ fn the_pages_are_stored_once() {
 #[test]
 fn every_version_equals_a_model() {
     each_seed("bulk", 20, |seed| {
-        let (world, key) = (World::new(seed), (seed % 3 == 0).then(|| key(1)));
+        let world = World::new(seed);
+        let key = (seed % 3 == 0).then(|| key(1));
         let [store, reader] = [0; 2].map(|_| open(&world, PATH, key.as_ref()));
         let method = [Method::None, Method::Lz4, Method::Zstd][world.below(3) as usize];
         store
@@ -128,10 +130,8 @@ fn every_version_equals_a_model() {
                         model,
                     )
                 });
-            let (first, byte) = (
-                world.below(model.len().min(200) as u64 + 9) as usize,
-                world.below(5) as u8,
-            );
+            let first = world.below(model.len().min(200) as u64 + 9) as usize;
+            let byte = world.below(5) as u8;
             for index in (first..)
                 .step_by(1 + world.below(2) as usize)
                 .take([3, 20, 140][world.below(3) as usize])
@@ -274,7 +274,9 @@ fn a_transaction_goes_through_the_log_after_a_key_rotation() {
     let old = fill(&store, 30, 1);
     let mut transaction =
         Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
-    (1..=30).for_each(|no| transaction.write(PageNo(no), &[2; 512]).unwrap());
+    for no in 1..=30 {
+        transaction.write(PageNo(no), &[2; 512]).unwrap();
+    }
     store.key_rotation().rekey(&key(2).key).unwrap();
     finish(&store, transaction);
     store.garbage_collector().collect().unwrap();

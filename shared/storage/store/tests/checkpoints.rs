@@ -238,7 +238,8 @@ fn shrink(store: &Arc<Store>, branch: BranchId, pages: u32) -> Version {
     lock.acquire().unwrap();
     let mut transaction = Transaction::new(store.snapshot(branch, store.head()).unwrap());
     transaction.truncate(pages);
-    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let changed = transaction.changed().unwrap();
+    let payload = Payload::default();
     let commit = Commit {
         transaction: &transaction,
         lock: &lock,
@@ -273,8 +274,10 @@ fn run(path: &Path, steps: Vec<Step>) {
         id: BranchId::MAIN,
         versions: vec![(Version(0), Fills::new())],
     };
-    let (mut lines, mut kept) = (vec![main], Kept::default());
-    let (mut made, mut has_shrunk) = (0, false);
+    let mut lines = vec![main];
+    let mut kept = Kept::default();
+    let mut made = 0;
+    let mut has_shrunk = false;
     for step in steps {
         match step {
             Step::Commit { branch, mut pages } => {
@@ -282,10 +285,8 @@ fn run(path: &Path, steps: Vec<Step>) {
                 let mut fills = lines[n].versions.last().unwrap().1.clone();
                 if has_shrunk {
                     // Old content may reappear in pages that are not written.
-                    let (first, last) = (
-                        fills.keys().last().map_or(1, |last| last + 1),
-                        pages.iter().map(|(no, _)| *no).max(),
-                    );
+                    let first = fills.keys().last().map_or(1, |last| last + 1);
+                    let last = pages.iter().map(|(no, _)| *no).max();
                     pages.splice(0..0, (first..last.unwrap_or(0)).map(|no| (no, 0)));
                 }
                 fills.extend(pages.iter().copied());
@@ -415,9 +416,9 @@ fn run(path: &Path, steps: Vec<Step>) {
         );
     }
     let check = |store: &Arc<Store>| {
-        lines
-            .iter()
-            .for_each(|line| assert_shows(store, line, &kept));
+        for line in lines.iter() {
+            assert_shows(store, line, &kept);
+        }
         assert_merges(store, &lines);
         assert_eq!(store.fsck().check().unwrap(), []);
     };
@@ -720,7 +721,8 @@ fn checkpoints_during_writes_are_consistent() {
         .settings()
         .set_retention(Retention::Versions(5))
         .unwrap();
-    let (commits, made) = (3_000u32, AtomicU32::new(0));
+    let commits = 3_000u32;
+    let made = AtomicU32::new(0);
     let write = || {
         let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
         for n in 1..=commits {
@@ -741,10 +743,8 @@ fn checkpoints_during_writes_are_consistent() {
         }
     });
     let check = |store: &Arc<Store>| {
-        let (main, dev) = (
-            store.refs().branch("main").unwrap(),
-            store.refs().branch("dev").unwrap(),
-        );
+        let main = store.refs().branch("main").unwrap();
+        let dev = store.refs().branch("dev").unwrap();
         assert_eq!(
             (main.commits, dev.commits),
             (commits.into(), u64::from(commits / 100))
@@ -800,7 +800,9 @@ fn an_idle_branch_opens_at_its_own_version() {
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
     let branch = store.refs().create_branch("dev", "main", None).unwrap().id;
     let idle = commit(&store, branch, &[(1, 1)]).unwrap();
-    (0..9).for_each(|fill| assert!(commit(&store, BranchId::MAIN, &[(2, fill)]).is_ok()));
+    for fill in 0..9 {
+        assert!(commit(&store, BranchId::MAIN, &[(2, fill)]).is_ok());
+    }
     let kept = store.head();
     store
         .settings()
@@ -847,9 +849,9 @@ fn a_store_that_retains_nothing_is_closed_without_its_log() {
         let dir = tempfile::tempdir().unwrap();
         let store = small(&dir.path().join("s.maniac"));
         store.settings().set_retention(retention).unwrap();
-        (1..20).for_each(|fill| {
+        for fill in 1..20 {
             assert!(commit(&store, BranchId::MAIN, &[(fill, fill as u8)]).is_ok())
-        });
+        }
         store.checkpointer().run_before_close();
         assert_eq!(
             store.status().unwrap().log_bytes > 1000,
@@ -928,9 +930,9 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     ))
     .unwrap();
     commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
-    [&node, &other]
-        .iter()
-        .for_each(|store| assert!(store.checkpointer().run().unwrap().is_some()));
+    for store in [&node, &other].iter() {
+        assert!(store.checkpointer().run().unwrap().is_some());
+    }
     let old = node.snapshot(BranchId::MAIN, Version(1)).unwrap();
     node.log()
         .replica()

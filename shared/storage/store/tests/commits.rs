@@ -151,7 +151,8 @@ fn a_database_that_shrank_can_grow_again() {
     lock.acquire().unwrap();
     let mut transaction = Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
     transaction.truncate(2);
-    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let changed = transaction.changed().unwrap();
+    let payload = Payload::default();
     let shrink = Commit {
         transaction: &transaction,
         lock: &lock,

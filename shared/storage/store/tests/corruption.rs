@@ -147,9 +147,10 @@ fn a_lost_catalog_comes_back() {
         std::fs::remove_dir_all(path.join("catalog")).unwrap();
         let store = small(&path);
         assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);
-        match by_itself {
-            true => drop(store.checkpointer().run().unwrap().unwrap()),
-            false => assert_eq!(store.rebuilder().rebuild().unwrap(), catalog.len()),
+        if by_itself {
+            drop(store.checkpointer().run().unwrap().unwrap())
+        } else {
+            assert_eq!(store.rebuilder().rebuild().unwrap(), catalog.len())
         }
         assert_eq!(store.refs().tags().unwrap()[0].version, Version(5));
         assert_eq!(at(&store, BranchId::MAIN, 5), [4, 2, 3, 4]);

@@ -252,7 +252,8 @@ fn the_same_content_is_never_encrypted_alike() {
         drop(store);
         std::fs::read(last_segment(&path)).unwrap()
     };
-    let (one, other) = (segment("one"), segment("two"));
+    let one = segment("one");
+    let other = segment("two");
     let pieces = |bytes: &[u8]| -> Vec<[u8; 16]> {
         let pieces = bytes
             .chunks_exact(16)
@@ -307,8 +308,10 @@ fn tampering_is_detected_despite_valid_checksums() {
     let path = last_segment(&fixture.path());
     let bytes = std::fs::read(&path).unwrap();
     // Header of the segment; header, list and checksum of the entry; a page, its tag, its checksum.
-    let (entry, frame) = (64, 64 + 128 + 8 + 8);
-    let (page_end, body) = (frame + 512 + 16, frame + 512 + 16 + 8);
+    let entry = 64;
+    let frame = 64 + 128 + 8 + 8;
+    let page_end = frame + 512 + 16;
+    let body = frame + 512 + 16 + 8;
     let length = u64::from_le_bytes(bytes[entry + 8..][..8].try_into().unwrap()) as usize;
     let repaired = |mut bytes: Vec<u8>| {
         let put = |bytes: &mut Vec<u8>, at: usize, sum: u64| {
@@ -350,10 +353,8 @@ fn tampering_is_detected_despite_valid_checksums() {
 fn misplaced_data_is_reported() {
     let fixture = Fixture::new();
     fixture.fill();
-    let (plain, other) = (
-        fixture.dir.path().join("plain"),
-        fixture.dir.path().join("two"),
-    );
+    let plain = fixture.dir.path().join("plain");
+    let other = fixture.dir.path().join("two");
     let store = Store::open_with(
         &plain,
         OpenOptions {
@@ -433,7 +434,8 @@ fn checkpoints_are_encrypted() {
             .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
         assert!(!runs, "a page in {}", path.display());
     }
-    let (mut refused, mut passed_over) = (0, 0);
+    let mut refused = 0;
+    let mut passed_over = 0;
     let rest: Vec<PathBuf> = ["chunks", "catalog"]
         .iter()
         .flat_map(|dir| files(&fixture.path().join(dir)))
@@ -493,10 +495,8 @@ fn a_pack_of_another_history_is_not_taken() {
         assert_eq!(files.len(), 3, "a pack, a manifest and its copy");
         files
     };
-    let (ours, theirs) = (
-        should_continue(&fixture.path(), b'B'),
-        should_continue(&other, b'C'),
-    );
+    let ours = should_continue(&fixture.path(), b'B');
+    let theirs = should_continue(&other, b'C');
     for (from, to) in theirs.iter().zip(&ours) {
         let own = std::fs::read(to).unwrap();
         let foreign = std::fs::read(from).unwrap();

@@ -50,9 +50,12 @@ fn changed(from: &Path, start: usize, byte: usize, value: u8, with_head: bool) -
 
 /// All files of a store, with their bytes.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let read = |path: PathBuf| match path.is_dir() {
-        true => files(&path),
-        false => BTreeMap::from([(path.clone(), std::fs::read(path).unwrap())]),
+    let read = |path: PathBuf| {
+        if path.is_dir() {
+            files(&path)
+        } else {
+            BTreeMap::from([(path.clone(), std::fs::read(path).unwrap())])
+        }
     };
     std::fs::read_dir(dir)
         .unwrap()
@@ -223,7 +226,7 @@ fn each_file_of_another_format_is_refused_by_name() {
             let name = file.file_name().unwrap().to_str().unwrap();
             // The copy of a manifest is read only where that is lost.
             name == "KEY"
-                || file.starts_with(path.join("catalog")) && name.ends_with(".manifest")
+                || (file.starts_with(path.join("catalog")) && name.ends_with(".manifest"))
                 || name.ends_with(".pack")
                 || name == "0000000000000001.wals"
         };
@@ -252,7 +255,8 @@ fn each_file_of_another_format_is_refused_by_name() {
                 .err()
                 .unwrap_or_else(|| panic!("{} is passed over", file.display()));
             assert_eq!(error.kind(), Kind::NewerFormat, "{error}");
-            let (error, name) = (error.to_string(), file.strip_prefix(&path).unwrap());
+            let error = error.to_string();
+            let name = file.strip_prefix(&path).unwrap();
             assert!(
                 error.contains(name.to_str().unwrap()) && error.contains(reason),
                 "{error}"

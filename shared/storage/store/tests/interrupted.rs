@@ -52,7 +52,8 @@ fn commit(store: &Arc<Store>, branch: BranchId, pages: &[u32], fill: u8) -> Vers
     for no in pages {
         transaction.write(PageNo(*no), &[fill; 512]).unwrap();
     }
-    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let changed = transaction.changed().unwrap();
+    let payload = Payload::default();
     let commit = Commit {
         transaction: &transaction,
         lock: &lock,
@@ -189,7 +190,8 @@ fn a_commit_and_the_recovery_after_it() {
             .unwrap()
             .1
     };
-    let (mut outcomes, mut interrupted_recoveries) = (BTreeSet::new(), 0);
+    let mut outcomes = BTreeSet::new();
+    let mut interrupted_recoveries = 0;
     for last in [Last::OfProcess, Last::OfMachine] {
         'commits: for call in 1.. {
             for next_call in calls() {
@@ -309,7 +311,8 @@ fn compressing_the_log() {
 
 #[test]
 fn a_key_rotation_of_a_compressed_log() {
-    let (old, new) = (key(1), key(2));
+    let old = key(1);
+    let new = key(2);
     let compress = |world: &Arc<World>| {
         let store = open(world, Some(&old)).unwrap();
         close_segments(&store);
@@ -429,13 +432,15 @@ fn rebuilding_a_lost_catalog() {
 #[test]
 fn rebuilding_a_corrupt_pack() {
     let corrupt = |world: &Arc<World>| {
-        let (disk, dir) = (Sim::process(world, 0), Path::new("/s.maniac/chunks"));
+        let disk = Sim::process(world, 0);
+        let dir = Path::new("/s.maniac/chunks");
         let mut packs = disk.list(dir).unwrap();
         packs.retain(|name| name.to_string_lossy().ends_with(".pack"));
         let newest = disk
             .open(&dir.join(packs.iter().max().unwrap()), Open::Write)
             .unwrap();
-        let (mut byte, at) = ([0], 80);
+        let mut byte = [0];
+        let at = 80;
         newest.read_exact_at(&mut byte, at).unwrap();
         newest.write_all_at(&[byte[0] ^ 1], at).unwrap();
         newest.sync_all().unwrap();
@@ -455,7 +460,8 @@ fn rebuilding_a_corrupt_pack() {
 
 #[test]
 fn a_key_rotation() {
-    let (old, new) = (key(1), key(2));
+    let old = key(1);
+    let new = key(2);
     interrupt(
         Some(&old),
         |_| (),
@@ -479,7 +485,8 @@ fn a_key_rotation() {
 /// Once the old master key is refused, no writer uses its data key.
 #[test]
 fn a_key_rotation_during_writes() {
-    let (old, new) = (key(1), key(2));
+    let old = key(1);
+    let new = key(2);
     for ends_segment in [false, true] {
         for call in 1.. {
             let world = World::new(call);

@@ -125,10 +125,8 @@ fn history_is_pruned_in_small_steps() {
     for fill in 1..=120 {
         commit(&store, MAIN, &[(1, fill)]).unwrap();
         store.garbage_collector().collect().unwrap();
-        let (head, start) = (
-            store.head().0,
-            store.replication_source().log_start().unwrap().0,
-        );
+        let head = store.head().0;
+        let start = store.replication_source().log_start().unwrap().0;
         assert!(
             (head.min(40)..=45).contains(&(head - start)),
             "versions {start} to {head} are there"

@@ -29,10 +29,8 @@ fn rebased_branches_share_the_pages_of_their_fork_point() {
         .unwrap();
     let onto = fill_main(0);
     store.checkpointer().run().unwrap();
-    let (path, theirs) = (
-        store.path().to_owned(),
-        store.upload_state().rebase_directory(),
-    );
+    let path = store.path().to_owned();
+    let theirs = store.upload_state().rebase_directory();
     for part in ["catalog", "chunks"] {
         fs::create_dir_all(theirs.join(part)).unwrap();
         for file in fs::read_dir(path.join(part)).unwrap().map(Result::unwrap) {

@@ -200,10 +200,8 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
     }
     drop(store);
     for page in 1..ends[39] / 4096 {
-        let (hole, last) = (
-            page * 4096,
-            ends.iter().rposition(|end| *end <= page * 4096).unwrap(),
-        );
+        let hole = page * 4096;
+        let last = ends.iter().rposition(|end| *end <= page * 4096).unwrap();
         for from in [ends[last], hole] {
             let path = copy(&path, &dir.path().join(format!("hole{from}")), true);
             let segment = std::fs::File::options()

@@ -108,11 +108,9 @@ fn the_old_key_opens_nothing_in_the_end() {
     let whole = visible(&store);
     assert_eq!(old_bytes(&store), 0);
     // All of these have the store open, and the old key.
-    let (writer, reader, idle) = (
-        open(&path, 1).unwrap(),
-        open(&path, 1).unwrap(),
-        open(&path, 1).unwrap(),
-    );
+    let writer = open(&path, 1).unwrap();
+    let reader = open(&path, 1).unwrap();
+    let idle = open(&path, 1).unwrap();
     let snapshot = reader.snapshot(MAIN, Version(3)).unwrap();
     let old_key = std::fs::read(path.join("KEY")).unwrap();
 
@@ -159,7 +157,8 @@ fn the_old_key_opens_nothing_in_the_end() {
 fn several_changes_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
-    let (store, idle) = (open(&path, 1).unwrap(), open(&path, 1).unwrap());
+    let store = open(&path, 1).unwrap();
+    let idle = open(&path, 1).unwrap();
     fill(&store);
     let whole = visible(&store);
     for byte in 2..6 {

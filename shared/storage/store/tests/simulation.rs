@@ -282,8 +282,8 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
         for page in (1..=head.page_count()).map(PageNo) {
             let bytes = head.page(page).unwrap();
             let id = u64::from_le_bytes(bytes[..8].try_into().unwrap());
-            let is_right = id == 0 && bytes.iter().all(|byte| *byte == 0)
-                || bytes[..] == image(id) && ledger.transactions[&id].1.contains(&page);
+            let is_right = (id == 0 && bytes.iter().all(|byte| *byte == 0))
+                || (bytes[..] == image(id) && ledger.transactions[&id].1.contains(&page));
             assert!(is_right, "page {page} of the head of {}", branch.name);
         }
         for entry in entries {
@@ -387,7 +387,8 @@ fn case(seed: u64) -> u64 {
         };
         let count = 1 + world.below(4);
         let writers = (0..count).map(|_| {
-            let (world, shared) = (&world, &shared);
+            let world = &world;
+            let shared = &shared;
             Box::new(move |n| {
                 if let Err(error) = write(world, n, shared) {
                     let by_disk = matches!(
@@ -420,7 +421,9 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 fn writers_are_served_in_arrival_order() {
     each_seed("arrival order", 20, |seed| {
-        let (world, ledger, served) = (World::new(seed), Mutex::default(), Mutex::new(Vec::new()));
+        let world = World::new(seed);
+        let ledger = Mutex::default();
+        let served = Mutex::new(Vec::new());
         let write = |process: usize| {
             let disk = Sim::process(&world, process);
             disk.sleep(Duration::from_millis(47) * process as u32);

@@ -65,7 +65,8 @@ impl Cluster for Leader {
 
 /// A node with one page of zeroes.
 fn node(dir: &tempfile::TempDir) -> (Arc<Store>, Arc<AtomicBool>) {
-    let (store, was_free) = (open(dir), Arc::new(AtomicBool::new(false)));
+    let store = open(dir);
+    let was_free = Arc::new(AtomicBool::new(false));
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
     store
         .log()

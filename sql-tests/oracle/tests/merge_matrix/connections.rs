@@ -183,7 +183,8 @@ pub fn triggers(db: &Connection) -> Vec<Vec<String>> {
 
 /// Those that were there, and aren't, although their tables are.
 pub fn lost_triggers(db: &Connection, before: Vec<Vec<String>>) -> Option<String> {
-    let (now, tables) = (triggers(db), tables(db));
+    let now = triggers(db);
+    let tables = tables(db);
     let has_table = |name: &String| tables.iter().any(|(table, _)| table == name);
     let lost: Vec<_> = before
         .into_iter()

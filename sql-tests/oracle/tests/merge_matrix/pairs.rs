@@ -78,7 +78,8 @@ pub fn run(world: &World) {
             .map(|(n, change)| matrix.branch(&format!("{side}{n}"), change, side, number))
             .collect()
     };
-    let (left, right) = (side("l", "1"), side("r", "2"));
+    let left = side("l", "1");
+    let right = side("r", "2");
     // The right side again, with what the left one does.
     let same: Vec<Branch> = world
         .changes
@@ -347,11 +348,9 @@ impl Matrix<'_> {
         if let Some(habit) = habit {
             (habit.set)(&db);
         }
-        let (head, kept, triggers) = (
-            query(&db, "SELECT maniac_head()", ()).unwrap(),
-            own(&db),
-            triggers(&db),
-        );
+        let head = query(&db, "SELECT maniac_head()", ()).unwrap();
+        let kept = own(&db);
+        let triggers = triggers(&db);
         let merged = query(&db, "SELECT maniac_merge(?1, ?2)", [&from.name[..], policy]);
         let mut found = Vec::new();
         found.extend(differ(&kept, &own(&db)));
@@ -361,7 +360,8 @@ impl Matrix<'_> {
                 let fresh = self.open(&copy);
                 found.extend(sound::faults(if habit.is_some() { &fresh } else { &db }));
                 let merged = Values::read(&fresh);
-                let (one, other) = (into.side(), from.side());
+                let one = into.side();
+                let other = from.side();
                 let (one, other) = if *left { (one, other) } else { (other, one) };
                 let mut values =
                     rows::faults(&self.base, &one, &other, winner(policy, *left), &merged);
@@ -513,6 +513,7 @@ pub fn differ(one: &[String], other: &[String]) -> Option<String> {
             .cloned()
             .collect()
     };
-    let (first, second) = (only(one, other), only(other, one));
+    let first = only(one, other);
+    let second = only(other, one);
     (one != other).then(|| format!("\n  {first:?}\n  {second:?}"))
 }

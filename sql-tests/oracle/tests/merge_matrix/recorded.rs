@@ -26,7 +26,8 @@ impl Recorded<'_> {
     /// the same of the state before, with stock SQLite and with `maniac_apply`.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
-        let (differing, told) = (self.rows("maniac_diff"), self.rows("maniac_changes"));
+        let differing = self.rows("maniac_diff");
+        let told = self.rows("maniac_changes");
         faults.extend(differ(&differing, &told).map(|lines| format!("recorded: {lines}")));
         if texts(self.db) == texts(self.parent) {
             let changeset = "SELECT maniac_changeset(?1 + 0, maniac_head())";

@@ -57,7 +57,8 @@ fn compile(db: &Connection, table: &str, faults: &mut Vec<String>) {
         .iter()
         .map(|name| format!("{name} = {name}"))
         .collect();
-    let (table, list) = (quote(table), names.join(", "));
+    let table = quote(table);
+    let list = names.join(", ");
     for sql in [
         format!("INSERT INTO {table}({list}) SELECT {list} FROM {table}"),
         format!("DELETE FROM {table}"),

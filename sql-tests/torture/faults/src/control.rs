@@ -91,7 +91,8 @@ pub fn next(call: Call) -> Option<Fault> {
         return None;
     }
     let number = words.seen.fetch_add(1, SeqCst) + 1;
-    let (fail_at, flags) = (words.fail_at.load(SeqCst), words.flags.load(SeqCst));
+    let fail_at = words.fail_at.load(SeqCst);
+    let flags = words.flags.load(SeqCst);
     let fails =
         fail_at != 0 && (number == fail_at || (number > fail_at && flags & PERSISTENT != 0));
     fails.then(|| {

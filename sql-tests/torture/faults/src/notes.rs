@@ -159,7 +159,8 @@ pub fn add(note: &Note<'_>) {
             )
         }
         Note::Rename { from, to } => {
-            let (from, to) = (name(from), name(to));
+            let from = name(from);
+            let to = name(to);
             (
                 format!("R {} {}", from.len(), to.len()),
                 [from, to, Vec::new()],
@@ -172,7 +173,9 @@ pub fn add(note: &Note<'_>) {
     };
     let mut bytes = head.into_bytes();
     bytes.push(b'\n');
-    parts.iter().for_each(|part| bytes.extend_from_slice(part));
+    for part in parts.iter() {
+        bytes.extend_from_slice(part);
+    }
     bytes.push(b'\n');
     let mut counted = [0; COUNT];
     // Zero, or nothing at all, where no note was ever finished.
@@ -190,7 +193,8 @@ const COUNT: usize = 8;
 fn write_at(file: &File, bytes: &[u8], offset: u64) -> bool {
     let mut done = 0;
     while done < bytes.len() {
-        let (rest, at) = (&bytes[done..], offset + done as u64);
+        let rest = &bytes[done..];
+        let at = offset + done as u64;
         // SAFETY: the bytes are there; the system call goes past this shim.
         let wrote = unsafe {
             libc::syscall(

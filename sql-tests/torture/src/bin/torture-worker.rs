@@ -22,10 +22,8 @@ fn main() -> ExitCode {
             rekeys,
         ] => {
             let first = first.parse().expect("a number");
-            let (large, rekeys) = (
-                large.parse().expect("a number"),
-                rekeys.parse().expect("a number"),
-            );
+            let large = large.parse().expect("a number");
+            let rekeys = rekeys.parse().expect("a number");
             Writer {
                 store: Path::new(store),
                 branch,

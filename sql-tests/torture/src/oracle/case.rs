@@ -51,9 +51,9 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
             history.len()
         );
         let from = history.len().saturating_sub(25);
-        history[from..]
-            .iter()
-            .for_each(|(at, step)| writeln!(text, "  {at}: {step:?}").expect("text grows"));
+        for (at, step) in history[from..].iter() {
+            writeln!(text, "  {at}: {step:?}").expect("text grows");
+        }
         text
     };
 

@@ -58,7 +58,8 @@ pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
         ..Settings::random(&mut dice)
     };
     let directory = scratch();
-    let (lines, tags) = (Vec::new(), BTreeMap::new());
+    let lines = Vec::new();
+    let tags = BTreeMap::new();
     let encrypted = dice.below(3) == 0;
     fs::write(directory.path().join("key"), KEY).expect("a key can be written");
     let mut case = Case {
@@ -145,10 +146,8 @@ impl Case<'_> {
             connection.execute_batch(&sql).expect("the settings");
             connection
         };
-        let (stock, maniac) = (
-            open(format!("file:{}", file.display())),
-            open(self.uri(name, "")),
-        );
+        let stock = open(format!("file:{}", file.display()));
+        let maniac = open(self.uri(name, ""));
         Line {
             name: name.to_owned(),
             stock,
@@ -219,7 +218,8 @@ impl Case<'_> {
 
     fn statement(&mut self, n: usize, sql: &str) -> Result<(), String> {
         let line = &mut self.lines[n];
-        let (stock, maniac) = (run(&line.stock, sql), run(&line.maniac, sql));
+        let stock = run(&line.stock, sql);
+        let maniac = run(&line.maniac, sql);
         self.stats.errors += u64::from(stock.is_error());
         same(&[stock], &[maniac]).map_err(|what| format!("{sql} on {}: {what}", line.name))?;
         if line.stock.is_autocommit() {
@@ -264,7 +264,8 @@ impl Case<'_> {
 
     fn branch(&mut self, from: usize, version: i64) -> Result<(), String> {
         self.made += 1;
-        let (name, of) = (format!("b{}", self.made), self.lines[from].name.clone());
+        let name = format!("b{}", self.made);
+        let of = self.lines[from].name.clone();
         match self.ask(
             &of,
             &format!("SELECT maniac_branch_create('{name}', '{of}', {version})"),
@@ -292,8 +293,8 @@ impl Case<'_> {
             return Ok(());
         }
         let name = self.lines.remove(last).name;
-        self.ask("main", &format!("SELECT maniac_branch_drop('{name}')"))
-            .map(drop)
+        self.ask("main", &format!("SELECT maniac_branch_drop('{name}')"))?;
+        Ok(())
     }
 
     fn tag(&mut self, line: usize, version: i64) -> Result<(), String> {

@@ -96,8 +96,11 @@ impl Statements<'_> {
             " OR ROLLBACK",
             " OR ABORT",
         ]);
-        let (table, key) = (self.table(), self.key());
-        let (b, c, d) = (self.value(), self.value(), self.value());
+        let table = self.table();
+        let key = self.key();
+        let b = self.value();
+        let c = self.value();
+        let d = self.value();
         match self.below(6) {
             0 => {
                 format!("INSERT{or} INTO {table}(b, c, d) VALUES ({b}, {c}, {d}), ({c}, {b}, {d})")
@@ -108,12 +111,10 @@ impl Statements<'_> {
 
     fn insert_many(&mut self) -> String {
         let or = self.pick(&["", " OR REPLACE", " OR IGNORE", " OR FAIL", " OR ROLLBACK"]);
-        let (table, first, count, width) = (
-            self.table(),
-            self.below(400),
-            1 + self.below(250),
-            1 + self.below(60),
-        );
+        let table = self.table();
+        let first = self.below(400);
+        let count = 1 + self.below(250);
+        let width = 1 + self.below(60);
         let value = self.value();
         format!(
             "WITH RECURSIVE n(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM n WHERE i < {first} + {count}) \
@@ -143,7 +144,9 @@ impl Statements<'_> {
             " OR ROLLBACK",
             " OR FAIL",
         ]);
-        let (table, condition, value) = (self.table(), self.condition(), self.value());
+        let table = self.table();
+        let condition = self.condition();
+        let value = self.value();
         let set = match self.below(5) {
             0 => format!("a = a + {}", self.below(40)),
             1 => format!("c = {value}"),
@@ -156,7 +159,8 @@ impl Statements<'_> {
     }
 
     fn delete(&mut self) -> String {
-        let (table, condition) = (self.table(), self.condition());
+        let table = self.table();
+        let condition = self.condition();
         if self.below(5) == 0 {
             format!("DELETE FROM {table}")
         } else {
@@ -165,7 +169,9 @@ impl Statements<'_> {
     }
 
     pub fn select(&mut self) -> String {
-        let (table, other, condition) = (self.table(), self.table(), self.condition());
+        let table = self.table();
+        let other = self.table();
+        let condition = self.condition();
         match self.below(5) {
             0 => format!("SELECT a, b, c, length(d) FROM {table} WHERE {condition} ORDER BY a"),
             1 => format!(
@@ -200,7 +206,8 @@ impl Statements<'_> {
     }
 
     fn definition(&mut self) -> String {
-        let (n, table) = (self.below(4), self.table());
+        let n = self.below(4);
+        let table = self.table();
         match self.below(20) {
             0..=5 => self.create_table(),
             6 if self.below(2) == 0 => format!("DROP TABLE {table}"),
@@ -345,7 +352,8 @@ impl Statements<'_> {
     }
 
     fn boxes(&mut self) -> String {
-        let (id, at) = (self.below(80), self.below(500));
+        let id = self.below(80);
+        let at = self.below(500);
         match self.below(7) {
             0 => "CREATE VIRTUAL TABLE r0 USING rtree(id, x0, x1, y0, y1)".into(),
             1 => format!("SELECT id FROM r0 WHERE x0 < {at} AND y1 > {at} ORDER BY id"),
@@ -378,7 +386,9 @@ impl Statements<'_> {
     }
 
     fn upsert(&mut self) -> String {
-        let (table, key, value) = (self.table(), self.key(), self.value());
+        let table = self.table();
+        let key = self.key();
+        let value = self.value();
         format!(
             "INSERT INTO {table}(a, b, c, d) VALUES ({key}, 'up', 1, {value}) ON CONFLICT DO UPDATE SET c = c + 1, d = excluded.d RETURNING c"
         )

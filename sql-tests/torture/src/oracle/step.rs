@@ -55,7 +55,8 @@ impl Step {
         let mut statements = Statements { dice, settings };
         match statements.dice.below(60) {
             0 | 1 => {
-                let (select, statement) = (statements.select(), statements.next());
+                let select = statements.select();
+                let statement = statements.next();
                 Step::Between {
                     select,
                     rows: statements.dice.below(6),

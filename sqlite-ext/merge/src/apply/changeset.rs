@@ -42,7 +42,8 @@ pub fn apply(
     };
     let mut engine = Engine::new(db, schema, policy);
     engine.run(changeset)?;
-    let (rows, mut conflicts) = (engine.rows, std::mem::take(&mut engine.conflicts));
+    let rows = engine.rows;
+    let mut conflicts = std::mem::take(&mut engine.conflicts);
     drop(engine);
     let torn = indexes.torn(&mut conflicts);
     let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();

@@ -17,7 +17,8 @@ pub fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Result<Spoo
     if repeated.is_empty() {
         return sorted(sources);
     }
-    let (mut all, mut group) = (changes.sibling(), Group::new());
+    let mut all = changes.sibling();
+    let mut group = Group::new();
     for source in sources {
         group.add(&source.select(&mut |header, change| {
             let is_repeated = repeated.contains_key(&row_of(header, change));
@@ -69,14 +70,17 @@ fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
 fn sorted(sources: &[&Spool]) -> Result<Spool> {
     // Adjacent changes with the same table, rank of the operation, and source.
     let mut runs: Vec<([usize; 3], Range<usize>)> = Vec::new();
-    let (mut headers, mut tables) = (Vec::new(), HashMap::new());
+    let mut headers = Vec::new();
+    let mut tables = HashMap::new();
     for (source, piece) in sources
         .iter()
         .enumerate()
         .flat_map(|(n, spool)| spool.pieces().map(move |piece| (n, piece)))
     {
         let bytes = sources[source].read(piece.clone())?;
-        let (mut reader, mut table, mut start) = (Reader::new(&bytes), 0, 0);
+        let mut reader = Reader::new(&bytes);
+        let mut table = 0;
+        let mut start = 0;
         while let Some(item) = reader.next().transpose()? {
             let range = std::mem::replace(&mut start, reader.offset())..reader.offset();
             let Item::Change(change) = item else {
@@ -91,10 +95,8 @@ fn sorted(sources: &[&Spool]) -> Result<Spool> {
                 Op::Update => 1,
                 Op::Insert => 2,
             };
-            let (order, range) = (
-                [table, rank, source],
-                piece.start + range.start..piece.start + range.end,
-            );
+            let order = [table, rank, source];
+            let range = piece.start + range.start..piece.start + range.end;
             match runs.last_mut() {
                 Some((known, run)) if *known == order && run.end == range.start => {
                     run.end = range.end

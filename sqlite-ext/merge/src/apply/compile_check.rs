@@ -60,7 +60,9 @@ pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
 }
 
 fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
-    let (mut views, mut triggers, mut tables) = (Vec::new(), Vec::new(), Vec::new());
+    let mut views = Vec::new();
+    let mut triggers = Vec::new();
+    let mut tables = Vec::new();
     for object in objects(db)? {
         match object.kind.as_str() {
             "view" => views.push(object),

@@ -154,13 +154,15 @@ impl<'c> Engine<'c> {
     }
 
     fn apply_piece(&mut self, changeset: &[u8], appends: bool) -> Result<()> {
-        let (mut at, mut updates) = (None, CheckedUpdates::default());
+        let mut at = None;
+        let mut updates = CheckedUpdates::default();
         for item in Reader::new(changeset) {
             match item? {
                 Item::Table(header) => {
                     self.insert_respelled()?;
                     let table = TargetTable::find(self.statements.db, self.schema, &header)?;
-                    (at, updates) = (Some((Rc::new(table), header)), CheckedUpdates::default());
+                    at = Some((Rc::new(table), header));
+                    updates = CheckedUpdates::default();
                 }
                 Item::Change(change) => {
                     let Some((table, header)) = at.clone() else {
@@ -270,7 +272,8 @@ impl<'c> Engine<'c> {
     }
 
     fn write(&mut self, step: &Step<'_>, or_replace: bool) -> rusqlite::Result<()> {
-        let (table, statements) = (&step.table, &mut self.statements);
+        let table = &step.table;
+        let statements = &mut self.statements;
         match (step.change.old, step.change.new) {
             (Some(old), Some(new)) => table.update(statements, old, new, or_replace)?,
             (None, Some(new)) if step.appends => table.append(statements, new, or_replace)?,
@@ -291,7 +294,7 @@ impl<'c> Engine<'c> {
             }
             let is_stuck = self.deferred.len() == waiting.len();
             if self.deferred.is_empty()
-                || (is_stuck || pass == SLOW_PASSES) && self.write_together()?
+                || ((is_stuck || pass == SLOW_PASSES) && self.write_together()?)
             {
                 return Ok(());
             } else if is_stuck {
@@ -355,7 +358,8 @@ impl<'c> Engine<'c> {
 
     /// Applies all deferred changes at once. Returns false, and keeps them, if a constraint fails.
     fn write_together(&mut self) -> rusqlite::Result<bool> {
-        let (db, deferred) = (self.statements.db, std::mem::take(&mut self.deferred));
+        let db = self.statements.db;
+        let deferred = std::mem::take(&mut self.deferred);
         db.execute_batch("SAVEPOINT maniac_settle")?;
         let together = self.together(&Vec::from_iter(deferred.iter().map(Deferred::step)));
         if together.is_err() {

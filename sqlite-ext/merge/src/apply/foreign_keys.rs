@@ -87,7 +87,8 @@ fn check(
     schema: &str,
     is_touched: impl Fn(&str) -> bool,
 ) -> Result<BTreeMap<Violation, usize>> {
-    let (keys, mut found) = (ForeignKey::all(db, schema)?, BTreeMap::new());
+    let keys = ForeignKey::all(db, schema)?;
+    let mut found = BTreeMap::new();
     let tables = keys.chunk_by(|one, next| one.child == next.child);
     for keys in tables.filter(|keys| {
         keys.iter()
@@ -121,14 +122,16 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
     let rowid = db
         .prepare(&format!("SELECT _rowid_ FROM {child}"))
         .map_or("NULL", |_| "CAST(c._rowid_ AS INTEGER)");
-    let (mut refers, mut matches) = (Vec::new(), Vec::new());
+    let mut refers = Vec::new();
+    let mut matches = Vec::new();
     for (from, to) in &key.columns {
         let [from, to] = [from, to.as_deref().unwrap_or_default()].map(quote_identifier);
         refers.push(format!("c.{from} NOT NULL"));
         // As in SQLite's own check, only the parent's affinity and collation apply.
         matches.push(format!("p.{to} = +c.{from}"));
     }
-    let (refers, matches) = (refers.join(" AND "), matches.join(" AND "));
+    let refers = refers.join(" AND ");
+    let matches = matches.join(" AND ");
     let select = format!("SELECT ?1, {rowid}, ?2 FROM {child} c");
     let mut query = match db.prepare(&format!(
         "{select} LEFT JOIN {parent} p ON {matches} WHERE {refers} AND ({matches}) IS NULL"

@@ -80,11 +80,10 @@ fn references(
                 .iter()
                 .map(|column| format!("c.{}", quote_identifier(column)))
                 .collect();
-            let (selected, condition) = (
-                selected.join(", "),
-                [&join[..], &is_parent].concat().join(" AND "),
-            );
-            let (parents, children) = (quote_identifier(parent), quote_identifier(child));
+            let selected = selected.join(", ");
+            let condition = [&join[..], &is_parent].concat().join(" AND ");
+            let parents = quote_identifier(parent);
+            let children = quote_identifier(child);
             let mut query = side.db.prepare(&format!(
                 "SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"
             ))?;
@@ -97,9 +96,9 @@ fn references(
                     query.query(params_from_iter(collision.key.iter().map(sql_value)))?;
                 while let Some(row) = rows.next()? {
                     let mut json = JsonObject::default();
-                    key.iter()
-                        .enumerate()
-                        .for_each(|(at, name)| json.add(name, &base_value(row.get_ref_unwrap(at))));
+                    for (at, name) in key.iter().enumerate() {
+                        json.add(name, &base_value(row.get_ref_unwrap(at)));
+                    }
                     found.insert((child.clone(), json.finish(), n));
                 }
             }

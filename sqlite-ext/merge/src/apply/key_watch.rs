@@ -35,7 +35,8 @@ impl KeyWatch {
             return Ok(None);
         }
         let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
-        let (mut watch, mut setup) = (KeyWatch::default(), String::new());
+        let mut watch = KeyWatch::default();
+        let mut setup = String::new();
         for key in ForeignKey::all(db, "main")?
             .into_iter()
             .filter(|key| is_touched(&key.child) || is_touched(&key.parent))
@@ -119,7 +120,8 @@ impl KeyWatch {
                 orphans,
             });
         }
-        db.execute_batch(&setup).map(|()| Some(watch))
+        db.execute_batch(&setup)?;
+        Ok(Some(watch))
     }
 
     /// Returns the rows that the changes have left without a parent row.
@@ -136,7 +138,8 @@ impl KeyWatch {
                 conflicts.push(conflict((key.child.clone(), rowid?, key.parent.clone())));
             }
         }
-        db.execute_batch(&self.cleanup).map(|()| conflicts)
+        db.execute_batch(&self.cleanup)?;
+        Ok(conflicts)
     }
 }
 

@@ -226,10 +226,8 @@ impl<'m> Objects<'m> {
     /// Switches to the next untried definition of an object: the preferred side's, then the
     /// other's. Returns false if none is left.
     fn fall_back(&mut self, object: &ObjectKey) -> Result<bool> {
-        let (ours, theirs) = (
-            find(&self.plan.ours, object),
-            find(&self.plan.theirs, object),
-        );
+        let ours = find(&self.plan.ours, object);
+        let theirs = find(&self.plan.theirs, object);
         let (preferred, other) = match self.policy {
             Policy::Abort => return Ok(false),
             Policy::Ours => (ours, theirs),

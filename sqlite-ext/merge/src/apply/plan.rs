@@ -53,9 +53,9 @@ pub fn execute_plan(
     };
     search::update::begin(db, &plan.searches)?;
     let [create_triggers, drop_triggers] = plan.temp_triggers();
-    create_triggers
-        .iter()
-        .try_for_each(|sql| db.execute_batch(sql))?;
+    for sql in create_triggers.iter() {
+        db.execute_batch(sql)?;
+    }
     let earlier = if checks_keys && !resolves && watch.is_none() {
         Violations::find(db, "main", &tables)?
     } else {
@@ -138,9 +138,9 @@ pub fn execute_plan(
         .restore(&changes, &rejected, applied)?;
     }
     increment(db, plan, applied)?;
-    drop_triggers
-        .iter()
-        .try_for_each(|sql| db.execute_batch(sql))?;
+    for sql in drop_triggers.iter() {
+        db.execute_batch(sql)?;
+    }
     // A constraint of the losing side must not remove rows of the preferred side.
     let harms_winner = |conflict: &Conflict| {
         conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table)
@@ -176,7 +176,7 @@ pub fn execute_plan(
         let broken = watch.finish(db)?;
         applied.rolled_back = !broken.is_empty();
         applied.conflicts.extend(broken);
-    } else if !resolves && (guard.foreign_keys() || checks_keys && has_lost_rows) {
+    } else if !resolves && (guard.foreign_keys() || (checks_keys && has_lost_rows)) {
         // Without enforcement, the result may violate as many foreign keys as either side did.
         let tolerated = || {
             Result::Ok(

@@ -173,7 +173,9 @@ impl TargetTable {
             let Some(rowid) = &rowid else {
                 return refuse("its rowid is inaccessible, because columns hide all of its names");
             };
-            columns.iter_mut().for_each(|(_, position)| *position = 0);
+            for (_, position) in columns.iter_mut() {
+                *position = 0;
+            }
             columns.insert(0, (rowid.clone(), 1));
         }
         // Columns that the changeset lacks take their defaults.
@@ -314,12 +316,11 @@ impl TargetTable {
         let Some(rowid) = rowid else {
             return self.insert_into(statements, &self.columns, new.values(), or_replace);
         };
-        let (table, columns, marks) = (
-            &self.quoted,
-            self.columns.join(", "),
-            ", ?".repeat(self.columns.len()),
-        );
-        let (resolution, value) = (resolution(or_replace), rowid.expression(table, "?1"));
+        let table = &self.quoted;
+        let columns = self.columns.join(", ");
+        let marks = ", ?".repeat(self.columns.len());
+        let resolution = resolution(or_replace);
+        let value = rowid.expression(table, "?1");
         let sql = format!(
             "INSERT {resolution} INTO {table}({}, {columns}) VALUES({value}{marks})",
             rowid.column
@@ -354,7 +355,8 @@ impl TargetTable {
         values: impl Iterator<Item = Option<Value<'v>>>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        let (resolution, marks) = (resolution(or_replace), vec!["?"; columns.len()].join(", "));
+        let resolution = resolution(or_replace);
+        let marks = vec!["?"; columns.len()].join(", ");
         let sql = format!(
             "INSERT {resolution} INTO {}({}) VALUES({marks})",
             self.quoted,
@@ -370,7 +372,8 @@ impl TargetTable {
         new: Record<'_>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        let (mut sets, mut values) = (Vec::new(), Vec::new());
+        let mut sets = Vec::new();
+        let mut values = Vec::new();
         for (n, value) in defined(new) {
             values.push(value);
             sets.push(format!("{} = ?{}", self.columns[n], values.len()));
@@ -417,10 +420,8 @@ impl TargetTable {
         statements: &mut Statements<'_>,
         row: &RemovedRow,
     ) -> rusqlite::Result<usize> {
-        let (columns, bytes) = (
-            [&self.columns[..], &self.rest].concat(),
-            [&row.known[..], &row.rest].concat(),
-        );
+        let columns = [&self.columns[..], &self.rest].concat();
+        let bytes = [&row.known[..], &row.rest].concat();
         let record =
             Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
         self.insert_into(statements, &columns, record.values(), false)
@@ -433,7 +434,8 @@ impl TargetTable {
         statements: &mut Statements<'_>,
         keyed: Record<'_>,
     ) -> rusqlite::Result<usize> {
-        let (table, rowid) = (&self.quoted, &self.columns[0]);
+        let table = &self.quoted;
+        let rowid = &self.columns[0];
         let sql = format!(
             "UPDATE {table} SET {rowid} = (SELECT max({rowid}) + 1 FROM {table}) WHERE {rowid} = ?1"
         );

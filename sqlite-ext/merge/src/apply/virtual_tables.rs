@@ -66,7 +66,8 @@ pub fn finish(db: &Connection, schema: &str, indexes: &[Index], has_conflicts: b
 
 /// Passes the stored settings to FTS5, which would otherwise keep using its cached ones.
 fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let (schema, name) = (quote_identifier(schema), quote_identifier(table));
+    let schema = quote_identifier(schema);
+    let name = quote_identifier(table);
     let stored = quote_identifier(&format!("{table}_config"));
     let mut settings = db.prepare(&format!(
         "SELECT k, v FROM {schema}.{stored} WHERE k <> 'version'"
@@ -90,7 +91,8 @@ fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()>
 }
 
 fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let (schema, name) = (quote_identifier(schema), quote_identifier(table));
+    let schema = quote_identifier(schema);
+    let name = quote_identifier(table);
     db.execute_batch(&format!(
         "INSERT INTO {schema}.{name}({name}) VALUES ('rebuild')"
     ))
@@ -126,7 +128,9 @@ fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>
     let sql = "SELECT rowid, type, name, tbl_name, ifnull(rootpage, 0), sql FROM {}.sqlite_master WHERE type = 'table'";
     let mut rows = db.prepare(&sql.replace("{}", &quote_identifier(schema)))?;
     let rows = rows.query_map((), |row| {
-        let (rowid, kind, name) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let rowid = row.get(0)?;
+        let kind = row.get(1)?;
+        let name = row.get(2)?;
         Ok(SchemaRow {
             rowid,
             kind,
@@ -242,10 +246,8 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
         quote_identifier(schema),
         quote_identifier(&format!("{}_docsize", raw.table))
     );
-    let (content, rowid) = (
-        format!("{}.{}", quote_identifier(schema), quote_identifier(content)),
-        quote_identifier(rowid),
-    );
+    let content = format!("{}.{}", quote_identifier(schema), quote_identifier(content));
+    let rowid = quote_identifier(rowid);
     let sql = format!(
         "SELECT (SELECT count(*) FROM {sizes}) = (SELECT count(*) FROM {content}) AND NOT EXISTS \
          (SELECT 1 FROM {sizes} WHERE {id} NOT IN (SELECT {rowid} FROM {content}))"
@@ -256,7 +258,8 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
 
 /// Runs the module's integrity check. Returns true if the module is not loaded.
 fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
-    let (quoted, name) = (quote_identifier(schema), quote_identifier(&raw.table));
+    let quoted = quote_identifier(schema);
+    let name = quote_identifier(&raw.table);
     if db
         .prepare(&format!("SELECT 1 FROM {quoted}.{name}"))
         .is_err()

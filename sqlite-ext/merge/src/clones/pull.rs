@@ -57,7 +57,8 @@ fn merge_fetched(
     should_continue: &dyn Fn() -> bool,
 ) -> Result<Merged> {
     let head = main.head()?;
-    let (divergence, source) = (divergence(tracking, &head)?, tracking.snapshot.version());
+    let divergence = divergence(tracking, &head)?;
+    let source = tracking.snapshot.version();
     if !divergence.has_incoming {
         return Ok(Merged {
             ancestor: source,
@@ -90,7 +91,8 @@ fn merge_fetched(
 /// # Errors
 /// `BadRule` if a rule does not fit the schema, or `Sync` as for [`Origin::push`].
 pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
-    let (mut tracking, mut head) = (origin.fetch().map_err(MergeError::Sync)?, main.head()?);
+    let mut tracking = origin.fetch().map_err(MergeError::Sync)?;
+    let mut head = main.head()?;
     let sides = divergence(&tracking, &head)?;
     if !sides.has_outgoing {
         return Ok(false);

@@ -55,7 +55,8 @@ pub struct SyncWarning {
 /// `BadRule` or `Host`.
 pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
     maniac_connection::check_is_plain(snapshot)?;
-    let (schema, rules) = (schema_of(snapshot)?, Rules::read(snapshot)?);
+    let schema = schema_of(snapshot)?;
+    let rules = Rules::read(snapshot)?;
 
     let mut check = Check {
         constraints: constraints::read(&to_snapshot(snapshot)?, snapshot, &rules)?,
@@ -133,7 +134,8 @@ impl Check<'_> {
                 && !self.is_reference(table, n)
                 && !self.counters.has(&table.name, &column.name)
             {
-                let (target, parent) = (format!("{}.{}", table.name, column.name), &parent.name);
+                let target = format!("{}.{}", table.name, column.name);
+                let parent = &parent.name;
                 let problem = format!(
                     "It has no foreign key, so it will not follow a row of {parent} to another id."
                 );
@@ -193,9 +195,9 @@ impl Check<'_> {
             .map(|(_, key)| key.clone())
             .filter(|key| *key != primary && !key.iter().all(|name| identity.contains(name)));
         for mut key in Vec::from_iter(keys) {
-            key.iter_mut()
-                .filter(|name| name.is_empty())
-                .for_each(|name| *name = "COLUMN".into());
+            for name in key.iter_mut().filter(|name| name.is_empty()) {
+                *name = "COLUMN".into();
+            }
             let problem = format!(
                 "Two clones can insert the same value of the unique key ({}).",
                 key.join(", ")

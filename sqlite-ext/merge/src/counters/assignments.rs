@@ -19,9 +19,10 @@ const AGGREGATES: [&str; 9] = [
 /// Returns the lower-case columns of `table` that a statement computes from their old values, or as
 /// an aggregate of other rows. `is_own_row` is the result of [`writes_own_row`].
 pub fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<String> {
-    let counts = |column: &str, value: &[Token<'_>]| match is_aggregate(value) {
-        true => !is_own_row,
-        false => {
+    let counts = |column: &str, value: &[Token<'_>]| {
+        if is_aggregate(value) {
+            !is_own_row
+        } else {
             value
                 .iter()
                 .any(|token| matches!(token.text, "+" | "-" | "*"))
@@ -64,7 +65,7 @@ pub fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
         .map(|part| table.columns[part.column].name.to_ascii_lowercase());
     table.name.eq_ignore_ascii_case(fired_by)
         && (same.iter().any(|name| ROWID_NAMES.contains(&name.as_str()))
-            || !same.is_empty() && key.all(|name| same.contains(&name)))
+            || (!same.is_empty() && key.all(|name| same.contains(&name))))
 }
 
 /// Returns true if an expression mentions the column, other than as that of another table's row.

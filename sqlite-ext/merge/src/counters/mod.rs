@@ -87,10 +87,11 @@ impl Counters {
     /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the tables
     /// that we and that they have changed.
     pub fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
-        let ([base, mut ours, mut theirs], mut found) =
-            (schemas.map(Counter::all), BTreeMap::new());
+        let [base, mut ours, mut theirs] = schemas.map(Counter::all);
+        let mut found = BTreeMap::new();
         for name in BTreeSet::from_iter(ours.keys().chain(theirs.keys()).cloned()) {
-            let (ours, theirs) = (ours.remove(&name), theirs.remove(&name));
+            let ours = ours.remove(&name);
+            let theirs = theirs.remove(&name);
             let [is_new_here, is_new_there] =
                 [&ours, &theirs].map(|side| side.as_ref() != base.get(&name));
             // The merge drops the triggers that one side has dropped.
@@ -99,9 +100,9 @@ impl Counters {
                 edited.map(|side| inputs.iter().any(|table| side.contains(table)))
             };
             let [here, there] = changes(&counter.sources);
-            let overlaps = here && is_new_there
-                || there && is_new_here
-                || here && there && changes(&counter.joined).contains(&true);
+            let overlaps = (here && is_new_there)
+                || (there && is_new_here)
+                || (here && there && changes(&counter.joined).contains(&true));
             found.insert(name, (counter, overlaps));
         }
         Counters(found)
@@ -126,13 +127,13 @@ impl Counters {
         for ((own, column), (counter, overlaps)) in &mut self.0 {
             let is_read =
                 |name: &String| counter.names.contains(name) && (own, column) != (&table, name);
-            *overlaps |= counter.sources.contains(&table)
+            *overlaps |= (counter.sources.contains(&table)
                 && (may_survive
                     || updated
                         .iter()
                         .flatten()
-                        .all(|names| names.iter().any(is_read)))
-                || *own == table && !counter.sources.is_empty() && may_survive;
+                        .all(|names| names.iter().any(is_read))))
+                || (*own == table && !counter.sources.is_empty() && may_survive);
         }
     }
 
@@ -150,7 +151,7 @@ impl Counters {
             self.0.iter().flat_map(|_| &self.0)
         {
             let tables = || sources.iter().chain([table]);
-            let is_affected = !sources.is_empty() && tables().any(|name| affected.contains(name))
+            let is_affected = (!sources.is_empty() && tables().any(|name| affected.contains(name)))
                 || doubtful
                     .iter()
                     .any(|(table, column)| sources.contains(table) && names.contains(column));

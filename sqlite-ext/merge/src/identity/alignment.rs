@@ -75,7 +75,8 @@ impl Aligner<'_> {
         let [ours, theirs] = self
             .sides
             .map(|side| changes(&self.base.snapshot, &side.snapshot));
-        let (changes, schema) = ([ours?.0, theirs?.0], schema_of(&self.base.snapshot)?);
+        let changes = [ours?.0, theirs?.0];
+        let schema = schema_of(&self.base.snapshot)?;
         for table in tables_with_ids(&schema)
             .filter(|table| tables.contains(&table.name.to_ascii_lowercase()))
         {
@@ -132,11 +133,9 @@ impl Aligner<'_> {
         let (Some(base), Some(ours), Some(theirs)) = (base?, ours?, theirs?) else {
             return Ok(());
         };
-        let (rows, tracer, mut suspects) = (
-            [ours, theirs],
-            Tracer::new(self.ledger, table),
-            BTreeSet::new(),
-        );
+        let rows = [ours, theirs];
+        let tracer = Tracer::new(self.ledger, table);
+        let mut suspects = BTreeSet::new();
         for side in [OURS, THEIRS] {
             // A row that has taken the id of another one looks like an update.
             let updated = changed_ids(&changes[side], table, Op::Update)?;
@@ -177,8 +176,10 @@ impl Aligner<'_> {
             let found = tracer.follow(self.base, self.sides[side], suspects.clone())?;
             distinct(table, [&base, &rows[side]], &suspects, found)
         };
-        let (keeper, mover) = (self.keeper, 1 - self.keeper);
-        let (kept, moving) = (follow(keeper)?, follow(mover)?);
+        let keeper = self.keeper;
+        let mover = 1 - self.keeper;
+        let kept = follow(keeper)?;
+        let moving = follow(mover)?;
         let mut last_id = base
             .last_id()?
             .max(rows[OURS].last_id()?)
@@ -264,10 +265,8 @@ impl Alignment {
             ))
         };
         for (table, ids) in &self.deleted {
-            let (mut lookup, event) = (
-                lookup(OURS, table)?,
-                keep_event(ours.store(), theirs.version()),
-            );
+            let mut lookup = lookup(OURS, table)?;
+            let event = keep_event(ours.store(), theirs.version());
             for &id in ids
                 .iter()
                 .filter(|id| !self.base.of(table).contains_key(id))
@@ -277,9 +276,9 @@ impl Alignment {
                 }
             }
         }
-        self.doubtful
-            .iter()
-            .try_for_each(|key| ledger::record(db, key, None))?;
+        for key in self.doubtful.iter() {
+            ledger::record(db, key, None)?;
+        }
         let mut moved = [Vec::new(), Vec::new()];
         for (side, ids) in [
             self.sides[OURS].clone().with(&plan.renumbered),

@@ -54,8 +54,9 @@ impl NewIds {
     /// Adds the rows that the planner has renumbered. Those have not moved before: a moved row is
     /// in the merge base, or has an unused id.
     pub fn with(mut self, rows: &[Renumbered]) -> NewIds {
-        rows.iter()
-            .for_each(|row| self.insert(&row.table, row.old, row.new));
+        for row in rows.iter() {
+            self.insert(&row.table, row.old, row.new);
+        }
         self
     }
 

@@ -63,8 +63,11 @@ pub fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>>
     if !is_history_incomplete(base, side)? {
         return Ok(found);
     }
-    let (base, rules) = (&base.snapshot, Rules::read(side)?);
-    let (schema, db, (changes, _)) = (schema_of(base)?, to_snapshot(base)?, changes(base, side)?);
+    let base = &base.snapshot;
+    let rules = Rules::read(side)?;
+    let schema = schema_of(base)?;
+    let db = to_snapshot(base)?;
+    let (changes, _) = changes(base, side)?;
     let shared = tables_with_ids(&schema)
         .filter(|table| !rules.is_local(&table.name) && !is_bookkeeping(table));
     for table in shared
@@ -75,10 +78,8 @@ pub fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>>
         if updated.is_empty() {
             continue;
         }
-        let (deleted, mut lowest) = (
-            BTreeSet::from_iter(changed_ids(&changes, table, Op::Delete)?),
-            None,
-        );
+        let deleted = BTreeSet::from_iter(changed_ids(&changes, table, Op::Delete)?);
+        let mut lowest = None;
         let mut ids = db.prepare(&format!(
             "SELECT _rowid_ FROM {} ORDER BY 1 DESC",
             quote_identifier(table)
@@ -113,10 +114,8 @@ pub fn add_conflicts(
             continue;
         }
         let mut doubtful = doubtful_ids(base, &side.snapshot)?;
-        let (older, newer) = (
-            Ledger::open(&[&base.snapshot])?,
-            Ledger::open(&[&side.snapshot])?,
-        );
+        let older = Ledger::open(&[&base.snapshot])?;
+        let newer = Ledger::open(&[&side.snapshot])?;
         for (table, ids) in updates {
             doubtful.extend(newer.since(&older, PRUNED, table)?);
             let lowest = doubtful

@@ -83,10 +83,12 @@ fn update(
     )?;
     let mut insert =
         db.prepare("INSERT INTO temp.maniac_ids VALUES (?1, ?2), (?1 || '', ?2 || '')")?;
-    ids.iter()
-        .try_for_each(|pair| insert.execute(*pair).map(drop))?;
+    for pair in ids.iter() {
+        insert.execute(*pair).map(drop)?;
+    }
     for (table, column) in columns {
-        let (table, column) = (quote_identifier(table), quote_identifier(column));
+        let table = quote_identifier(table);
+        let column = quote_identifier(column);
         db.execute_batch(&format!(
             "UPDATE OR ABORT main.{table} SET {column} = (SELECT new FROM temp.maniac_ids WHERE old = +{table}.{column}) \
              WHERE {column} IN (SELECT +old FROM temp.maniac_ids)"

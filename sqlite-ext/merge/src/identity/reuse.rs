@@ -74,11 +74,9 @@ pub fn add_children(
             .iter()
             .filter(|(table, _)| table.eq_ignore_ascii_case(&parent))
             .map(|(_, id)| id.to_string());
-        let (table, from, ids) = (
-            quote_identifier(&child),
-            quote_identifier(from),
-            Vec::from_iter(ids).join(", "),
-        );
+        let table = quote_identifier(&child);
+        let from = quote_identifier(from);
+        let ids = Vec::from_iter(ids).join(", ");
         let mut query = db.prepare(&format!(
             "SELECT _rowid_ FROM {table} WHERE {from} IN ({ids})"
         ))?;
@@ -208,7 +206,8 @@ pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) ->
 
 /// Returns false if the log shows that a comparison would find no reused id and no returned row.
 fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
-    let (merge, mut found) = (head.merge_of(base), false);
+    let merge = head.merge_of(base);
+    let mut found = false;
     read_log(
         head,
         base.version(),

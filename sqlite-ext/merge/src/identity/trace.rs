@@ -86,9 +86,9 @@ struct Start<'s> {
 
 /// A row exists if any path has kept it, as when a policy has undone its deletion.
 fn fill(ids: &mut Ids, other: Ids) {
-    ids.iter_mut()
-        .zip(other)
-        .for_each(|(id, other)| *id = id.or(other));
+    for (id, other) in ids.iter_mut().zip(other) {
+        *id = id.or(other);
+    }
 }
 
 /// Applies the changes of one merge. A row is also gone if another one has moved to its id.
@@ -112,7 +112,8 @@ fn overwritten(
     mut vacated: Vec<i64>,
     updated: &[i64],
 ) -> Result<Vec<i64>> {
-    let (mut by_content, mut found) = (HashMap::new(), Vec::new());
+    let mut by_content = HashMap::new();
+    let mut found = Vec::new();
     if !has_unique_key(&*schema_of(&before.snapshot)?, &before.table.name) {
         return Ok(found);
     }
@@ -141,7 +142,9 @@ impl<'t> Tracer<'t> {
 
     /// Returns all ids that a merge between two nodes has taken from a row, or given to one.
     pub fn changed_ids(&self, base: &Node, side: &Node) -> Result<BTreeSet<i64>> {
-        let (bases, sides, mut events) = (base.all(), side.all(), BTreeSet::new());
+        let bases = base.all();
+        let sides = side.all();
+        let mut events = BTreeSet::new();
         let virtual_merges = bases
             .iter()
             .chain(&sides)
@@ -592,9 +595,8 @@ impl<'t> Tracer<'t> {
         entry: &Entry,
         wanted: &BTreeSet<i64>,
     ) -> Result<Vec<(Op, i64)>> {
-        let (mut found, rows) = (Vec::new(), |version| {
-            self.rows_at(any, (version, entry.branch))
-        });
+        let mut found = Vec::new();
+        let rows = |version| self.rows_at(any, (version, entry.branch));
         if !entry.derived && entry.references.is_none() && entry.schema.is_empty() {
             each(&entry.changeset, |header, change| {
                 if header.name == self.table {

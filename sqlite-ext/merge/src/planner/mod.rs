@@ -120,8 +120,8 @@ fn plan_stages(
     let Some(diff) = Diff::read(snapshots, scan::changes)? else {
         return Ok(MergePlan::default());
     };
-    let (MergeOptions { policy, rules, .. }, mut plan) =
-        (options, diff.empty_plan(options.rules, false));
+    let MergeOptions { policy, rules, .. } = options;
+    let mut plan = diff.empty_plan(options.rules, false);
 
     let mut matched = Matched::new(diff, options.renames)?;
     let Matched {
@@ -144,14 +144,12 @@ fn plan_stages(
     )?;
 
     let mut decided = Decided::new(matched, &local, options, &mut plan)?;
-    let (
-        Schemas {
-            base,
-            ours: here,
-            theirs: there,
-        },
-        edited,
-    ) = (&decided.diff.schemas, &decided.edited);
+    let Schemas {
+        base,
+        ours: here,
+        theirs: there,
+    } = &decided.diff.schemas;
+    let edited = &decided.edited;
     plan.counted = Counters::find([base, here, there], [&edited.here, &edited.there]);
 
     decided.merge_rows(&Omitted::default(), options, &mut plan)?;
@@ -174,15 +172,14 @@ fn plan_undo(
     let Some(mut diff) = Diff::read(snapshots, scan::recent_changes)? else {
         return Ok(MergePlan::default());
     };
-    let (MergeOptions { policy, rules, .. }, mut plan, mut omitted) = (
-        options,
-        diff.empty_plan(options.rules, true),
-        Omitted::default(),
-    );
+    let MergeOptions { policy, rules, .. } = options;
+    let mut plan = diff.empty_plan(options.rules, true);
+    let mut omitted = Omitted::default();
     if let Some(table) = &scope.table {
         let all = diff.theirs.tables();
         diff.has_schema_changes = scope.select(table, &mut diff.schemas, &mut diff.theirs)?;
-        (omitted.is_selection, omitted.unselected) = (true, &all - &diff.theirs.tables());
+        omitted.is_selection = true;
+        omitted.unselected = &all - &diff.theirs.tables();
     }
     // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too.
     plan.allows_temp_triggers = !diff.has_schema_changes
@@ -209,7 +206,8 @@ fn plan_undo(
     }
     plan.increments = scope::take_increments(diff, rules)?;
     if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
-        let (schemas, counters) = (&diff.schemas, Counters::of(&diff.schemas.ours));
+        let schemas = &diff.schemas;
+        let counters = Counters::of(&diff.schemas.ours);
         let has_inserts = diff
             .theirs
             .sections()

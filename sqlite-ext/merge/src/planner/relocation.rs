@@ -29,7 +29,8 @@ pub fn plan_relocation(
     rules: &Rules,
     rows: Vec<Renumbered>,
 ) -> Result<(MergePlan, IdColumns)> {
-    let (schema, unchanged) = (schema_of(snapshot)?, Spool::default());
+    let schema = schema_of(snapshot)?;
+    let unchanged = Spool::default();
     let lineages = lineages(
         &schema,
         match_tables(&schema, &schema),
@@ -49,11 +50,9 @@ pub fn plan_relocation(
         decisions: &Vec::from_iter(lineages.iter().map(Decision::ours)),
     }
     .find()?;
-    let (mut plan, mut all, mut indexes) = (
-        MergePlan::default(),
-        IdColumns::new(),
-        virtual_tables(&schema),
-    );
+    let mut plan = MergePlan::default();
+    let mut all = IdColumns::new();
+    let mut indexes = virtual_tables(&schema);
     indexes.retain(|name, _| !searches.contains(name));
     for name in HashSet::<&String>::from_iter(rows.iter().map(|row| &row.table)) {
         let mut columns = schema

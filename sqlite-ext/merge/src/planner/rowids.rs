@@ -72,16 +72,12 @@ impl Rowids {
                         Collation::Unset | Collation::Other(_) => String::new(),
                         _ => format!(" COLLATE {}", part.collation.name()),
                     };
-                    let (name, position) = (
-                        quote_identifier(&own.columns[part.column].name),
-                        own.key_position(part.column),
-                    );
+                    let name = quote_identifier(&own.columns[part.column].name);
+                    let position = own.key_position(part.column);
                     format!("{name} = ?{position}{collation}")
                 });
-                let (rowid, tests) = (
-                    rowid_name([own, merged])?,
-                    Vec::from_iter(tests).join(" AND "),
-                );
+                let rowid = rowid_name([own, merged])?;
+                let tests = Vec::from_iter(tests).join(" AND ");
                 Some((
                     merged.name.clone(),
                     (

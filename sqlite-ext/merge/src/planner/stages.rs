@@ -44,7 +44,8 @@ pub struct Matched<'s> {
 impl<'s> Matched<'s> {
     /// Fails with `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete.
     pub fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
-        let ([base, ours, theirs], schemas) = (diff.snapshots, &diff.schemas);
+        let [base, ours, theirs] = diff.snapshots;
+        let schemas = &diff.schemas;
         let here = descent(
             (base, &schemas.base),
             (ours, &schemas.ours),
@@ -91,7 +92,8 @@ impl<'s> Decided<'s> {
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
     ) -> Result<Decided<'s>> {
-        let (MergeOptions { policy, rules, .. }, schemas) = (options, &diff.schemas);
+        let MergeOptions { policy, rules, .. } = options;
+        let schemas = &diff.schemas;
         let edited = Edited {
             columns_here: WrittenColumns::read(&diff.ours, &schemas.ours)?,
             columns_there: WrittenColumns::read(&diff.theirs, &schemas.theirs)?,
@@ -271,13 +273,11 @@ impl<'s> Decided<'s> {
         } = options;
         let (is_revert, is_script) =
             scope.map_or((false, false), |scope| (scope.is_revert, scope.is_script));
-        let (snapshots @ [base, ours, theirs], changes) =
-            (self.diff.snapshots, [&self.diff.ours, &self.diff.theirs]);
-        let (schemas, lineages, decisions) = (
-            &mut self.diff.schemas,
-            &mut self.lineages,
-            &mut self.decisions,
-        );
+        let snapshots @ [base, ours, theirs] = self.diff.snapshots;
+        let changes = [&self.diff.ours, &self.diff.theirs];
+        let schemas = &mut self.diff.schemas;
+        let lineages = &mut self.lineages;
+        let decisions = &mut self.decisions;
         let searches = SearchInputs {
             is_upgraded,
             schemas,
@@ -372,7 +372,8 @@ impl<'s> Decided<'s> {
         let names = Vec::from_iter(
             refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)),
         );
-        let (theirs, mut rows) = (self.diff.snapshots[2], self.diff.theirs.sibling());
+        let theirs = self.diff.snapshots[2];
+        let mut rows = self.diff.theirs.sibling();
         for table in schema_of(theirs)?
             .tables
             .iter()
@@ -403,10 +404,12 @@ impl<'s> Decided<'s> {
             lineages,
             ..
         } = &*self;
-        let (snapshots @ [base, ours, theirs], mut renumbering) =
-            (self.diff.snapshots, Renumbering::default());
+        let snapshots @ [base, ours, theirs] = self.diff.snapshots;
+        let mut renumbering = Renumbering::default();
         if let Some(constraints) = options.renumber {
-            let (schema, base_to_ours, base_to_theirs) = (&schemas.ours, &here, &there);
+            let schema = &schemas.ours;
+            let base_to_ours = &here;
+            let base_to_theirs = &there;
             renumbering = renumbering::Inputs {
                 constraints,
                 same_rows: options.same_rows,

@@ -45,9 +45,8 @@ pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
         )));
     };
     // A copy of a store still has the path of the original's file.
-    let (beside, resolved) = (store.path().with_extension(""), |path: &Path| {
-        store.disk().resolve(path).ok()
-    });
+    let beside = store.path().with_extension("");
+    let resolved = |path: &Path| store.disk().resolve(path).ok();
     let other_store = resolved(&file.with_added_extension("maniac"))
         .filter(|own| Some(own) != resolved(store.path()).as_ref());
     let other_file = resolved(&beside).filter(|own| {
@@ -76,7 +75,8 @@ pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
     {
         return refuse(&file, "Turso keeps state of its own in it");
     }
-    check_locking(store, &file).map(|()| file)
+    check_locking(store, &file)?;
+    Ok(file)
 }
 
 fn check_locking(store: &Store, file: &Path) -> Result<()> {
@@ -135,7 +135,8 @@ impl Undo {
         main: &Branch,
         catch_up: &dyn Fn() -> std::result::Result<(), HostError>,
     ) -> Result<(Merged, Duration)> {
-        let (file, policy) = (writable_file(&main.store)?, self.options.policy);
+        let file = writable_file(&main.store)?;
+        let policy = self.options.policy;
         let _foreign_keys = self.enforce_foreign_keys(db)?;
         let guard = &SettingsGuard::new(db)?;
         let current = || {
@@ -143,9 +144,11 @@ impl Undo {
             catch_up()?;
             Sides::of_undo(self.source(), &main.head()?, &self.options)
         };
-        let (mut is_optimistic, mut locked) = (policy == Policy::Abort, Duration::ZERO);
+        let mut is_optimistic = policy == Policy::Abort;
+        let mut locked = Duration::ZERO;
         loop {
-            let (before, mut sides) = (cookies(db)?, current()?);
+            let before = cookies(db)?;
+            let mut sides = current()?;
             let plan = sides.prepared.as_ref().expect("an undo has a plan");
             if planned(plan, policy).rolled_back || !plan.source_changed {
                 // The check ends before it writes, so it needs no write lock.
@@ -158,10 +161,11 @@ impl Undo {
                 return Ok((check.run(policy)?.0, locked));
             }
             check_locking(&main.store, &file)?;
-            let (atomic, start) = (Atomic::begin(db, main.vfs, true)?, Instant::now());
+            let atomic = Atomic::begin(db, main.vfs, true)?;
+            let start = Instant::now();
             let now = cookies(db)?;
             let is_usable =
-                now == before || is_optimistic && now.1 == before.1 && plan.checks_every_write();
+                now == before || (is_optimistic && now.1 == before.1 && plan.checks_every_write());
             if !is_usable {
                 sides = current()?;
             }

@@ -42,8 +42,12 @@ impl Undo {
         let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else {
             return invalid(USAGE);
         };
-        let (mut scope, mut checks_foreign_keys) = (Scope::default(), true);
-        let (mut versions, mut merged, mut words, mut renames) = (None, None, None, None);
+        let mut scope = Scope::default();
+        let mut checks_foreign_keys = true;
+        let mut versions = None;
+        let mut merged = None;
+        let mut words = None;
+        let mut renames = None;
         let text = |value: &Value| {
             value
                 .as_str()
@@ -169,14 +173,12 @@ fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snaps
     let Branch { store, id, .. } = branch;
     if let Some((from, to)) = versions.split_once("..") {
         let at = |text| store.snapshot(*id, store.refs().resolve(*id, VersionRef::parse(text)?)?);
-        let (before, after) = (
-            at(from)?,
-            if to.is_empty() {
-                branch.head()?
-            } else {
-                at(to)?
-            },
-        );
+        let before = at(from)?;
+        let after = if to.is_empty() {
+            branch.head()?
+        } else {
+            at(to)?
+        };
         if before.version() >= after.version() {
             return invalid(format!(
                 "the range {versions} is empty: A..B is the versions after A, up to B"

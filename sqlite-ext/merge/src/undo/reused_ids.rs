@@ -41,15 +41,15 @@ impl ReusedIds {
         plan: &MergePlan,
         options: &mut Options,
     ) -> Result<ReusedIds> {
-        let (rules, mut reused) = (&plan.rules, ReusedIds::default());
-        let (db, schema) = (to_snapshot(theirs)?, schema_of(theirs)?);
-        let (constraints, mut taken) = (
-            constraints::read(&db, theirs, rules)?,
-            BTreeMap::<&str, Vec<_>>::new(),
-        );
-        plan.reused_ids
-            .iter()
-            .for_each(|(table, id)| taken.entry(table).or_default().push(*id));
+        let rules = &plan.rules;
+        let mut reused = ReusedIds::default();
+        let db = to_snapshot(theirs)?;
+        let schema = schema_of(theirs)?;
+        let constraints = constraints::read(&db, theirs, rules)?;
+        let mut taken = BTreeMap::<&str, Vec<_>>::new();
+        for (table, id) in plan.reused_ids.iter() {
+            taken.entry(table).or_default().push(*id);
+        }
         // An id that is a foreign key follows its parent.
         taken.retain(|table, _| {
             schema
@@ -69,9 +69,9 @@ impl ReusedIds {
                 .max(here.last_id()?)
                 .max(there.last_id()?)..=i64::MAX)
                 .skip(1);
-            ids.iter()
-                .zip(unused)
-                .for_each(|(old, new)| reused.new_ids.insert(table, *old, new));
+            for (old, new) in ids.iter().zip(unused) {
+                reused.new_ids.insert(table, *old, new);
+            }
         }
         *theirs = relocated(theirs, &reused.new_ids, rules)?;
         for (table, ids) in taken.iter_mut().filter(|(table, _)| !renumbers(table)) {
@@ -125,10 +125,8 @@ impl ReusedIds {
             if let Some(ids) = taken.get(&*parent.name)
                 && constraints.foreign_keys.iter().all(|key| key.child != name)
             {
-                let (ids, target) = (
-                    Vec::from_iter(ids.iter().map(i64::to_string)).join(", "),
-                    format!("{}.{}", table.name, column.name),
-                );
+                let ids = Vec::from_iter(ids.iter().map(i64::to_string)).join(", ");
+                let target = format!("{}.{}", table.name, column.name);
                 let sql = format!(
                     "SELECT 1 FROM {} WHERE {} IN ({ids})",
                     quote_identifier(&name.0),

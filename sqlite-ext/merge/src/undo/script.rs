@@ -45,10 +45,8 @@ impl Undo {
     /// `BadArgument` if a script could not check all that it overwrites, or an error of a merge.
     pub fn script(mut self, ours: &Snapshot) -> Result<(Merged, Rows)> {
         self.options.scope.get_or_insert_default().is_script = true;
-        let (mut sides, policy) = (
-            Sides::of_undo(self.source(), ours, &self.options)?,
-            self.options.policy,
-        );
+        let mut sides = Sides::of_undo(self.source(), ours, &self.options)?;
+        let policy = self.options.policy;
         let mut plan = sides.prepared.take().unwrap_or_default();
         plan.refusals.extend(misplaced(
             &to_snapshot(ours)?,
@@ -69,18 +67,16 @@ impl Undo {
         if is_empty && !applied.rolled_back {
             applied.refuse_empty_undo();
         }
-        let lines: Rows = match applied.rolled_back {
-            true => Box::new(std::iter::empty()),
-            false => {
-                let Frame { head, tail } =
-                    frame(&plan, &*schema_of(ours)?, self.checks_foreign_keys)?;
-                let lines = head
-                    .into_iter()
-                    .map(Ok)
-                    .chain(row_lines(plan, changes))
-                    .chain(tail.into_iter().map(Ok));
-                Box::new(lines.map(|line| Ok(vec![Field::Text(line?)])))
-            }
+        let lines: Rows = if applied.rolled_back {
+            Box::new(std::iter::empty())
+        } else {
+            let Frame { head, tail } = frame(&plan, &*schema_of(ours)?, self.checks_foreign_keys)?;
+            let lines = head
+                .into_iter()
+                .map(Ok)
+                .chain(row_lines(plan, changes))
+                .chain(tail.into_iter().map(Ok));
+            Box::new(lines.map(|line| Ok(vec![Field::Text(line?)])))
         };
         Ok((
             Merged {
@@ -113,7 +109,8 @@ fn row_lines(
         (0..spools.len()).flat_map(|n| spools[n].0.pieces().map(move |piece| (n, piece))),
     );
     pieces.into_iter().flat_map(move |(n, piece)| {
-        let ((spool, meaning), mut lines) = (&spools[n], Vec::new());
+        let (spool, meaning) = &spools[n];
+        let mut lines = Vec::new();
         let piece = match spool.read(piece) {
             Ok(piece) => piece,
             Err(error) => return vec![Err(error)],

@@ -87,8 +87,8 @@ impl<'u> Attribution<'u> {
             }
             Ok(())
         })?;
-        let (Upgrades { sides, schema, .. }, max) =
-            (table.upgrades, independent.values().max().unwrap_or(&0));
+        let Upgrades { sides, schema, .. } = table.upgrades;
+        let max = independent.values().max().unwrap_or(&0);
         let edited = [OURS, THEIRS]
             .iter()
             .filter_map(|side| table.edits(*side))
@@ -109,8 +109,10 @@ impl<'u> Attribution<'u> {
 
     /// Returns the row of the upgraded base for a key.
     pub fn base_row(&mut self, key: &[Cell], versions: &Versions<'u>) -> Result<Option<Row>> {
-        let (Comparison { upgrades, layout }, listed) = (self.table, self.conflicts.len());
-        let (heads, edits) = (self.table.read(&upgrades.heads, key)?, versions.edits);
+        let Comparison { upgrades, layout } = self.table;
+        let listed = self.conflicts.len();
+        let heads = self.table.read(&upgrades.heads, key)?;
+        let edits = versions.edits;
         let is_inserted = edits.iter().flatten().any(|edit| edit.before.is_none());
         let base = match &versions.upgraded {
             [Some(ours), Some(theirs)] if ours == theirs && is_inserted && !self.is_exact() => {
@@ -204,18 +206,14 @@ impl<'u> Attribution<'u> {
             },
             layout,
         } = self.table;
-        let (mut base, mut unknown) = (
-            heads[self.loser]
-                .as_ref()
-                .unwrap_or(rows[self.loser])
-                .clone(),
-            Vec::new(),
-        );
+        let mut base = heads[self.loser]
+            .as_ref()
+            .unwrap_or(rows[self.loser])
+            .clone();
+        let mut unknown = Vec::new();
         for (n, name) in layout.columns.iter().enumerate() {
-            let (values, rule) = (
-                rows.map(|row| &row.values[n]),
-                rules.of_column(&layout.table, name),
-            );
+            let values = rows.map(|row| &row.values[n]);
+            let rule = rules.of_column(&layout.table, name);
             let now = heads
                 .each_ref()
                 .map(|head| head.as_ref().map(|head| &head.values[n]));

@@ -33,12 +33,12 @@ pub fn upgraded_base(
     policy: Policy,
     advised: Policy,
 ) -> Result<(Snapshot, Vec<Conflict>)> {
-    let (old_schema, schema) = (&*schema_of(base)?, &*schema_of(&sides[OURS].snapshot)?);
-    let (upgrades, old) = (&Upgrades::new(sides, schema, rules)?, &to_snapshot(base)?);
-    let (mut conflicts, loser) = (
-        Vec::new(),
-        if policy == Policy::Ours { THEIRS } else { OURS },
-    );
+    let old_schema = &*schema_of(base)?;
+    let schema = &*schema_of(&sides[OURS].snapshot)?;
+    let upgrades = &Upgrades::new(sides, schema, rules)?;
+    let old = &to_snapshot(base)?;
+    let mut conflicts = Vec::new();
+    let loser = if policy == Policy::Ours { THEIRS } else { OURS };
     let draft = edit_draft(&upgrades.sides[OURS].snapshot, |db| {
         db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, false)?;
@@ -80,7 +80,8 @@ struct Builder<'b> {
 impl Builder<'_> {
     fn write_rows(&mut self) -> Result<()> {
         let upgrades @ Upgrades { schema, sides, .. } = self.upgrades;
-        let (mut names, mut stale_indexes) = (targets(&upgrades.differences), BTreeSet::new());
+        let mut names = targets(&upgrades.differences);
+        let mut stale_indexes = BTreeSet::new();
         names.extend(sides[OURS].edits.keys().cloned());
         let computed = sides[OURS]
             .computed
@@ -174,7 +175,8 @@ impl Builder<'_> {
     }
 
     fn derive(&mut self, table: &Comparison<'_>, is_recomputed: bool) -> Result<()> {
-        let (db, mut attribution) = (self.db, Attribution::new(table, self.loser, self.advised)?);
+        let db = self.db;
+        let mut attribution = Attribution::new(table, self.loser, self.advised)?;
         // Unique values may move between rows.
         table.each_key(&mut |key, _| table.layout.delete(db, key))?;
         table.each_key(&mut |key, versions| {
@@ -193,19 +195,17 @@ impl Builder<'_> {
 
     /// Undoes our changes of the objects outside the schema version, unless they made them too.
     fn restore_objects(&self) -> Result<()> {
-        let (ours, theirs) = (
-            self.upgrades.schema,
-            schema_of(&self.upgrades.sides[THEIRS].snapshot)?,
-        );
+        let ours = self.upgrades.schema;
+        let theirs = schema_of(&self.upgrades.sides[THEIRS].snapshot)?;
         let has =
             |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);
         for row in ours.rows.iter().filter(|row| !has(self.old_schema, row)) {
             let is_own_table = row.kind == "table" && row.name.starts_with("maniac_");
             let is_new = theirs.rows.iter().all(|other| other.name != row.name);
             if is_own_table
-                || !has(&theirs, row)
+                || (!has(&theirs, row)
                     && (is_optional(row) || is_new)
-                    && !row.name.starts_with("sqlite_")
+                    && !row.name.starts_with("sqlite_"))
             {
                 self.db.execute_batch(&format!(
                     "DROP {} IF EXISTS {}",

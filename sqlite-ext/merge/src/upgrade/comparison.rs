@@ -91,15 +91,13 @@ impl<'u> Comparison<'u> {
         &self,
         visit: &mut dyn FnMut(&[Cell], Versions<'u>) -> Result<()>,
     ) -> Result<()> {
-        let (
-            Upgrades {
-                upgraded,
-                differences,
-                sides,
-                ..
-            },
-            owner,
-        ) = (self.upgrades, self.owner());
+        let Upgrades {
+            upgraded,
+            differences,
+            sides,
+            ..
+        } = self.upgrades;
+        let owner = self.owner();
         let versions = |key: &[Cell]| {
             let edits = [OURS, THEIRS].map(|side| self.edits(side)?.get(&encoded(key)));
             self.read(upgraded, key)
@@ -146,7 +144,8 @@ impl<'u> Comparison<'u> {
         key: &[Cell],
         Versions { upgraded, edits }: &Versions<'_>,
     ) -> Vec<usize> {
-        let (Upgrades { sides, rules, .. }, layout) = (self.upgrades, &self.layout);
+        let Upgrades { sides, rules, .. } = self.upgrades;
+        let layout = &self.layout;
         let Some(row) = upgraded.iter().flatten().next() else {
             return Vec::new();
         };
@@ -156,10 +155,10 @@ impl<'u> Comparison<'u> {
                 .map(|(parent, _)| parent)
                 .chain(earlier)
                 .any(|parent| sides[side].changed.contains(&parent))
-                || upgraded[side].is_some()
+                || (upgraded[side].is_some()
                     && self.owner().is_some_and(|owner| {
                         sides[side].referenced.contains_key(&(owner, encoded(key)))
-                    })
+                    }))
         });
         let is_stale = [OURS, THEIRS]
             .into_iter()

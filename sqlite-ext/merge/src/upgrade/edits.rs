@@ -98,10 +98,8 @@ pub fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
 
 impl Side {
     pub fn read(Timeline(periods): &Timeline, head: &Snapshot, renames: &[Rename]) -> Result<Side> {
-        let (snapshot, head) = (
-            periods.last().map_or(head, |last| &last.to).clone(),
-            head.clone(),
-        );
+        let snapshot = periods.last().map_or(head, |last| &last.to).clone();
+        let head = head.clone();
         let is_mixed = periods.iter().any(|period| period.phase == Phase::Mixed);
         let (edits, changed, referenced, written, created, shifted, computed) = Default::default();
         let mut side = Side {
@@ -118,7 +116,8 @@ impl Side {
             computed,
         };
         for Period { phase, from, to } in periods {
-            let (schema, (mut rows, _)) = (schema_of(to)?, changes(from, to)?);
+            let schema = schema_of(to)?;
+            let (mut rows, _) = changes(from, to)?;
             let pairs = descent((from, &schema_of(from)?), (to, &schema), renames, &mut rows)?;
             side.follow_renames(&pairs, &schema);
             match phase {
@@ -216,7 +215,9 @@ impl Side {
     }
 
     fn add_edits(&mut self, [from, to]: [&Snapshot; 2], rows: &Spool) -> Result<()> {
-        let (old_db, new_db, rules) = (to_snapshot(from)?, to_snapshot(to)?, Rules::read(to)?);
+        let old_db = to_snapshot(from)?;
+        let new_db = to_snapshot(to)?;
+        let rules = Rules::read(to)?;
         let keys = rules.foreign_keys(&new_db, &*schema_of(to)?)?;
         for (table, null_key) in targets(rows)
             .into_iter()

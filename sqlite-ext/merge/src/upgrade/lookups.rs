@@ -33,8 +33,9 @@ pub fn align(
     rules: &Rules,
     policy: Policy,
 ) -> Result<(NewIds, Vec<Conflict>)> {
-    let (schema, mut ids, mut conflicts) =
-        (schema_of(&mover.snapshot)?, NewIds::default(), Vec::new());
+    let schema = schema_of(&mover.snapshot)?;
+    let mut ids = NewIds::default();
+    let mut conflicts = Vec::new();
     let created = Vec::from_iter(
         tables_with_ids(&schema)
             .filter(|table| mover.created.contains(&table.name) && !rules.is_local(&table.name)),
@@ -81,14 +82,12 @@ fn distinguishing_columns(
     constraints: &Constraints,
     rules: &Rules,
 ) -> Option<Vec<String>> {
-    let (
-        id,
-        Constraints {
-            foreign_keys,
-            unique_keys,
-            ..
-        },
-    ) = (id_column(table)?, constraints);
+    let id = id_column(table)?;
+    let Constraints {
+        foreign_keys,
+        unique_keys,
+        ..
+    } = constraints;
     let values = table
         .changeset_columns()
         .map(|(_, column)| column.name.to_ascii_lowercase());
@@ -121,7 +120,8 @@ impl Lookup<'_> {
             quote_identifier(self.table)
         );
         let db = to_snapshot(&side.snapshot)?;
-        let (mut select, mut rows) = (db.prepare(&sql)?, BTreeMap::new());
+        let mut select = db.prepare(&sql)?;
+        let mut rows = BTreeMap::new();
         for &id in &self.differing {
             if let Some(row) = select.query([id])?.next()? {
                 rows.insert(id, row_values(row));
@@ -138,13 +138,15 @@ impl Lookup<'_> {
         let [_, keeper_head, _, mover_head] = &states[..] else {
             return Ok(());
         };
-        let (kept, moving) = (self.read(keeper)?, self.read(mover)?);
+        let kept = self.read(keeper)?;
+        let moving = self.read(mover)?;
         let mut by_value =
             HashMap::<_, _>::from_iter(kept.iter().map(|(id, values)| (encoded(values), *id)));
         let last = states
             .iter()
             .try_fold(0, |last, rows| Result::Ok(rows.last_id()?.max(last)))?;
-        let (mut moves, mut displaced) = (Vec::new(), Vec::new());
+        let mut moves = Vec::new();
+        let mut displaced = Vec::new();
         for (&id, values) in &moving {
             match (
                 by_value
@@ -163,9 +165,9 @@ impl Lookup<'_> {
             displaced.extend(mover_head.has(id)?.then_some(id));
         }
         moves.extend(displaced.into_iter().zip((last..=i64::MAX).skip(1)));
-        moves
-            .into_iter()
-            .for_each(|(old, new)| ids.insert(self.table, old, new));
+        for (old, new) in moves {
+            ids.insert(self.table, old, new);
+        }
         Ok(())
     }
 }

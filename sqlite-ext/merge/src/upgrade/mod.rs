@@ -66,11 +66,9 @@ impl UpgradeOutcome {
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
-        let (old, here, there) = (
-            SchemaVersion::read(base)?,
-            SchemaVersion::read(ours)?,
-            SchemaVersion::read(theirs)?,
-        );
+        let old = SchemaVersion::read(base)?;
+        let here = SchemaVersion::read(ours)?;
+        let there = SchemaVersion::read(theirs)?;
         let Some(difference) = here.difference(&there, "in the origin") else {
             return if here == old {
                 Ok(UpgradeOutcome::default())
@@ -97,11 +95,9 @@ impl UpgradeOutcome {
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
-        let (old, here, there) = (
-            SchemaVersion::read(base)?,
-            SchemaVersion::read(ours)?,
-            SchemaVersion::read(theirs)?,
-        );
+        let old = SchemaVersion::read(base)?;
+        let here = SchemaVersion::read(ours)?;
+        let there = SchemaVersion::read(theirs)?;
         if here.stamp != old.stamp && here == there {
             return UpgradeOutcome::upgraded(snapshots, options);
         }
@@ -250,10 +246,12 @@ pub fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot,
     if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
         return Ok(Vec::new());
     }
-    let (Timeline(periods), rules) = (Timeline::read(&base, main, false)?, Rules::read(main)?);
+    let Timeline(periods) = Timeline::read(&base, main, false)?;
+    let rules = Rules::read(main)?;
     for state in periods.iter().map(|period| &period.to) {
         // An earlier state must not publish the rows of a table that is local now.
-        let (schema, earlier) = (schema_of(state)?, Rules::read(state)?);
+        let schema = schema_of(state)?;
+        let earlier = Rules::read(state)?;
         for table in schema
             .tables
             .iter()

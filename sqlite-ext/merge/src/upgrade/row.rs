@@ -192,10 +192,8 @@ impl Row {
 
     /// Inserts the row. Returns false if a constraint or an indexed expression refuses it.
     pub fn insert(&self, db: &Connection) -> Result<bool> {
-        let (table, marks) = (
-            quote_identifier(&self.layout.table),
-            vec!["?"; self.values.len()].join(", "),
-        );
+        let table = quote_identifier(&self.layout.table);
+        let marks = vec!["?"; self.values.len()].join(", ");
         let sql = format!(
             "INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})",
             column_list(&self.layout.columns)

@@ -34,7 +34,8 @@ impl Timeline {
             version: SchemaVersion::read(base)?,
             open: None,
         };
-        let (merge, mut from) = (head.merge_of(base), base.clone());
+        let merge = head.merge_of(base);
+        let mut from = base.clone();
         let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
         let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
         for entry in head
@@ -62,9 +63,10 @@ impl Timeline {
                     true,
                 )?;
             }
-            let is_whole = match is_origin {
-                true => maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?,
-                false => Some(entry.version) != merge && !entry.is_resync,
+            let is_whole = if is_origin {
+                maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?
+            } else {
+                Some(entry.version) != merge && !entry.is_resync
             };
             let phase = if is_whole {
                 Phase::Upgrade
@@ -149,13 +151,12 @@ impl Reader {
             && copy.phase == Phase::Edits
             && previous(&copy.to).is_some_and(|before| before.version() == copy.from.version())
         {
-            let (old, (rows, _)) = (schema_of(&creation.from)?, changes(&copy.from, &copy.to)?);
+            let old = schema_of(&creation.from)?;
+            let (rows, _) = changes(&copy.from, &copy.to)?;
             if rows.tables().iter().all(|table| old.table(table).is_none()) {
-                self.timeline
-                    .0
-                    .pop()
-                    .into_iter()
-                    .for_each(|copy| commit.from = copy.from);
+                for copy in self.timeline.0.pop() {
+                    commit.from = copy.from;
+                }
             }
         }
         Ok(())

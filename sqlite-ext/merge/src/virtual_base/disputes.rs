@@ -61,8 +61,9 @@ impl Disputes {
     /// Compares the two results of merging the bases. Returns `None` if they differ in the schema,
     /// or in rows that have no key to find them by.
     pub fn between(base: &Snapshot, rival: &Snapshot) -> Result<Option<Disputes>> {
-        let ((changes, mut is_unknown), schema, mut rows) =
-            (changes(base, rival)?, schema_of(rival)?, HashMap::new());
+        let (changes, mut is_unknown) = changes(base, rival)?;
+        let schema = schema_of(rival)?;
+        let mut rows = HashMap::new();
         changes.for_each(&mut |header, change| {
             let target = Target::of(&header);
             if let Some(table) = schema
@@ -87,7 +88,8 @@ impl Disputes {
     /// Moves to the base the rows that only the rival has. They stay disputed, and can be followed
     /// to the ids that they have on the sides.
     pub fn gather_rows(&self, base: &Snapshot, rival: &Snapshot) -> Result<[Snapshot; 2]> {
-        let (schema, mut moves) = (schema_of(rival)?, Vec::new());
+        let schema = schema_of(rival)?;
+        let mut moves = Vec::new();
         changes(base, rival)?.0.for_each(&mut |header, insert| {
             if insert.op == Op::Insert {
                 let delete = Change {
@@ -135,7 +137,9 @@ impl Disputes {
         [ours, theirs]: [&Snapshot; 2],
         policy: Policy,
     ) -> Result<(Snapshot, Vec<Conflict>)> {
-        let (schema, mut conflicts, mut removals) = (schema_of(theirs)?, Vec::new(), Vec::new());
+        let schema = schema_of(theirs)?;
+        let mut conflicts = Vec::new();
+        let mut removals = Vec::new();
         changes(ours, theirs)?.0.for_each(&mut |header, change| {
             let names = columns(&schema, &header);
             if self.values(&names, &header, &change).is_some() {
@@ -163,7 +167,8 @@ impl Disputes {
             }
         })?;
         let loser = if policy == Policy::Ours { theirs } else { ours };
-        let (schemas, mut statements) = ([schema_of(base)?, schema_of(loser)?], Vec::new());
+        let schemas = [schema_of(base)?, schema_of(loser)?];
+        let mut statements = Vec::new();
         changes(base, loser)?.0.for_each(&mut |header, change| {
             let sql = self.statement([&schemas[0], &schemas[1]], &header, &change);
             statements.extend(sql.map(|sql| (change.op, header.name.to_owned(), sql)));
@@ -192,7 +197,8 @@ impl Disputes {
         header: &TableHeader<'_>,
         change: &Change<'_>,
     ) -> Option<String> {
-        let (names, known) = (columns(side, header), &base.table(header.name)?.columns);
+        let names = columns(side, header);
+        let known = &base.table(header.name)?.columns;
         let values = self.values(&names, header, change)?.into_iter();
         let values = values.filter(|(name, _)| known.iter().any(|column| column.name == **name));
         let lists = |pairs: Vec<(&String, String)>| {
@@ -207,7 +213,8 @@ impl Disputes {
             key.map(|(n, value)| (&names[n], sql_literal(&value)))
                 .collect(),
         );
-        let (table, (names, values)) = (quote_identifier(header.name), lists(values.collect()));
+        let table = quote_identifier(header.name);
+        let (names, values) = lists(values.collect());
         Some(match change.op {
             Op::Delete => format!("DELETE FROM {table} WHERE ({key}) = ({id})"),
             Op::Insert => format!("INSERT OR ABORT INTO {table}({names}) VALUES ({values})"),

@@ -49,7 +49,8 @@ pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, His
     let (Some(node), Some(rowid)) = (table.shadow("node"), table.shadow("rowid")) else {
         return Ok(Entries::new());
     };
-    let (mut further, mut leaves) = (BTreeMap::new(), HashSet::new());
+    let mut further = BTreeMap::new();
+    let mut leaves = HashSet::new();
     each_row(snapshot, rowid, &mut |id, values| {
         let mut values = values.into_iter().skip(1);
         leaves.extend(values.next().and_then(|node| node.as_integer()));
@@ -66,9 +67,10 @@ pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, His
             let mut record = Vec::new();
             push_value(&mut record, &Value::Integer(id));
             for bytes in cell.as_chunks::<4>().0 {
-                let value = match integers {
-                    true => Value::Integer(i32::from_be_bytes(*bytes).into()),
-                    false => Value::Real(f32::from_be_bytes(*bytes).into()),
+                let value = if integers {
+                    Value::Integer(i32::from_be_bytes(*bytes).into())
+                } else {
+                    Value::Real(f32::from_be_bytes(*bytes).into())
                 };
                 push_value(&mut record, &value);
             }

@@ -43,7 +43,9 @@ pub struct ShadowChanges {
 pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
     let changes = Spool::in_memory(changeset)?;
     let touched = changes.tables();
-    let (mut rules, mut indexes, mut raw) = (HashMap::new(), Vec::new(), Vec::new());
+    let mut rules = HashMap::new();
+    let mut indexes = Vec::new();
+    let mut raw = Vec::new();
     for table in virtual_tables(schema)
         .into_values()
         .filter(|table| table.known)

@@ -49,10 +49,8 @@ impl Referrer {
                 key.on_delete
             };
             if key.parent.eq_ignore_ascii_case(parent) && action != ReferentialAction::Restrict {
-                let (child, cascades) = (
-                    key.child.to_ascii_lowercase(),
-                    action == ReferentialAction::Cascade,
-                );
+                let child = key.child.to_ascii_lowercase();
+                let cascades = action == ReferentialAction::Cascade;
                 keys.push(Referrer {
                     child,
                     cascades,
@@ -130,7 +128,8 @@ impl Writes {
             };
             for key in keys.map_err(|_| UNKNOWN_KEY)? {
                 let query = key.query(db, &table).ok_or(UNKNOWN_KEY)?;
-                let (child, parent) = (&query.scans[0], &query.scans[1]);
+                let child = &query.scans[0];
+                let parent = &query.scans[1];
                 let caused = match &event {
                     Event::Update(columns) if columns.is_disjoint(&parent.reads) => continue,
                     Event::Delete | Event::Drop if key.cascades => Event::Delete,
@@ -155,7 +154,8 @@ fn triggers(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
 /// Returns the columns that a trigger sets in the row of an event, or `None` if it may do more. The
 /// usual case keeps a time of modification, so the new values may not come from any column.
 fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTreeSet<String>> {
-    let (arena, mut updated) = (Bump::new(), BTreeSet::new());
+    let arena = Bump::new();
+    let mut updated = BTreeSet::new();
     let Stmt::CreateTrigger {
         event: on,
         commands,

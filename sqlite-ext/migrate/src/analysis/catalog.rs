@@ -44,10 +44,8 @@ impl Definition {
         let query = format!(
             "SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?"
         );
-        let (sql, name): (String, _) = (
-            db.query_row(&query, [name], |row| row.get(0)).ok()?,
-            name.to_owned(),
-        );
+        let sql: String = db.query_row(&query, [name], |row| row.get(0)).ok()?;
+        let name = name.to_owned();
         let table = Table::from_sql(&name, &sql, Encoding::Utf8).ok()?;
         let columns = Vec::from_iter(table.columns.iter().enumerate().map(|(n, column)| Column {
             name: column.name.to_ascii_lowercase(),

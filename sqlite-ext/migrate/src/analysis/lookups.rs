@@ -152,7 +152,8 @@ impl<'q> Linker<'q> {
 
     /// Makes each row need the other rows of its group.
     fn link_groups(&mut self) -> Result<(), Reason> {
-        let (driver, groups) = (self.query.driver, &self.query.groups);
+        let driver = self.query.driver;
+        let groups = &self.query.groups;
         if groups.is_empty() {
             return Ok(());
         }

@@ -132,10 +132,9 @@ impl Analysis {
             });
             if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
                 let reason = "it stores random values in a table that has no other unique key";
-                lineage
-                    .sources()
-                    .iter()
-                    .for_each(|source| self.pin(source, "the script".into(), reason, false));
+                for source in lineage.sources().iter() {
+                    self.pin(source, "the script".into(), reason, false);
+                }
             }
         }
         Ok(())
@@ -202,7 +201,8 @@ impl Analysis {
                     .map(|key| key.child),
             );
             children.dedup();
-            let (name, list) = (statement.describe(), children.join(", "));
+            let name = statement.describe();
+            let list = children.join(", ");
             if statement.has_foreign_keys && !children.is_empty() {
                 self.warnings.push(format!(
                     "{name} cascades: it deletes or changes the rows of {list} that refer to {table}, because foreign \
@@ -280,7 +280,8 @@ impl Analysis {
         self.tables = tables;
         for link in links {
             if link.to.values.is_empty() {
-                let (rows, statement) = (link.to.clone(), statement.describe());
+                let rows = link.to.clone();
+                let statement = statement.describe();
                 let reason = if rows.selects_nulls() { NULLS } else { NO_KEY };
                 self.bounded.push(Bounded {
                     rows,
@@ -311,7 +312,8 @@ impl Analysis {
         }
         let mut is_unrepeatable =
             reason == USES_COUNTERS || program.functions.iter().any(|name| is_random(name));
-        let (mut sources, is_constant) = (BTreeSet::new(), reason == syntax::INSERTS_CONSTANTS);
+        let mut sources = BTreeSet::new();
+        let is_constant = reason == syntax::INSERTS_CONSTANTS;
         for name in &program.opened {
             let lineage = self.lineage(db, statement, name)?;
             is_unrepeatable |= lineage.is_unrepeatable || !lineage.random_columns.is_empty();
@@ -334,7 +336,8 @@ impl Analysis {
         }));
         for name in &program.written {
             let lineage = self.change(db, statement, name)?;
-            let (origins, is_filled) = (origins.clone(), lineage.is_filled || !is_constant);
+            let origins = origins.clone();
+            let is_filled = lineage.is_filled || !is_constant;
             *lineage = Lineage {
                 origins,
                 has_free_rows: true,

@@ -89,9 +89,9 @@ impl<'c> Resolver<'c> {
     fn derived_table(&mut self, select: &Select<'_>) -> Result<(), Reason> {
         let first = self.scans.len();
         self.subquery(select)?;
-        self.scans[first..]
-            .iter_mut()
-            .for_each(|scan| scan.equalities.retain(|pair| pair.other.scan >= first));
+        for scan in self.scans[first..].iter_mut() {
+            scan.equalities.retain(|pair| pair.other.scan >= first);
+        }
         Ok(())
     }
 
@@ -107,7 +107,8 @@ impl<'c> Resolver<'c> {
         alias: Option<&Name<'_>>,
         is_optional: bool,
     ) -> Result<(), Reason> {
-        let (alias, name) = (name_of(alias.unwrap_or(name).0), name_of(name.0));
+        let alias = name_of(alias.unwrap_or(name).0);
+        let name = name_of(name.0);
         if self.common_tables.contains(&name) {
             self.scope.derived.push(alias);
         } else {
@@ -139,9 +140,11 @@ impl<'c> Resolver<'c> {
                 }
                 _ => (&join.table, JoinType::INNER, join.constraint.as_ref()),
             });
-        let (mut conditions, mut arguments) = (Vec::new(), Vec::new());
+        let mut conditions = Vec::new();
+        let mut arguments = Vec::new();
         for (table, kind, constraint) in first.into_iter().chain(joins) {
-            let (is_left, before) = (kind.contains(JoinType::LEFT), self.scope.scans.len());
+            let is_left = kind.contains(JoinType::LEFT);
+            let before = self.scope.scans.len();
             match table {
                 _ if kind.contains(JoinType::RIGHT) => return Err(UNKNOWN_FORM),
                 SelectTable::Table(table, alias, _) => {
@@ -191,10 +194,9 @@ impl<'c> Resolver<'c> {
     }
 
     fn read_all(&mut self) {
-        self.scope
-            .scans
-            .iter()
-            .for_each(|n| self.scans[*n].read_all());
+        for n in self.scope.scans.iter() {
+            self.scans[*n].read_all();
+        }
     }
 
     /// Visits a condition that the rows of the `restricted` scans must satisfy.
@@ -247,7 +249,8 @@ impl<'c> Resolver<'c> {
         must_hold: bool,
         uses: &mut Uses,
     ) -> Result<(), Reason> {
-        let (other, own) = (self.term(value, uses)?, self.subquery(select)?);
+        let other = self.term(value, uses)?;
+        let own = self.subquery(select)?;
         uses.is_opaque = true;
         if let (
             Some(own),
@@ -410,9 +413,9 @@ impl<'c> Resolver<'c> {
 
     fn walk(&mut self, value: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
         if let Some(mut found) = self.resolve(value) {
-            found.columns.iter().for_each(|(scan, _, column)| {
+            for (scan, _, column) in found.columns.iter() {
                 self.scans[*scan].reads.extend([column.name.clone()])
-            });
+            }
             uses.columns.append(&mut found.columns);
             uses.is_opaque |= found.is_opaque;
             return Ok(());
@@ -474,16 +477,15 @@ impl<'c> Resolver<'c> {
             }
             _ => return Err(UNKNOWN_FORM),
         };
-        let (first, filter) = (uses.columns.len(), tail.and_then(|tail| tail.filter_clause));
+        let first = uses.columns.len();
+        let filter = tail.and_then(|tail| tail.filter_clause);
         let order = order
             .into_iter()
             .flat_map(|FunctionCallOrder::SortList(columns)| *columns)
             .map(|key| &key.expr);
-        arguments
-            .iter()
-            .chain(filter)
-            .chain(order)
-            .try_for_each(|operand| self.walk(operand, uses))?;
+        for operand in arguments.iter().chain(filter).chain(order) {
+            self.walk(operand, uses)?;
+        }
         let query = "SELECT count(*) FROM pragma_function_list WHERE name = ? AND type != 's' AND narg IN (?, -1)";
         let is_aggregate = self
             .db

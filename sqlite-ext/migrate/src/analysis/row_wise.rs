@@ -24,10 +24,8 @@ pub fn trace(
     target: &str,
     mut tables: Lineages,
 ) -> Result<(Vec<Link>, Lineages), Reason> {
-    let (query, target) = (
-        syntax::read(db, &statement.sql)?,
-        Definition::read(db, target).ok_or(UNKNOWN_FORM)?,
-    );
+    let query = syntax::read(db, &statement.sql)?;
+    let target = Definition::read(db, target).ok_or(UNKNOWN_FORM)?;
     let columns: Vec<&Column> = match &query.columns {
         Some(names) => names
             .iter()
@@ -212,6 +210,7 @@ fn fill(
         }
     }));
     lineage.has_free_rows |= driver.has_free_rows;
-    (lineage.is_filled, lineage.has_partial_counter) = (true, target.has_keyword("autoincrement"));
+    lineage.is_filled = true;
+    lineage.has_partial_counter = target.has_keyword("autoincrement");
     Ok(())
 }

@@ -18,7 +18,9 @@ pub const INSERTS_CONSTANTS: Reason = "it inserts rows that come from no table";
 /// Reads an INSERT, an UPDATE, a DELETE, a CREATE TABLE with SELECT, or a DROP TABLE.
 pub fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     use ResolveType::{Ignore, Replace};
-    let (arena, mut resolver, mut query) = (Bump::new(), Resolver::new(db), Query::default());
+    let arena = Bump::new();
+    let mut resolver = Resolver::new(db);
+    let mut query = Query::default();
     let statement = parse_statement(&arena, sql)
         .ok()
         .flatten()
@@ -126,10 +128,8 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
     resolver.add_common_tables(select.with.as_ref())?;
     resolver.begin_select(columns);
     resolver.add_clauses(Some(from), *where_clause)?;
-    let (group_by, order_by) = (
-        group_by.unwrap_or_default(),
-        select.order_by.unwrap_or_default(),
-    );
+    let group_by = group_by.unwrap_or_default();
+    let order_by = select.order_by.unwrap_or_default();
     resolver.visit(
         group_by
             .iter()

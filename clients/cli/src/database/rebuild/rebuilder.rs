@@ -423,7 +423,9 @@ impl Rebuilder {
             .map_err(at_path(store))?;
         // The link keeps the lease's token and lock. Without it, the holder writes them again.
         let _ = fs::hard_link(store.join("LEASE"), staged.join("LEASE"));
-        kept.iter().try_for_each(|kept| rename(store, kept))?;
+        for kept in kept.iter() {
+            rename(store, kept)?;
+        }
         rename(&staged, store)?;
         log(
             &self.context,
@@ -431,7 +433,8 @@ impl Rebuilder {
             &store.display().to_string(),
             &format!("rebuilt {report}"),
         );
-        (self.defect, self.dismissed) = (None, HashMap::new());
+        self.defect = None;
+        self.dismissed = HashMap::new();
         Ok(())
     }
 

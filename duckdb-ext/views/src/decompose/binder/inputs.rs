@@ -118,7 +118,8 @@ impl<'p> Binder<'p> {
             ));
         };
         let (entry, depth) = self.with_queries[index];
-        let (definition, aliases) = (&entry["value"], items(&entry["value"], "aliases"));
+        let definition = &entry["value"];
+        let aliases = items(&entry["value"], "aliases");
         let body = definition
             .get("query_node")
             .unwrap_or(&definition["query"]["node"]);
@@ -133,10 +134,8 @@ impl<'p> Binder<'p> {
             } else {
                 sql!("({columns})")
             };
-            let (name, body_text) = (
-                ident(name),
-                self.planner.parser.query(&json!({ "node": body }))?,
-            );
+            let name = ident(name);
+            let body_text = self.planner.parser.query(&json!({ "node": body }))?;
             let query =
                 sql!("WITH RECURSIVE {name}{columns} AS ({body_text}) SELECT * FROM {name}");
             let reason = "WITH RECURSIVE is incremental only if it reads no table";
@@ -145,10 +144,8 @@ impl<'p> Binder<'p> {
                 .ok_or_else(|| PlanError::not_incremental(reason, node));
         }
         // A WITH query sees the names that were visible where it was defined.
-        let (later_queries, inner_scopes) = (
-            self.with_queries.split_off(index),
-            self.scopes.split_off(depth),
-        );
+        let later_queries = self.with_queries.split_off(index);
+        let inner_scopes = self.scopes.split_off(depth);
         let (input, mut names) = self.subquery(body, id)?;
         self.with_queries.extend(later_queries);
         self.scopes.extend(inner_scopes);
@@ -157,7 +154,8 @@ impl<'p> Binder<'p> {
     }
 
     fn join(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
-        let (style, join_type) = (text(node, "ref_type"), text(node, "join_type"));
+        let style = text(node, "ref_type");
+        let join_type = text(node, "join_type");
         let refusal = |kind: &str| {
             PlanError::not_incremental(
                 format!("{} joins are not incremental", kind.to_lowercase()),
@@ -183,7 +181,8 @@ impl<'p> Binder<'p> {
                 .filter_map(Json::as_str)
                 .collect(),
         };
-        let (mut on, mut merged) = (Vec::new(), Named::new());
+        let mut on = Vec::new();
+        let mut merged = Named::new();
         for name in using {
             let Some((left, right)) =
                 lookup(&left_names.columns, name).zip(lookup(&right_names.columns, name))
@@ -242,8 +241,10 @@ impl<'p> Binder<'p> {
 
 /// Applies a list of column aliases, which may be shorter than `names`.
 fn rename(names: &mut [String], aliases: &[Json]) {
-    names
+    for (name, alias) in names
         .iter_mut()
         .zip(aliases.iter().filter_map(Json::as_str))
-        .for_each(|(name, alias)| *name = alias.to_string());
+    {
+        *name = alias.to_string();
+    }
 }

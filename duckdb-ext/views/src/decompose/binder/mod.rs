@@ -74,7 +74,8 @@ impl<'p> Binder<'p> {
                 node,
             ));
         }
-        let (visible, first) = (self.with_queries.len(), self.next_relation);
+        let visible = self.with_queries.len();
+        let first = self.next_relation;
         let outer_first = std::mem::replace(&mut self.first_relation, first);
         let depth = self.scopes.len();
         self.with_queries.extend(
@@ -100,7 +101,8 @@ impl<'p> Binder<'p> {
         }
         self.scopes.truncate(depth);
         self.with_queries.truncate(visible);
-        (select.relations, self.first_relation) = (first..self.next_relation, outer_first);
+        select.relations = first..self.next_relation;
+        self.first_relation = outer_first;
         Ok((select, names))
     }
 
@@ -233,7 +235,8 @@ impl<'p> Binder<'p> {
             let sets = vec![(0..keys.len()).collect()];
             return Ok((keys, sets));
         }
-        let (mut keys, mut indexes) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut indexes = Vec::new();
         for tree in items(node, "group_expressions") {
             let key = match by_position(tree, columns) {
                 Some(column) => column,
@@ -286,10 +289,8 @@ impl<'p> Binder<'p> {
             .map(|side| self.query(side))
             .collect::<PlanResult<Vec<_>>>()?;
         let (inputs, names): (Vec<Select>, Vec<Vec<String>>) = bound.into_iter().unzip();
-        let (id, names) = (
-            self.new_relation(),
-            names.into_iter().next().unwrap_or_default(),
-        );
+        let id = self.new_relation();
+        let names = names.into_iter().next().unwrap_or_default();
         self.scopes.push(Namespace::of_table("", id, names.clone()));
         let input = Input::SetOperation {
             id,
@@ -398,16 +399,15 @@ impl<'p> Binder<'p> {
             "NULLS LAST" => " NULLS LAST",
             _ => "",
         };
-        let (mut tree, mut options) = (&order["expression"], sql!("{direction}{nulls}"));
+        let mut tree = &order["expression"];
+        let mut options = sql!("{direction}{nulls}");
         if text(tree, "class") == "COLLATE" {
             let template = self.template(tree, &[&tree["child"]])?;
             let collation = template
                 .split_once(" COLLATE ")
                 .map_or("", |(_, collation)| collation);
-            (tree, options) = (
-                &tree["child"],
-                sql!(" COLLATE {}{options}", Sql::unchecked(collation)),
-            );
+            tree = &tree["child"];
+            options = sql!(" COLLATE {}{options}", Sql::unchecked(collation));
         }
         let is_all =
             text(tree, "class") == "STAR" && tree["columns"] == true && tree["expr"].is_null();
@@ -459,12 +459,13 @@ fn flatten_union<'n>(node: &'n Json, sides: &mut Vec<&'n Json>) {
             .iter()
             .all(|node| text(node, "setop_type") == "UNION")
             && side["setop_all"] == node["setop_all"];
-        match is_same
+        if is_same
             && items(side, "modifiers").is_empty()
             && items(&side["cte_map"], "map").is_empty()
         {
-            true => flatten_union(side, sides),
-            false => sides.push(side),
+            flatten_union(side, sides)
+        } else {
+            sides.push(side)
         }
     }
 }

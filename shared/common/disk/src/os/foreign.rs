@@ -116,8 +116,8 @@ impl ForeignFile {
     /// # Errors
     /// Fails if the file system has no locks.
     pub fn unlock(&self, bytes: Range<u64>) -> io::Result<()> {
-        self.with(|file| lock_bytes(file.as_raw_fd(), bytes, Op::Unlock))
-            .map(drop)
+        self.with(|file| lock_bytes(file.as_raw_fd(), bytes, Op::Unlock))?;
+        Ok(())
     }
 
     /// Returns the mode of one lock that another handle has on any of the bytes.

@@ -75,12 +75,12 @@ pub fn connect_local(name: &str) -> io::Result<LocalStream> {
 
 fn nonblocking_socket() -> io::Result<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    socket.set_nonblocking(true).map(|()| socket)
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
 
 fn into_stream(socket: Socket) -> io::Result<LocalStream> {
     SocketName::check_peer(&socket)?;
-    socket
-        .set_nonblocking(false)
-        .map(|()| OwnedFd::from(socket).into())
+    socket.set_nonblocking(false)?;
+    Ok(OwnedFd::from(socket).into())
 }

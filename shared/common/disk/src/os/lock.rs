@@ -53,11 +53,13 @@ impl Locks for LockFile {
     }
 
     fn lock(&self, byte: u64) -> io::Result<()> {
-        lock_bytes(self.0.fd(), byte..byte + 1, Op::Wait).map(drop)
+        lock_bytes(self.0.fd(), byte..byte + 1, Op::Wait)?;
+        Ok(())
     }
 
     fn share(&self, byte: u64) -> io::Result<()> {
-        lock_bytes(self.0.fd(), byte..byte + 1, Op::Share).map(drop)
+        lock_bytes(self.0.fd(), byte..byte + 1, Op::Share)?;
+        Ok(())
     }
 
     fn unlock(&self, byte: u64) {

@@ -34,7 +34,8 @@ impl ThreadClock {
 
     /// Returns the CPU time that the thread has used, or `None` after it has ended.
     pub fn read(self) -> Option<Duration> {
-        let (flavor, mut words) = (libc::THREAD_BASIC_INFO as _, libc::THREAD_BASIC_INFO_COUNT);
+        let flavor = libc::THREAD_BASIC_INFO as _;
+        let mut words = libc::THREAD_BASIC_INFO_COUNT;
         // SAFETY: the structure consists of `words` integers, and the kernel validates the port.
         let info = unsafe {
             let mut info: libc::thread_basic_info = mem::zeroed();
@@ -57,10 +58,8 @@ pub fn is_main_thread() -> bool {
 /// Returns the start time of a process, in microseconds since the Unix epoch. Returns `None` if the
 /// process does not exist, is a zombie, or may not be inspected.
 pub fn process_start_time(process: u32) -> Option<u64> {
-    let (process, size) = (
-        process.try_into().ok()?,
-        size_of::<libc::proc_bsdinfo>() as _,
-    );
+    let process = process.try_into().ok()?;
+    let size = size_of::<libc::proc_bsdinfo>() as _;
     // SAFETY: the structure consists of integers, and has `size` bytes.
     let info = unsafe {
         let mut info: libc::proc_bsdinfo = mem::zeroed();
@@ -80,7 +79,8 @@ pub fn process_start_time(process: u32) -> Option<u64> {
 /// Returns a UUID that changes at each reboot, or an empty string if it is unknown.
 pub fn boot_id() -> String {
     let mut text = [0_u8; 64];
-    let (name, mut length) = (c"kern.bootsessionuuid", text.len());
+    let name = c"kern.bootsessionuuid";
+    let mut length = text.len();
     // SAFETY: the name ends with NUL, and the buffer has `length` bytes. A failure leaves it empty.
     unsafe {
         libc::sysctlbyname(

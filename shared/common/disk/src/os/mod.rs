@@ -228,7 +228,8 @@ impl Disk for Os {
     }
 
     fn spawn(&self, name: &str, run: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-        crate::threads::spawn(name, run).map(drop)
+        crate::threads::spawn(name, run)?;
+        Ok(())
     }
 }
 

@@ -65,7 +65,8 @@ pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Acces
             .find_map(|path| path.canonicalize().ok())
             .unwrap_or_default()
     };
-    let (source, copy) = (resolve(source), resolve(copy));
+    let source = resolve(source);
+    let copy = resolve(copy);
     let enclosing = source
         .ancestors()
         .take_while(|directory| !copy.starts_with(directory));
@@ -147,7 +148,7 @@ pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
         let metadata = file.metadata()?;
         if metadata.uid() != 0
             || metadata.mode() & STICKY != 0
-            || !metadata.is_dir() && metadata.nlink() > 1
+            || (!metadata.is_dir() && metadata.nlink() > 1)
         {
             return Ok(());
         }

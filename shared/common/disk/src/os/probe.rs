@@ -35,7 +35,8 @@ fn require(promise: &str, is_kept: bool) -> io::Result<()> {
 }
 
 fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
-    let (first, second) = (disk.locks(scratch)?, disk.locks(scratch)?);
+    let first = disk.locks(scratch)?;
+    let second = disk.locks(scratch)?;
     let is_locked = first.try_lock(BYTE).is_ok_and(|is_taken| is_taken);
     require("open-file-description locks", is_locked)?;
     drop(disk.open(scratch, Open::Read)?);
@@ -48,7 +49,8 @@ fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
     )?;
 
     let directory = parent_of(scratch);
-    let (first, second) = (disk.shared_locks(directory)?, disk.shared_locks(directory)?);
+    let first = disk.shared_locks(directory)?;
+    let second = disk.shared_locks(directory)?;
     require(
         "locks on directories",
         first.share(BYTE).is_ok() && second.is_held_elsewhere(BYTE..BYTE + 1)?,

@@ -60,7 +60,8 @@ pub fn find_symbol(name: &CStr) -> Option<*mut c_void> {
 
 /// Copies a few bytes of this process's memory. Returns `None` if they are not mapped.
 pub fn peek<const N: usize>(address: usize) -> Option<[u8; N]> {
-    let ((mut reader, writer), mut bytes) = (std::io::pipe().ok()?, [0; N]);
+    let (mut reader, writer) = std::io::pipe().ok()?;
+    let mut bytes = [0; N];
     // SAFETY: the kernel validates the address, and fails with EFAULT.
     let written = unsafe { libc::write(writer.as_raw_fd(), address as *const c_void, N) };
     (written == N as isize && reader.read_exact(&mut bytes).is_ok()).then_some(bytes)

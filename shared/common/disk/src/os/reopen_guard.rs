@@ -31,7 +31,8 @@ pub struct ReopenGuard(FileId);
 impl ReopenGuard {
     /// Guards a file that DuckDB has open. Returns `None` if the path is not a local file.
     pub fn new(path: &Path) -> Option<ReopenGuard> {
-        let (file, mut guarded) = (id(&path.metadata().ok()?), GUARDED.lock());
+        let file = id(&path.metadata().ok()?);
+        let mut guarded = GUARDED.lock();
         for descriptor in descriptors(file) {
             // DuckDB's own lock covers all bytes, and would conflict with the new one.
             lock(descriptor, libc::F_SETLK, libc::F_UNLCK);

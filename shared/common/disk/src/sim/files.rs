@@ -155,7 +155,7 @@ fn some_of(changes: impl Iterator<Item = Change>, on_disk: &mut Vec<u8>, random:
                 let mut at = offset;
                 while at < offset + bytes.len() {
                     let end = (at / SECTOR * SECTOR + SECTOR).min(offset + bytes.len());
-                    if all == 0 || all == 1 && random.below(2) == 0 {
+                    if all == 0 || (all == 1 && random.below(2) == 0) {
                         let bytes = bytes[at - offset..end - offset].to_vec();
                         Change::Write { offset: at, bytes }.apply(on_disk);
                     }
@@ -319,7 +319,8 @@ impl Files {
                 bytes,
                 ..Content::default()
             };
-            let (number, is_directory) = (inode.number, inode.is_directory);
+            let number = inode.number;
+            let is_directory = inode.is_directory;
             self.names.insert(
                 path,
                 Arc::new(Inode {

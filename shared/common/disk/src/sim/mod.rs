@@ -226,9 +226,8 @@ impl File for SimFile {
         self.world.step(self.process)?;
         let end = self.inode.stat().length;
         let count = buffer.len().min(end.saturating_sub(offset) as usize);
-        self.inode
-            .read(&mut buffer[..count], offset.min(end))
-            .map(|()| count)
+        self.inode.read(&mut buffer[..count], offset.min(end))?;
+        Ok(count)
     }
 
     fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {

@@ -9,7 +9,8 @@ static FAULTS: AtomicU64 = AtomicU64::new(0);
 /// Runs `case` for each seed, and returns the results. `MANIAC_SEED` sets the first seed, and
 /// `MANIAC_CASES` their number. A failure prints its seed.
 pub fn each_seed(name: &str, cases: u64, case: impl Fn(u64) -> u64) -> Vec<u64> {
-    let (first, cases) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", cases));
+    let first = number("MANIAC_SEED", 1);
+    let cases = number("MANIAC_CASES", cases);
     println!("{name}: MANIAC_SEED={first} MANIAC_CASES={cases}");
     let run = |seed| {
         catch_unwind(AssertUnwindSafe(|| case(seed))).unwrap_or_else(|panic| {

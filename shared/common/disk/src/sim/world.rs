@@ -66,7 +66,8 @@ impl LockTable {
         let (exclusive, holders) = self.0.entry(byte).or_default();
         let free = holders.iter().all(|holder| *holder == handle);
         if free {
-            (*exclusive, *holders) = (true, vec![handle]);
+            *exclusive = true;
+            *holders = vec![handle];
         }
         free
     }
@@ -261,8 +262,11 @@ impl World {
     /// thread simulate several machines.
     pub fn begin(&self, chances: Chances) {
         let mut state = self.state();
-        (state.chances, state.running, state.stopped) = (chances, 0, false);
-        (state.processes, state.killed) = (vec![Process::Runs], vec![false]);
+        state.chances = chances;
+        state.running = 0;
+        state.stopped = false;
+        state.processes = vec![Process::Runs];
+        state.killed = vec![false];
     }
 
     /// Runs a closure as the process of `begin`. Returns `None` if the process is killed.
@@ -367,11 +371,13 @@ impl World {
             state.killed.fill(true);
             state.stopped = true;
             // Wake all processes, so that they unwind.
-            state
+            for it in state
                 .processes
                 .iter_mut()
                 .filter(|process| **process != Process::Exited)
-                .for_each(|it| *it = Process::Runs);
+            {
+                *it = Process::Runs;
+            }
         }
         self.yield_now(state, process)
     }
@@ -433,12 +439,14 @@ impl World {
             let address = Some(std::ptr::from_ref(word).addr());
             let waits =
                 |it: &&mut Process| matches!(it, Process::Sleeps { word, .. } if *word == address);
-            state
+            for it in state
                 .processes
                 .iter_mut()
                 .filter(waits)
                 .take(count as usize)
-                .for_each(|it| *it = Process::Runs);
+            {
+                *it = Process::Runs;
+            }
         }
         let _ = self.step(process);
     }

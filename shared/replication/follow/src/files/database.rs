@@ -39,8 +39,9 @@ impl DatabaseHeader {
             1 => 1 << 16,
             size => usize::from(size),
         };
-        let (schema_format, encoding, page_type) =
-            (u32_at(bytes, 44), u32_at(bytes, 56), bytes[100]);
+        let schema_format = u32_at(bytes, 44);
+        let encoding = u32_at(bytes, 56);
+        let page_type = bytes[100];
         if !bytes.starts_with(MAGIC) || !page_size.is_power_of_two() || page_size < 512 {
             return Err(
                 "it is not an SQLite database, or it is encrypted, for example by SQLCipher",
@@ -54,7 +55,8 @@ impl DatabaseHeader {
                 "its first page is corrupt, or encrypted after a plaintext header, for example by SQLCipher",
             );
         }
-        let (change_counter, page_count) = (u32_at(bytes, 24), u32_at(bytes, 28));
+        let change_counter = u32_at(bytes, 24);
+        let page_count = u32_at(bytes, 28);
         Ok(DatabaseHeader {
             page_size,
             usable_size: page_size - usize::from(bytes[20]),

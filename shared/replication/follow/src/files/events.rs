@@ -140,7 +140,8 @@ impl FileEvents {
                     if error.kind() != std::io::ErrorKind::Unsupported {
                         tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
                     }
-                    (self.subscription, self.is_reported) = (None, Some(false));
+                    self.subscription = None;
+                    self.is_reported = Some(false);
                 }
                 Err(_) => self.subscription = None,
             }
@@ -150,9 +151,9 @@ impl FileEvents {
     /// Discards all events until the next restart.
     pub fn stop(&mut self) {
         self.end_batching();
-        self.subscription
-            .iter()
-            .for_each(|(subscription, _)| subscription.stop());
+        for (subscription, _) in self.subscription.iter() {
+            subscription.stop();
+        }
         self.receive();
         self.queue.clear();
     }
@@ -217,14 +218,10 @@ impl FileEvents {
 
     /// Like [`FileEvents::refresh`], but does not rely on the kernel's events.
     pub fn verify(&mut self) {
-        let (old_ms, new) = (
-            std::mem::replace(&mut self.verified_ms, Os.now_ms()),
-            self.read_stats(),
-        );
-        let (old, earlier) = (
-            std::mem::replace(&mut self.stats, new),
-            std::mem::take(&mut self.touched),
-        );
+        let old_ms = std::mem::replace(&mut self.verified_ms, Os.now_ms());
+        let new = self.read_stats();
+        let old = std::mem::replace(&mut self.stats, new);
+        let earlier = std::mem::take(&mut self.touched);
         self.receive();
         let is_silent = |events: &FileEvents, role: Role| {
             let index = role as usize;
@@ -270,7 +267,8 @@ impl FileEvents {
                     .copied()
                     .map(Event::Written),
             );
-            (self.is_reported, self.last_change) = (Some(false), Instant::now());
+            self.is_reported = Some(false);
+            self.last_change = Instant::now();
         }
     }
 
@@ -280,8 +278,9 @@ impl FileEvents {
         };
         let inbox = subscription.take();
         if let Some(ends_with_write) = inbox.ends_with_write {
-            (self.ends_with_write, self.is_reported, self.last_change) =
-                (ends_with_write, Some(true), Instant::now());
+            self.ends_with_write = ends_with_write;
+            self.is_reported = Some(true);
+            self.last_change = Instant::now();
         }
         if inbox.touched[Role::Database as usize] {
             self.last_database_change = Some(Instant::now());

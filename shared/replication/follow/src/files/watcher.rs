@@ -198,7 +198,8 @@ impl Watcher {
         if let Some(watcher) = shared.as_ref() {
             return Ok(watcher.clone());
         }
-        let (ordered, urgent) = (ChangeQueue::new()?, ChangeQueue::new()?);
+        let ordered = ChangeQueue::new()?;
+        let urgent = ChangeQueue::new()?;
         let watcher = Arc::new(Watcher {
             ordered,
             urgent,
@@ -261,8 +262,9 @@ impl Watcher {
             .map(|(id, is_urgent)| (routes.subscriber(id).waker.clone(), is_urgent))
             .collect();
         drop(routes);
-        due.into_iter()
-            .for_each(|(waker, is_urgent)| waker(is_urgent));
+        for (waker, is_urgent) in due {
+            waker(is_urgent);
+        }
         result
     }
 }
@@ -276,7 +278,8 @@ pub struct Subscription {
 impl Subscription {
     /// Has `waker` called for each change of the database's files, and when `status_file` is closed.
     pub fn new(database: &Path, status_file: &Path, waker: Waker) -> io::Result<Subscription> {
-        let (watcher, directory) = (Watcher::get()?, database.parent().unwrap_or(database));
+        let watcher = Watcher::get()?;
+        let directory = database.parent().unwrap_or(database);
         let id = watcher.with_routes(|routes| {
             let requests = watcher.urgent.watch(status_file, Interest::Closes)?;
             let creations = watcher.urgent.watch(directory, Interest::Creations)?;
@@ -303,7 +306,8 @@ impl Subscription {
                     .or_default()
                     .push((id, role));
             }
-            let (database, inbox) = (database.to_owned(), Inbox::default());
+            let database = database.to_owned();
+            let inbox = Inbox::default();
             routes.subscribers.insert(
                 id,
                 Subscriber {

@@ -65,7 +65,8 @@ impl ResumeFile {
             next().filter(|then| hour(head.store()).wrapping_sub(*then) < MAX_AGE_HOURS)?;
         let stamp = FileStamp([next()?, next()?, next()?, next()?, next()?]);
         let mut next = || u32::try_from(next()?).ok();
-        let (last, backfilled) = (next()?, next()?);
+        let last = next()?;
+        let backfilled = next()?;
         let except = (0..next()?).map(|_| next()).collect::<Option<_>>()?;
         self.known = Some(checksum(&body[..body.len() - rest.len()]));
         let structure = Structure::decode(head.page_count(), || take_varint(&mut rest))?;
@@ -94,14 +95,12 @@ impl ResumeFile {
         let Some(mut bytes) = identity(head)? else {
             return Ok(());
         };
-        let (
-            store,
-            CommonPages {
-                last,
-                except,
-                backfilled,
-            },
-        ) = (head.store(), &baseline.pages);
+        let store = head.store();
+        let CommonPages {
+            last,
+            except,
+            backfilled,
+        } = &baseline.pages;
         let verified_hour = if is_verified {
             hour(store)
         } else {
@@ -145,7 +144,8 @@ impl ResumeFile {
 
 /// Returns the first bytes of a file for `head` in this boot, or `None` if either is unknown.
 fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
-    let (store, version) = (head.store(), head.version().0);
+    let store = head.store();
+    let version = head.version().0;
     let boot = store.disk().boot();
     if boot == [0; 2] || head.page_count() == 0 {
         return Ok(None);

@@ -55,14 +55,17 @@ impl Verifier {
         common: &CommonPages,
         recorder: &Recorder,
     ) -> Attempt<bool> {
-        let (start, head, mut chunk) = (Instant::now(), recorder.head(), vec![0; CHUNK_BYTES]);
+        let start = Instant::now();
+        let head = recorder.head();
+        let mut chunk = vec![0; CHUNK_BYTES];
         let length = database
             .file
             .read(&mut chunk, format.offset(self.next_page))?;
         for (no, page) in
             (self.next_page..=common.last).zip(chunk[..length].chunks_exact(format.page_size))
         {
-            let (content, suspect) = (&page[..format.usable_size], self.suspect.take());
+            let content = &page[..format.usable_size];
+            let suspect = self.suspect.take();
             // A rollback does not restore the content of free pages.
             let is_skipped = common.except.contains(&no)
                 || recorder

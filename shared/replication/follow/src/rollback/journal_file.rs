@@ -131,7 +131,8 @@ impl JournalFile {
                 && self.file.read(&mut record, offset)? == record.len()
                 && self.add(&record, offset, u32_at(&bytes, 12), header.original_pages)
             {
-                (self.records, offset) = (self.records + 1, offset + record.len() as u64);
+                self.records = self.records + 1;
+                offset = offset + record.len() as u64;
             }
             self.synced_end = if is_synced { offset } else { self.synced_end };
             if count == u32::MAX {
@@ -139,14 +140,16 @@ impl JournalFile {
             } else if self.records != count {
                 return Ok(false);
             }
-            (self.segment, self.records) = (offset.next_multiple_of(header.sector_size), 0);
+            self.segment = offset.next_multiple_of(header.sector_size);
+            self.records = 0;
         }
         self.is_unchanged()
     }
 
     /// Returns false if the record is invalid.
     fn add(&mut self, record: &[u8], offset: u64, nonce: u32, original_pages: u32) -> bool {
-        let (no, page) = (u32_at(record, 0), &record[4..][..self.page_size]);
+        let no = u32_at(record, 0);
+        let page = &record[4..][..self.page_size];
         let samples = page
             .iter()
             .rev()

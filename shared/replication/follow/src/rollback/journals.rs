@@ -209,10 +209,8 @@ impl Journals {
     /// every page that was read in a later state.
     pub fn read(&mut self, events: &mut FileEvents, numbers: &[u32]) -> Attempt<Option<Pages>> {
         let size = self.format.page_size;
-        let (mut bytes, mut is_stored) = (
-            vec![0; numbers.len() * size],
-            Vec::with_capacity(numbers.len()),
-        );
+        let mut bytes = vec![0; numbers.len() * size];
+        let mut is_stored = Vec::with_capacity(numbers.len());
         for run in numbers.chunk_by(|no, next| no + 1 == *next) {
             let out = &mut bytes[is_stored.len() * size..][..run.len() * size];
             let stored = self.database.file.read(out, self.format.offset(run[0]))? / size;
@@ -294,7 +292,8 @@ impl Journals {
                     require(self.undo(first, 1, &mut bytes, true)?, CHANGING)?;
                     DatabaseHeader::parse(&bytes).map_err(Stop::Gap)
                 };
-                let (old, new) = (header_before(index)?, header_before(index + 1)?);
+                let old = header_before(index)?;
+                let new = header_before(index + 1)?;
                 // With SQLITE_FCNTL_CHUNK_SIZE, the file stays longer than the database.
                 let longest = old
                     .page_count

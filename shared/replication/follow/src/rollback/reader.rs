@@ -127,13 +127,11 @@ impl RollbackReader {
             && !self.has_writer()?
             && let Some((known_pages, pages)) = baseline.confirm(&self.journals.database, 0)?
         {
-            (self.pending, self.is_resumed) = (
-                Some(Pending {
-                    pages,
-                    ..Pending::after(known_pages)
-                }),
-                true,
-            );
+            self.pending = Some(Pending {
+                pages,
+                ..Pending::after(known_pages)
+            });
+            self.is_resumed = true;
         }
         let mut remaining = self.journals.finished();
         while remaining > 0 || self.pending.is_some() {
@@ -143,7 +141,9 @@ impl RollbackReader {
             } else {
                 usize::from(self.pending.is_none())
             };
-            (0..skipped).for_each(|_| self.advance());
+            for _ in 0..skipped {
+                self.advance();
+            }
             remaining = remaining.saturating_sub(skipped);
             match self.read_batch(events, recorder)? {
                 Batch::Read => return Ok(Poll::Deferred),
@@ -173,7 +173,8 @@ impl RollbackReader {
         pending.known_pages = pending
             .known_pages
             .min(journal.header.map_or(0, |header| header.original_pages));
-        (pending.journals, pending.target) = (pending.journals + 1, None);
+        pending.journals = pending.journals + 1;
+        pending.target = None;
     }
 
     fn read_batch(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Batch> {
@@ -231,7 +232,9 @@ impl RollbackReader {
             )?;
         }
         self.journals.mark_recorded();
-        (self.pending, self.is_comparing, self.recorded) = (None, false, Some(header));
+        self.pending = None;
+        self.is_comparing = false;
+        self.recorded = Some(header);
         Ok(Batch::Recorded)
     }
 }
@@ -256,7 +259,9 @@ fn read_target(
         .map(|header| header.original_pages);
     let page_count = header.page_count.or(original_pages).unwrap_or(stored_pages);
     // SQLite reuses the leaves of the first trunks, so the search ends at the second one without any.
-    let (mut free, mut trunk, mut misses) = (BTreeSet::new(), header.first_trunk, 0);
+    let mut free = BTreeSet::new();
+    let mut trunk = header.first_trunk;
+    let mut misses = 0;
     while (2..=page_count).contains(&trunk)
         && misses < 2
         && (free.is_empty() || !pending.leaves.is_empty())
@@ -274,10 +279,8 @@ fn read_target(
             pending.leaves.remove(&leaf);
             free.insert(leaf);
         }
-        (trunk, misses) = (
-            next,
-            misses + usize::from(pending.leaves.len() == candidates),
-        );
+        trunk = next;
+        misses = misses + usize::from(pending.leaves.len() == candidates);
     }
     pending.pages.extend(std::mem::take(&mut pending.leaves));
     pending.target = Some(Target {

@@ -145,7 +145,8 @@ impl WalCursor {
         }
         loop {
             self.files.absorb(events, self.format.page_size)?;
-            let (presence, is_open) = (self.files.presence, self.files.wal.is_some());
+            let presence = self.files.presence;
+            let is_open = self.files.wal.is_some();
             let poll = match presence {
                 _ if is_open => self.read(events, queue)?,
                 Presence::Absent if self.has_work()? => Some(Poll::Unproven(HIDDEN)),
@@ -161,7 +162,8 @@ impl WalCursor {
                 Some(Poll::Current) if presence == Presence::Removed => {
                     // A WAL that was deleted without a checkpoint takes its commits back.
                     require(self.is_checkpointed()?, MISSED)?;
-                    (self.files.wal, self.files.presence) = (None, Presence::Absent);
+                    self.files.wal = None;
+                    self.files.presence = Presence::Absent;
                     self.files.index.take_if(|_| self.files.is_index_final);
                     (self.position, self.last_header) = Default::default();
                 }
@@ -211,7 +213,7 @@ impl WalCursor {
         let is_in_doubt = has_invalid_commit
             && self.files.presence == Presence::Present
             && self.database.lock()?.is_some();
-        if self.refresh(events)? || header.is_none() && self.trusted_header()?.is_some() {
+        if self.refresh(events)? || (header.is_none() && self.trusted_header()?.is_some()) {
             return Ok(None);
         }
         require(
@@ -226,8 +228,8 @@ impl WalCursor {
         self.check_database_writes(header, end, has_finished_write)?;
         self.continue_at(end, header)?;
         if self.position.end != end {
-            (self.files.evidence.exposure, self.files.evidence.commits) =
-                (Exposure::Overwritten, None);
+            self.files.evidence.exposure = Exposure::Overwritten;
+            self.files.evidence.commits = None;
         }
         while self.position.end != end {
             if queue.is_full() {
@@ -259,12 +261,13 @@ impl WalCursor {
     }
 
     fn recover(&self) -> Result<Recovery> {
-        match self.position.is_recovered && self.files.evidence.exposure == Exposure::NoFrame {
-            true => Ok(Recovery {
+        if self.position.is_recovered && self.files.evidence.exposure == Exposure::NoFrame {
+            Ok(Recovery {
                 end: self.position.end,
                 has_invalid_commit: false,
-            }),
-            false => self.wal().recover(self.position.end),
+            })
+        } else {
+            self.wal().recover(self.position.end)
         }
     }
 
@@ -342,7 +345,7 @@ impl WalCursor {
             .zip(self.files.evidence.commits)
             .map(|(header, old)| header.commits.wrapping_sub(old));
         require(
-            is_proved || new_commits.is_some() && new_commits == self.wal().count_commits(end)?,
+            is_proved || (new_commits.is_some() && new_commits == self.wal().count_commits(end)?),
             MISSED,
         )?;
         self.position = Position {
@@ -407,10 +410,8 @@ impl WalCursor {
         end: End,
         has_finished_write: bool,
     ) -> Attempt<()> {
-        let (old, evidence) = (
-            std::mem::replace(&mut self.last_header, header),
-            &mut self.files.evidence,
-        );
+        let old = std::mem::replace(&mut self.last_header, header);
+        let evidence = &mut self.files.evidence;
         // A checkpoint whose process was killed has written pages, and has left no new state.
         let is_explained = header.is_none_or(|header| {
             Some(backfill_of(header)) != old.map(backfill_of)
@@ -465,7 +466,8 @@ impl WalCursor {
         let Some(header) = header else {
             return index.keep(Hold::Nothing).map(|()| None);
         };
-        let (hold, is_read) = (index.hold(), self.position.end == end_of(&header));
+        let hold = index.hold();
+        let is_read = self.position.end == end_of(&header);
         if !(hold == Hold::Checkpoints
             && is_read
             && (header.is_torn || header.backfilled == header.frames))
@@ -528,7 +530,7 @@ impl WalCursor {
         self.verify_checkpoint(&safe)?;
         // The events so far concern frames that have been read, unless another checkpoint has run.
         let is_unchanged = |now: IndexHeader| {
-            end_of(&now) == end_of(header) || now.follows(header) && now.attempted == 0
+            end_of(&now) == end_of(header) || (now.follows(header) && now.attempted == 0)
         };
         if !self.refresh(events)? && self.trusted_header()?.is_some_and(is_unchanged) {
             self.files.evidence.exposure = Exposure::Written;

@@ -97,8 +97,8 @@ impl WalFiles {
                     self.index.take_if(|_| self.is_index_final);
                 }
                 Event::Created(Role::Index, file) => {
-                    (self.index, self.is_index_final) =
-                        (file.map(|file| WalIndex::new(*file)), false);
+                    self.index = file.map(|file| WalIndex::new(*file));
+                    self.is_index_final = false;
                 }
                 Event::Removed(Role::Wal) => self.presence = Presence::Removed,
                 Event::Removed(Role::Index) => self.is_index_final = true,
@@ -116,7 +116,8 @@ impl WalFiles {
         }
         // The first connection resets the index and its counter, and only an event shows that.
         if events.is_polled() {
-            (self.evidence.commits, self.evidence.recent_commits) = (None, None);
+            self.evidence.commits = None;
+            self.evidence.recent_commits = None;
         }
         Ok(has_other_files)
     }
@@ -135,10 +136,8 @@ impl WalFiles {
                         MISSED
                     },
                 )?;
-                (
-                    evidence.has_unexplained_write,
-                    evidence.ends_with_database_write,
-                ) = (true, true);
+                evidence.has_unexplained_write = true;
+                evidence.ends_with_database_write = true;
             }
             Role::Wal => {
                 evidence.is_wal_written = true;

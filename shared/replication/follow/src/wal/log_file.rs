@@ -116,11 +116,9 @@ impl WalFile {
 
     /// Returns the pages that have a frame in the current generation, committed or not.
     pub fn page_numbers(&self) -> Result<BTreeSet<u32>> {
-        let (salt, mut pages, mut next) = (
-            self.file.read_array(16)?.unwrap_or_default(),
-            BTreeSet::new(),
-            0,
-        );
+        let salt = self.file.read_array(16)?.unwrap_or_default();
+        let mut pages = BTreeSet::new();
+        let mut next = 0;
         while let Some(header) = self.frame_header(next)? {
             let frame = Frame(&header);
             pages.extend(
@@ -154,7 +152,9 @@ impl WalFile {
 
     /// Counts the transactions before `end`. Returns `None` if they have been overwritten.
     pub fn count_commits(&self, end: End) -> Result<Option<u32>> {
-        let (mut next, mut commits, mut previous) = (0, 0, None);
+        let mut next = 0;
+        let mut commits = 0;
+        let mut previous = None;
         while next < end.frames {
             let Some(frames) = self.read(next, end)? else {
                 return Ok(None);
@@ -206,7 +206,8 @@ impl WalFile {
         if end.frames > 0 {
             sum = stored(&self.frame_header(end.frames - 1)?.unwrap_or_default(), 16);
         }
-        let (mut valid, marked) = (end.frames, self.last_commit_mark(end)?);
+        let mut valid = end.frames;
+        let marked = self.last_commit_mark(end)?;
         'frames: while valid < marked {
             let frames = self.read_existing(valid, marked)?;
             if frames.len() == 0 {
@@ -231,7 +232,8 @@ impl WalFile {
 
     /// Returns the number of frames up to the last commit mark of a generation, valid or not.
     fn last_commit_mark(&self, known: End) -> Result<u32> {
-        let (mut next, mut marked) = (known.frames, known.frames);
+        let mut next = known.frames;
+        let mut marked = known.frames;
         while let Some(header) = self.frame_header(next)?
             && let frame = Frame(&header)
             && (frame.has_salt(known.salt) || frame.has_salt(Salt::default()))

@@ -150,10 +150,8 @@ impl WalReader {
             && let Some(start) =
                 baseline.confirm(&self.cursor.database, self.cursor.skipped_frames)?
         {
-            (
-                (comparison.compared_pages, comparison.unread),
-                self.is_resumed,
-            ) = (start, true);
+            (comparison.compared_pages, comparison.unread) = start;
+            self.is_resumed = true;
         }
         let Some(file_pages) = comparison.file_pages else {
             comparison.compare_chunk(&self.cursor.database, &self.cursor.format, recorder)?;

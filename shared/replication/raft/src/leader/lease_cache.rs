@@ -60,7 +60,8 @@ impl LeaseCache {
         grant: LeaseGrant,
         slice: Duration,
     ) -> Lease {
-        let (cache, (uses, first)) = (self.clone(), watch::channel(0));
+        let cache = self.clone();
+        let (uses, first) = watch::channel(0);
         self.0.lock().insert(
             branch,
             Cached {

@@ -71,11 +71,12 @@ impl<R: AsyncRuntime> Proposals<R> {
                 drop(self.pause().await);
             }
             // Poll during joint consensus, because no event signals when a retry can succeed.
-            let changed = match is_joint {
-                true => R::timeout(RETRY_DELAY, metrics.changed())
+            let changed = if is_joint {
+                R::timeout(RETRY_DELAY, metrics.changed())
                     .await
-                    .unwrap_or(Ok(())),
-                false => metrics.changed().await,
+                    .unwrap_or(Ok(()))
+            } else {
+                metrics.changed().await
             };
             if changed.is_err() {
                 return;
@@ -102,7 +103,8 @@ impl<R: AsyncRuntime> Proposals<R> {
     }
 
     fn quorum_acked_within(&self, within_ms: u64) -> bool {
-        let (metrics, max_age) = (self.raft.metrics(), Duration::from_millis(within_ms));
+        let metrics = self.raft.metrics();
+        let max_age = Duration::from_millis(within_ms);
         let metrics = metrics.borrow_watched();
         metrics
             .last_quorum_acked

@@ -133,9 +133,9 @@ impl State {
         let first = self
             .waiters
             .partition_point(|waiter| waiter.at.version <= version);
-        self.waiters
-            .drain(first..)
-            .for_each(|waiter| (waiter.notify)(outcome));
+        for waiter in self.waiters.drain(first..) {
+            (waiter.notify)(outcome);
+        }
     }
 }
 
@@ -162,14 +162,16 @@ impl LeaderAppender {
         durability: Durability,
         notify: Listener,
     ) -> bool {
-        let (header, mut state) = (entry.header(), self.state.lock());
+        let header = entry.header();
+        let mut state = self.state.lock();
         if state.leadership.is_none()
             || entry.bytes().len() > LARGE_APPEND_BYTES
             || ![Term(0), state.term].contains(&header.term)
         {
             return false;
         }
-        let (term, is_first) = (state.term, state.submitted == state.end);
+        let term = state.term;
+        let is_first = state.submitted == state.end;
         if let Err(error) = self.append(&mut state, &[(term, entry.clone())]) {
             tracing::warn!(%error, "cannot append ahead of Raft");
             // Let Raft hit the same failure, so that it stops and another node is elected.
@@ -222,7 +224,8 @@ impl LeaderAppender {
         state: &mut MutexGuard<'_, State>,
         copies: &[(Term, EntryCopy)],
     ) -> io::Result<()> {
-        let (end, time_ms) = (state.end, state.time_ms);
+        let end = state.end;
+        let time_ms = state.time_ms;
         let append = || {
             self.store
                 .log()
@@ -239,7 +242,8 @@ impl LeaderAppender {
         state.time_ms = copies
             .iter()
             .fold(state.time_ms, |last_ms, (_, copy)| copy.time_after(last_ms));
-        (state.end, state.truncations) = (written.end.version, written.truncations);
+        state.end = written.end.version;
+        state.truncations = written.truncations;
         self.watchers
             .notify(copies.iter().map(|(_, copy)| copy), state.end);
         Ok(())
@@ -302,7 +306,9 @@ impl LeaderAppender {
     pub(crate) fn take_unsubmitted(&self) -> usize {
         let mut state = self.state.lock();
         let count = state.end.0 - state.submitted.0;
-        (state.submitted, state.is_urgent, state.is_deferred) = (state.end, false, false);
+        state.submitted = state.end;
+        state.is_urgent = false;
+        state.is_deferred = false;
         count as usize
     }
 
@@ -352,8 +358,10 @@ impl LeaderAppender {
     /// Records that the log ends at `version` and that Raft knows all of it.
     pub(crate) fn reset_end(&self, version: Version, time_ms: i64) {
         let mut state = self.state.lock();
-        (state.accepted, state.submitted, state.end, state.time_ms) =
-            (version, version, version, time_ms);
+        state.accepted = version;
+        state.submitted = version;
+        state.end = version;
+        state.time_ms = time_ms;
         state.resolve_after(version, Outcome::InDoubt);
     }
 
@@ -365,7 +373,8 @@ impl LeaderAppender {
         if term == state.term {
             return Ok(false);
         }
-        let (accepted, is_ahead) = (state.accepted, state.accepted < state.end);
+        let accepted = state.accepted;
+        let is_ahead = state.accepted < state.end;
         if is_ahead {
             tracing::info!(after = %accepted, term = term.0, "discarding unreplicated entries of an earlier term");
             self.store
@@ -375,7 +384,9 @@ impl LeaderAppender {
                 .map_err(io::Error::other)?;
             state.resolve_after(accepted, Outcome::Withdrawn);
         }
-        (state.term, state.acknowledged, state.is_rejected) = (term, Version(0), false);
+        state.term = term;
+        state.acknowledged = Version(0);
+        state.is_rejected = false;
         Ok(is_ahead)
     }
 
@@ -383,7 +394,8 @@ impl LeaderAppender {
     /// that were written ahead and directly follow the visible version.
     pub(crate) fn publish(&self, committed: Version) {
         let last = {
-            let (state, visible) = (self.state.lock(), self.store.head());
+            let state = self.state.lock();
+            let visible = self.store.head();
             let following = state.waiters.iter().zip(visible.0 + 1..=committed.0);
             following
                 .take_while(|(waiter, next)| waiter.at.version.0 == *next)
@@ -410,16 +422,17 @@ impl LeaderAppender {
         if is_due {
             self.wakeup.notify_one();
         }
-        committed
-            .into_iter()
-            .for_each(|waiter| (waiter.notify)(Outcome::Committed(waiter.at.version)));
+        for waiter in committed {
+            (waiter.notify)(Outcome::Committed(waiter.at.version));
+        }
     }
 
     /// Reports all waiting entries as in doubt, because Raft has stopped or is installing a
     /// snapshot.
     pub(crate) fn abandon(&self) {
         let mut state = self.state.lock();
-        (state.leadership, state.is_rejected) = (None, true);
+        state.leadership = None;
+        state.is_rejected = true;
         state.resolve_after(Version(0), Outcome::InDoubt);
     }
 }

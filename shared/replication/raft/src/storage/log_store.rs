@@ -61,22 +61,19 @@ impl<R: AsyncRuntime> LogStore<R> {
 
     /// Reads the log's last entry and resets the appender to it.
     fn reload_end(&mut self) -> io::Result<()> {
-        let (start, end) = (
-            self.node.log().start().map_err(io::Error::other)?,
-            self.node.store.last_written(),
-        );
-        let (last, time_ms) = match end > start {
-            true => EntryReader::new(self.node.clone())
+        let start = self.node.log().start().map_err(io::Error::other)?;
+        let end = self.node.store.last_written();
+        let (last, time_ms) = if end > start {
+            EntryReader::new(self.node.clone())
                 .point(end)
                 .map(|(point, time_ms)| (Some(point), time_ms))
-                .map_err(io::Error::other)?,
-            false => {
-                self.node.store.refresh().map_err(io::Error::other)?;
-                (
-                    point_at(&self.node, end).map_err(io::Error::other)?,
-                    self.node.store.last_time_ms(),
-                )
-            }
+                .map_err(io::Error::other)?
+        } else {
+            self.node.store.refresh().map_err(io::Error::other)?;
+            (
+                point_at(&self.node, end).map_err(io::Error::other)?,
+                self.node.store.last_time_ms(),
+            )
         };
         self.last = last;
         self.node.appender.reset_end(end, time_ms);
@@ -92,12 +89,14 @@ impl<R: AsyncRuntime> LogStore<R> {
     ) {
         let is_first = {
             let mut waiting = self.waiting.lock();
-            (waiting.version, waiting.truncations) = (version, truncations);
+            waiting.version = version;
+            waiting.truncations = truncations;
             waiting.callbacks.push(callback);
             waiting.callbacks.len() == 1
         };
         if is_first {
-            let (node, waiting) = (self.node.clone(), self.waiting.clone());
+            let node = self.node.clone();
+            let waiting = self.waiting.clone();
             self.node.worker.submit(Box::new(move || {
                 let (callbacks, version, truncations) = {
                     let mut waiting = waiting.lock();
@@ -163,9 +162,9 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<R>>) -> io::Result<()> {
-        committed
-            .into_iter()
-            .for_each(|committed| self.node.appender.publish(point::<R>(&committed).version));
+        for committed in committed {
+            self.node.appender.publish(point::<R>(&committed).version);
+        }
         Ok(())
     }
 
@@ -179,7 +178,8 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        let (first, last) = (point::<R>(&first.log_id()), point::<R>(&last.log_id()));
+        let first = point::<R>(&first.log_id());
+        let last = point::<R>(&last.log_id());
         let before = Version(first.version.0 - 1);
         if self.last.is_none() && before > Version(0) {
             // An empty log starts at the first index that Raft gives it.
@@ -211,10 +211,8 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId<R>>) -> io::Result<()> {
-        let (node, version) = (
-            self.node.clone(),
-            last.map_or(Version(0), |last| point::<R>(&last).version),
-        );
+        let node = self.node.clone();
+        let version = last.map_or(Version(0), |last| point::<R>(&last).version);
         tracing::info!(after = %version, "truncating entries that conflict with the leader");
         run(&*self.node.worker, move || {
             node.log()

@@ -54,7 +54,8 @@ impl EntryReader {
         take: impl FnOnce(&EntryRef<'_>, (&Path, u64)) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         let log = self.node.log();
-        let (before, truncations) = (Version(version.0 - 1), log.truncations());
+        let before = Version(version.0 - 1);
+        let truncations = log.truncations();
         let known = self
             .position
             .take()
@@ -129,7 +130,8 @@ impl EntryReader {
         to: Version,
         max_bytes: u64,
     ) -> Result<Vec<EntryOf<TypeConfig<R>>>, LogError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for version in (from.0..to.0).map(Version) {
             let (entry, length) = self
                 .read(version, |entry, position| {
@@ -167,7 +169,8 @@ impl Position {
         let mut at = Version(first.0 - 1);
         while at < last {
             let header = log_reader.read(at, &mut cursor)?.header;
-            (at, cursor.offset) = (header.version, cursor.offset + header.length);
+            at = header.version;
+            cursor.offset = cursor.offset + header.length;
         }
         Ok(Position {
             log_reader,

@@ -95,16 +95,16 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig<R>>>> + Unpin + OptionalSend,
     {
-        let (mut newest, mut responders, mut referenced) = (None, Vec::new(), Vec::new());
+        let mut newest = None;
+        let mut responders = Vec::new();
+        let mut referenced = Vec::new();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let at = point::<R>(&entry.log_id());
             if let Some(members) = entry.get_membership() {
-                let (members, node, truncations) = (
-                    membership::encode(&members),
-                    self.node.clone(),
-                    self.node.store.truncations(),
-                );
+                let members = membership::encode(&members);
+                let node = self.node.clone();
+                let truncations = self.node.store.truncations();
                 run(&*self.node.worker, move || {
                     node.log()
                         .durable_to(at.version, truncations)

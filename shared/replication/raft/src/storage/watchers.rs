@@ -47,9 +47,9 @@ impl WriteWatchers {
         if !callbacks.is_empty() {
             for (entry, n) in entries.rev().zip(0..) {
                 let notify = CommitId::of(entry).and_then(|identity| callbacks.get(&identity));
-                notify
-                    .into_iter()
-                    .for_each(|notify| notify(Version(last.0 - n)));
+                for notify in notify {
+                    notify(Version(last.0 - n));
+                }
             }
         }
     }

@@ -39,7 +39,8 @@ pub async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peer
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = raft.metrics().borrow_watched().clone();
-        let (own, leader) = (peers.sender, metrics.current_leader);
+        let own = peers.sender;
+        let leader = metrics.current_leader;
         let members = metrics.membership_config.nodes();
         let polled =
             members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));

@@ -75,11 +75,12 @@ impl From<CommitError> for StoreError {
             ..
         }: CommitError,
     ) -> StoreError {
-        match is_in_doubt {
-            false => StoreError::Cluster {
+        if is_in_doubt {
+            StoreError::InDoubt { reason }
+        } else {
+            StoreError::Cluster {
                 reason: format!("nothing was committed: {reason}"),
-            },
-            true => StoreError::InDoubt { reason },
+            }
         }
     }
 }

@@ -108,8 +108,8 @@ impl Connection {
     /// Returns the channel for a new request. Requests in progress keep the one that a renewed
     /// certificate replaces.
     pub fn channel(&self) -> Channel {
-        let (credentials, mut current) =
-            (self.tls.as_deref().map(Tls::current), self.current.lock());
+        let credentials = self.tls.as_deref().map(Tls::current);
+        let mut current = self.current.lock();
         if credentials != current.1
             && let Ok(channel) = open(&self.endpoint, credentials.as_deref())
         {

@@ -139,7 +139,8 @@ const MIN_COMPRESSED: usize = 1024;
 
 impl Entry {
     fn new(entry: &EntryOf<Config>, compresses: bool) -> Entry {
-        let (at, plain) = (Some(Point::new(&entry.log_id())), entry.payload.0.bytes());
+        let at = Some(Point::new(&entry.log_id()));
+        let plain = entry.payload.0.bytes();
         let compressed = (compresses && (MIN_COMPRESSED..=MAX_COMPRESSED).contains(&plain.len()))
             .then(|| lz4_flex::block::compress(plain));
         match compressed.filter(|compressed| compressed.len() < plain.len()) {

@@ -33,7 +33,8 @@ impl ElectionHold {
 
     /// Renews the hold on this node and its peers, once.
     pub async fn signal(&self, peers: &[Peer]) {
-        let (period, started) = (KEEPALIVE_INTERVAL / 2, tokio::time::Instant::now());
+        let period = KEEPALIVE_INTERVAL / 2;
+        let started = tokio::time::Instant::now();
         self.renew();
         join_all(peers.iter().map(|peer| peer.hold_elections(period))).await;
         tokio::time::sleep_until(started + period).await;

@@ -58,7 +58,8 @@ impl Feed {
             with_history,
         }: FollowRequest,
     ) -> Result<(), End> {
-        let (store, log) = (&self.node.store, self.node.log());
+        let store = &self.node.store;
+        let log = self.node.log();
         let mut last = Version(version);
         self.wait_for_commit_after(Version(version.saturating_sub(1)))?;
         let mut reader = EntryReader::new(self.node.clone());
@@ -71,10 +72,11 @@ impl Feed {
             self.wait_for_commit_after(last)?;
             let is_busy = started.elapsed() < BATCH_DELAY / 2;
             // A store without pages has no checkpoint, but its log may create branches.
-            if last == Version(0) && store.page_size() > 0 || last < log.start()? {
-                last = match with_history {
-                    true => self.send_oldest_checkpoint()?,
-                    false => self.send_checkpoint(checkpoint(&self.node)?)?,
+            if (last == Version(0) && store.page_size() > 0) || last < log.start()? {
+                last = if with_history {
+                    self.send_oldest_checkpoint()?
+                } else {
+                    self.send_checkpoint(checkpoint(&self.node)?)?
                 };
                 if last > Version(0) {
                     continue;
@@ -110,12 +112,11 @@ impl Feed {
 
     /// Sends the oldest checkpoint that the log continues, or none if the log is complete.
     fn send_oldest_checkpoint(&self) -> Result<Version, End> {
-        let (log, purged) = (
-            self.node.log(),
-            self.node
-                .purged()?
-                .map_or(Version(0), |purged| purged.version),
-        );
+        let log = self.node.log();
+        let purged = self
+            .node
+            .purged()?
+            .map_or(Version(0), |purged| purged.version);
         // The term of the checkpoint's version must be known.
         let min = log
             .start()

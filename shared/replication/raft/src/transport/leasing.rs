@@ -66,7 +66,8 @@ impl Leasing {
             reachability,
             ..
         } = &*self.proposer;
-        let (term, slice) = (self.proposer.term(), time_slice(reachability.round_trip()));
+        let term = self.proposer.term();
+        let slice = time_slice(reachability.round_trip());
         let timeout = busy_timeout.max(slice * SLICES_IN_QUEUE);
         let granted = match self
             .proposer

@@ -113,7 +113,8 @@ impl RaftNetworkV2<Config> for Link {
                 return Err(failed(self.to, &Status::unavailable(NO_QUORUM)));
             }
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
-                let (peer, Network { node, pace, .. }) = (self.peer()?.clone(), &self.network);
+                let peer = self.peer()?.clone();
+                let Network { node, pace, .. } = &self.network;
                 self.pipeline = Some(Pipeline::new(
                     node.clone(),
                     (self.to, peer),

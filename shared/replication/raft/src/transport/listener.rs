@@ -59,7 +59,8 @@ impl Listener {
     {
         let current = || self.tls.as_deref().map(Tls::current);
         loop {
-            let (credentials, service) = (current(), service.clone());
+            let credentials = current();
+            let service = service.clone();
             let served = async {
                 server(credentials.as_deref())?
                     .serve_with_incoming(service, &mut self.incoming)

@@ -219,10 +219,8 @@ impl Peer {
         within: Duration,
         notify: impl Fn(Stage, Version),
     ) -> Result<Version, CommitError> {
-        let (entry, level) = (
-            blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()),
-            SyncLevel::of(durability),
-        );
+        let entry = blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec());
+        let level = SyncLevel::of(durability);
         let request = self.request(split(CommitRequest {
             entry,
             timeout_ms: within.as_millis() as u64,

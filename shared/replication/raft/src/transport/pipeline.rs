@@ -188,7 +188,7 @@ impl Pipeline {
             .map(|entry| entry.payload.0.bytes().len())
             .sum();
         let is_spare = self.spare_since.is_some();
-        (bytes == 0 || is_spare && bytes < FULL_BATCH_BYTES) && self.pace.may_delay()
+        (bytes == 0 || (is_spare && bytes < FULL_BATCH_BYTES)) && self.pace.may_delay()
     }
 
     /// Returns the next batch, merged with the requests that follow soon if it may be delayed.
@@ -218,10 +218,8 @@ impl Pipeline {
     }
 
     fn send(&mut self, request: &Batch) -> Result<(), Status> {
-        let (mut batch, previous) = (
-            AppendRequest::new(request, self.is_remote),
-            request.prev_log_id,
-        );
+        let mut batch = AppendRequest::new(request, self.is_remote);
+        let previous = request.prev_log_id;
         let wants_receipt = self.node.appender.awaits_receipts();
         batch.wants_receipt = wants_receipt;
         let last = last_of(request);
@@ -230,10 +228,8 @@ impl Pipeline {
                 .back()
                 .map_or_else(Instant::now, |sent| sent.deadline),
         );
-        let (at, deadline) = (
-            Instant::now(),
-            deadline + transfer_time(batch.encoded_len()),
-        );
+        let at = Instant::now();
+        let deadline = deadline + transfer_time(batch.encoded_len());
         self.in_flight.push_back(Sent {
             previous,
             last,

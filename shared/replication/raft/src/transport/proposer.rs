@@ -55,10 +55,8 @@ impl Proposer {
         peers: Peers,
         reachability: Arc<Reachability>,
     ) -> Proposer {
-        let (store, proposals) = (
-            node.store.clone(),
-            Proposals::new(node.clone(), raft.clone()),
-        );
+        let store = node.store.clone();
+        let proposals = Proposals::new(node.clone(), raft.clone());
         Proposer {
             health: Health::new(store.clone()),
             reachability,
@@ -502,12 +500,10 @@ impl Proposer {
         let mut hold = JoinSet::new();
         if entry.bytes().len() > LARGE_ENTRY {
             let others = self.nodes().into_iter().filter(|node| !node.is_here);
-            let (peers, this): (Vec<_>, _) = (
-                others
-                    .filter_map(|node| self.peers.at(node.id, &node.address).ok())
-                    .collect(),
-                self.clone(),
-            );
+            let peers: Vec<_> = others
+                .filter_map(|node| self.peers.at(node.id, &node.address).ok())
+                .collect();
+            let this = self.clone();
             hold.spawn(async move {
                 while this.leads() {
                     this.election_hold.signal(&peers).await;

@@ -117,7 +117,8 @@ impl Reachability {
                 (id, address, answer)
             });
             let mut slowest = Duration::ZERO;
-            let (mut views, mut unreachable) = (Views::new(), BTreeMap::new());
+            let mut views = Views::new();
+            let mut unreachable = BTreeMap::new();
             for (node, address, answer) in join_all(probes).await {
                 match answer {
                     Ok((round_trip, view)) => {
@@ -214,12 +215,15 @@ fn is_majority(view: &[MemberState], counts: impl Fn(&MemberState) -> bool) -> b
 
 /// If the leader lacks two-way links with a majority, returns a voter that has them.
 fn successor(leader: u64, own: &[MemberState], views: &Views) -> Option<u64> {
-    let reaches = |from: u64, to: u64| match from == leader {
-        true => to == leader || views.contains_key(&to),
-        false => views.get(&from).is_some_and(|view| {
-            view.iter()
-                .any(|node| node.id == to && !node.is_unreachable)
-        }),
+    let reaches = |from: u64, to: u64| {
+        if from == leader {
+            to == leader || views.contains_key(&to)
+        } else {
+            views.get(&from).is_some_and(|view| {
+                view.iter()
+                    .any(|node| node.id == to && !node.is_unreachable)
+            })
+        }
     };
     let has_majority =
         |id: u64| is_majority(own, |node| reaches(id, node.id) && reaches(node.id, id));

@@ -86,7 +86,9 @@ impl Service {
         pace: Arc<BatchPacer>,
         apply_change: ApplyChange,
     ) -> Service {
-        let (id, node, raft) = (proposer.id, proposer.node.clone(), proposer.raft.clone());
+        let id = proposer.id;
+        let node = proposer.node.clone();
+        let raft = proposer.raft.clone();
         let cluster = node.state().cluster;
         let handler = Arc::new(Handler {
             id,
@@ -436,12 +438,12 @@ impl Handler {
     }
 
     fn check_term(&self, term: u64) -> Result<(), Status> {
-        match term.saturating_sub(self.raft.metrics().borrow_watched().current_term) > MAX_ELECTIONS
-        {
-            true => Err(Status::invalid_argument(format!(
+        if term.saturating_sub(self.raft.metrics().borrow_watched().current_term) > MAX_ELECTIONS {
+            Err(Status::invalid_argument(format!(
                 "term {term} is too far ahead"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -522,10 +524,8 @@ impl Handler {
     /// Commits a local process's entry and reports its progress.
     async fn serve_commit(self: Arc<Self>, commit: CommitRequest, sender: Sender<CommitProgress>) {
         let decide = async {
-            let (durability, within) = (
-                commit.level().durability(),
-                Duration::from_millis(commit.timeout_ms),
-            );
+            let durability = commit.level().durability();
+            let within = Duration::from_millis(commit.timeout_ms);
             let entry = proposed(commit.entry)?;
             let branch = entry.header().branch;
             let _registration = self
@@ -562,10 +562,8 @@ impl Handler {
         }: LeaseRequest,
         sender: Sender<HeadResponse>,
     ) {
-        let (branch, timeout) = (
-            BranchId(branch),
-            Duration::from_millis(timeout_ms).min(MAX_TIMEOUT),
-        );
+        let branch = BranchId(branch);
+        let timeout = Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
         let local = |lease| LeaseGrant {
             lease,
             written: self.node.store.last_written(),
@@ -587,10 +585,8 @@ impl Handler {
                 contended,
             })) => {
                 let respond = || drop(sender.try_send(Ok(HeadResponse { version: written.0 })));
-                let (closed, lost) = (
-                    pin!(sender.closed()),
-                    pin!(self.leasing.holder_lost(node.unwrap_or(self.id))),
-                );
+                let closed = pin!(sender.closed());
+                let lost = pin!(self.leasing.holder_lost(node.unwrap_or(self.id)));
                 let held = select(closed, lost);
                 respond();
                 if let Either::Right(((), held)) = select(held, contended).await {
@@ -610,12 +606,14 @@ impl Handler {
         let _guard = self.incoming.lock().await;
         let first = pieces.message().await?.and_then(|piece| piece.header);
         let header = first.ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
-        let (empty, reused) = (header.empty, header.reused.clone());
+        let empty = header.empty;
+        let reused = header.reused.clone();
         let (vote, meta) = header.validate()?;
         self.check_term(vote.leader_id.term)?;
-        let image = match empty {
-            true => None,
-            false => Some(snapshot::receive(self.node.store.clone(), reused, pieces).await?),
+        let image = if empty {
+            None
+        } else {
+            Some(snapshot::receive(self.node.store.clone(), reused, pieces).await?)
         };
         let snapshot = Snapshot {
             meta,

@@ -34,7 +34,9 @@ fn write(store: &Arc<Store>, byte: u8) {
     assert!(lock.try_acquire().unwrap());
     let mut transaction =
         Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
-    (1..=300).for_each(|page| transaction.write(PageNo(page), &[byte; 4096]).unwrap());
+    for page in 1..=300 {
+        transaction.write(PageNo(page), &[byte; 4096]).unwrap();
+    }
     let changed = transaction.changed().unwrap();
     let commit = Commit {
         transaction: &transaction,
@@ -74,7 +76,8 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
         .unwrap()
     };
     // The second path is too long for a Unix socket.
-    let (first, second) = (open("first"), open(&"second".repeat(20)));
+    let first = open("first");
+    let second = open(&"second".repeat(20));
     write(&first, 1);
     let first_config = config(1, "");
     attach(&first);
@@ -113,10 +116,8 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     let socket = NodeFile::current(&second).unwrap().socket;
     assert!(!socket.starts_with(directory.path()));
     new_runtime(1).unwrap().block_on(async {
-        let (peer, timeout) = (
-            Peer::on_socket(&socket, second.id(), 2).await.unwrap(),
-            Duration::from_secs(60),
-        );
+        let peer = Peer::on_socket(&socket, second.id(), 2).await.unwrap();
+        let timeout = Duration::from_secs(60);
         let grant = peer
             .lease(BranchId::MAIN, None, timeout)
             .await

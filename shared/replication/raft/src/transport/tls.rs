@@ -104,12 +104,14 @@ impl Tls {
         } = &mut *self.loaded.lock();
         if read_at.elapsed() >= RELOAD_INTERVAL {
             *read_at = Instant::now();
-            let renewed = Credentials::read(&self.paths).and_then(|read| match read == **current {
-                true => Ok(None),
-                false => read
-                    .verify(UnixTime::now(), self.host.as_ref())
-                    .map(|()| Some(read))
-                    .map_err(|error| error.to_string()),
+            let renewed = Credentials::read(&self.paths).and_then(|read| {
+                if read == **current {
+                    Ok(None)
+                } else {
+                    read.verify(UnixTime::now(), self.host.as_ref())
+                        .map(|()| Some(read))
+                        .map_err(|error| error.to_string())
+                }
             });
             *failures = if renewed.is_ok() { 0 } else { *failures + 1 };
             match renewed {
@@ -128,12 +130,11 @@ impl Tls {
 
     /// Returns the reason why peers would refuse the certificate. They disconnect without giving one.
     pub fn defect(&self) -> Option<String> {
-        let (error, [own, _, trusted]) = (
-            self.current()
-                .verify(UnixTime::now(), self.host.as_ref())
-                .err()?,
-            &self.paths,
-        );
+        let error = self
+            .current()
+            .verify(UnixTime::now(), self.host.as_ref())
+            .err()?;
+        let [own, _, trusted] = &self.paths;
         Some(format!(
             "{}, which fails verification against {} ({error})",
             own.display(),

@@ -186,7 +186,9 @@ impl Client {
         let Some(target) = target.filter(|_| !cut.0) else {
             return Ok(None);
         };
-        let (id, durability, ledger) = (self.id, self.durability, self.ledger.clone());
+        let id = self.id;
+        let durability = self.durability;
+        let ledger = self.ledger.clone();
         if durability == Durability::Normal {
             drop(spawn_on(
                 Some(leader as usize),
@@ -223,9 +225,9 @@ async fn deliver_receipts(links: Arc<Mutex<Links>>, leader: u64) {
             .filter(|(id, _)| **id != leader && !links.cut.contains(&(**id, leader)))
         {
             let received = *other.node.appender.received.borrow();
-            received
-                .into_iter()
-                .for_each(|at| here.node.appender.record_receipt(*id, at));
+            for at in received {
+                here.node.appender.record_receipt(*id, at);
+            }
         }
     }
 }

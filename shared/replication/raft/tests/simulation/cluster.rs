@@ -94,7 +94,9 @@ impl Cluster {
             // Use the same seed on every host, so that all stores get the same id.
             let world = World::new(seed);
             drop(open(&world).unwrap());
-            (0..1_000 * n).for_each(|_| _ = world.below(2));
+            for _ in 0..1_000 * n {
+                _ = world.below(2);
+            }
             Host {
                 world,
                 up: false,
@@ -130,7 +132,9 @@ impl Cluster {
         if cluster.grows {
             cluster.write_standalone();
         }
-        (0..nodes).for_each(|n| cluster.start(n));
+        for n in 0..nodes {
+            cluster.start(n);
+        }
         if cluster.grows {
             cluster.grow();
         }
@@ -139,7 +143,8 @@ impl Cluster {
     }
 
     fn start(&mut self, n: usize) {
-        let (members, host) = (self.hosts.len(), &mut self.hosts[n]);
+        let members = self.hosts.len();
+        let host = &mut self.hosts[n];
         assert!(!std::mem::replace(&mut host.up, true));
         let mut chances = Chances {
             kill: [0, 0, 100, 1_000][below(4) as usize],
@@ -149,11 +154,15 @@ impl Cluster {
             ..Chances::default()
         };
         if self.process_crashes_only {
-            (chances.stop, chances.sync_fails) = (0, 0);
+            chances.stop = 0;
+            chances.sync_fails = 0;
         }
         host.world.begin(chances);
-        let (world, running) = (host.world.clone(), host.running.clone());
-        let (links, settings, grows) = (self.links.clone(), self.settings.clone(), self.grows);
+        let world = host.world.clone();
+        let running = host.running.clone();
+        let links = self.links.clone();
+        let settings = self.settings.clone();
+        let grows = self.grows;
         let failed = self.failed.clone();
         drop(spawn_on(Some(n), async move {
             let begin = async {
@@ -162,10 +171,8 @@ impl Cluster {
                 if grows && n == 0 {
                     node.bootstrap([address(0)].into())?;
                 }
-                let (log, machine) = (
-                    LogStore::new(node.clone())?,
-                    StateMachine::new(node.clone()),
-                );
+                let log = LogStore::new(node.clone())?;
+                let machine = StateMachine::new(node.clone());
                 let network = Network {
                     links: links.clone(),
                     from: n as u64,
@@ -240,10 +247,8 @@ impl Cluster {
 
     /// Adds all nodes as voters, retrying until that succeeds.
     fn grow(&self) {
-        let (links, all) = (
-            self.links.clone(),
-            (0..self.hosts.len() as u64).collect::<BTreeSet<_>>(),
-        );
+        let links = self.links.clone();
+        let all = (0..self.hosts.len() as u64).collect::<BTreeSet<_>>();
         drop(spawn_on(None, async move {
             loop {
                 sleep(Duration::from_millis(500)).await;
@@ -272,7 +277,8 @@ impl Cluster {
 
     /// Removes a voter, possibly the leader. It may remain as a learner.
     fn shrink(&self, n: u64) {
-        let (links, stays) = (self.links.clone(), below(2) == 0);
+        let links = self.links.clone();
+        let stays = below(2) == 0;
         let remove = move |leader: Raft| async move {
             leader
                 .change_membership(ChangeMembers::RemoveVoters([n].into()), stays)
@@ -308,9 +314,9 @@ impl Cluster {
                 }
             });
             let failed = std::mem::take(&mut *self.failed.lock().unwrap());
-            (0..killed.len())
-                .filter(|n| killed[*n] || failed.contains(n))
-                .for_each(|n| self.end(n, false));
+            for n in (0..killed.len()).filter(|n| killed[*n] || failed.contains(n)) {
+                self.end(n, false);
+            }
             self.check_nodes();
         }
     }
@@ -401,7 +407,8 @@ impl Cluster {
         } else {
             Durability::Full
         };
-        let (links, ledger) = (self.links.clone(), self.ledger.clone());
+        let links = self.links.clone();
+        let ledger = self.ledger.clone();
         let client = Client {
             id: self.last,
             from: n as u64,
@@ -424,7 +431,9 @@ impl Cluster {
             links.cut.clear();
             links.lost = 0;
         }
-        (0..self.hosts.len()).for_each(|n| self.revive(n));
+        for n in 0..self.hosts.len() {
+            self.revive(n);
+        }
     }
 
     fn revive(&mut self, n: usize) {
@@ -455,7 +464,9 @@ impl Cluster {
         let end = runtime::now() + Duration::from_secs(60);
         while !self.has_stable_leader() {
             self.run(Duration::from_millis(100));
-            (0..self.hosts.len()).for_each(|n| self.revive(n));
+            for n in 0..self.hosts.len() {
+                self.revive(n);
+            }
             assert!(
                 runtime::now() < end,
                 "no node leads, or a membership change stays incomplete"
@@ -464,9 +475,13 @@ impl Cluster {
         let before = self.ledger.lock().unwrap().committed();
         let visible = loop {
             self.grow();
-            (0..self.hosts.len()).for_each(|n| self.write(n));
+            for n in 0..self.hosts.len() {
+                self.write(n);
+            }
             self.run(Duration::from_secs(1));
-            (0..self.hosts.len()).for_each(|n| self.revive(n));
+            for n in 0..self.hosts.len() {
+                self.revive(n);
+            }
             let visible: Vec<_> = self.hosts.iter().map(|host| host.compared).collect();
             let committed = self.ledger.lock().unwrap().committed();
             if committed > before && visible.iter().all(|version| *version == visible[0]) {

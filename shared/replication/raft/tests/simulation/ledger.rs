@@ -47,12 +47,14 @@ impl Ledger {
 
     /// Checks that a node's visible entries match those of all others. Returns its visible version.
     pub fn check_visible(&mut self, node: usize, store: &Arc<Store>, after: Version) -> Version {
-        let (log, visible) = (store.log(), store.head());
+        let log = store.log();
+        let visible = store.head();
         let (log_reader, mut cursor) = log.reader().unwrap();
         let mut last = log.start().unwrap();
         while last < visible {
             let entry = log_reader.read(last, &mut cursor).unwrap();
-            (last, cursor.offset) = (entry.header.version, cursor.offset + entry.header.length);
+            last = entry.header.version;
+            cursor.offset = cursor.offset + entry.header.length;
             if last <= after {
                 continue;
             }
@@ -73,7 +75,8 @@ impl Ledger {
                 let numbers = entry.changeset().unwrap();
                 let number =
                     |n: usize| u64::from_le_bytes(numbers[8 * n..][..8].try_into().unwrap());
-                let (id, before) = (number(0), number(1));
+                let id = number(0);
+                let before = number(1);
                 // A checkpoint may have pruned this version in the meantime.
                 if let Ok(counts) = store.cluster_node().took_effect(last) {
                     let known = *self.found.entry(last).or_insert((id, before, counts));
@@ -86,8 +89,9 @@ impl Ledger {
             }
         }
         self.follow(node, store);
-        (after.0 + 1..=visible.0)
-            .for_each(|version| self.check_pages(node, store, Version(version)));
+        for version in after.0 + 1..=visible.0 {
+            self.check_pages(node, store, Version(version));
+        }
         visible
     }
 

@@ -82,7 +82,8 @@ impl Link {
         T: Send + 'static,
         F: Future<Output = Result<T, RaftError<Config>>> + Send + 'static,
     {
-        let (from, to) = (self.network.from, self.to);
+        let from = self.network.from;
+        let to = self.to;
         // A few messages are delayed long enough to be reordered.
         let delay = || {
             Duration::from_micros(if below(20) == 0 {

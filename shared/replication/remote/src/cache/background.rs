@@ -28,10 +28,12 @@ pub fn fetch_in_background(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(
     let Some(lock) = TaskLock::take(&**disk, store.path(), Task::Fetch)? else {
         return Ok(());
     };
-    let (path, store) = (store.path().to_owned(), Arc::downgrade(store));
+    let path = store.path().to_owned();
+    let store = Arc::downgrade(store);
     let thread_disk = disk.clone();
     let run = move || {
-        let (_lock, disk) = (lock, thread_disk);
+        let _lock = lock;
+        let disk = thread_disk;
         let is_open = || store.strong_count() > 0;
         let mut backoff = BACKOFF;
         while is_open()

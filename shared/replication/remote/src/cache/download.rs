@@ -136,7 +136,9 @@ impl Target for FileTarget {
 
 impl ObjectFile {
     pub fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
-        let (at, length, encoding) = (stored.piece.start, stored.length(), stored.encoding);
+        let at = stored.piece.start;
+        let length = stored.length();
+        let encoding = stored.encoding;
         ObjectFile {
             object: stored.name(),
             path,
@@ -204,13 +206,11 @@ impl ObjectFile {
 
     /// Returns the requests that copy a range of the content to its position in `file`.
     pub fn parts(&self, range: Range<u64>, file: Arc<dyn File>) -> Vec<Part> {
-        let (table, to) = (
-            SeekTable::of(self.encoding, self.length),
-            Arc::new(FileTarget {
-                file,
-                start: self.at,
-            }),
-        );
+        let table = SeekTable::of(self.encoding, self.length);
+        let to = Arc::new(FileTarget {
+            file,
+            start: self.at,
+        });
         let ranges = range
             .clone()
             .step_by(REQUEST_BYTES as usize)
@@ -234,7 +234,7 @@ impl ObjectFile {
         // A crash may have lost only the checksum at the end of a manifest.
         let mut trailer = [0; 8];
         let has_trailer = self.checked == self.length
-            || read(self.checked, &mut trailer).is_ok() && trailer == self.checksum.to_le_bytes();
+            || (read(self.checked, &mut trailer).is_ok() && trailer == self.checksum.to_le_bytes());
         has_trailer && checksum_of(self.checked, read).is_ok_and(|sum| sum == self.checksum)
     }
 }

@@ -41,7 +41,8 @@ pub fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> io::Resu
     if used <= max_bytes {
         return Ok(false);
     }
-    let (seed, mut runs) = (disk.random()?, Vec::new());
+    let seed = disk.random()?;
+    let mut runs = Vec::new();
     for (n, pack) in packs.iter().enumerate() {
         let [first, last] = pack.ends();
         for start in (first.end..last.start).step_by(RUN_BLOCKS as usize) {

@@ -51,7 +51,8 @@ pub fn complete(
             .map(|part| part.range.end - part.range.start)
             .sum::<u64>()
     };
-    let (mut batches, mut batch) = (Vec::new(), (parts, Vec::new()));
+    let mut batches = Vec::new();
+    let mut batch = (parts, Vec::new());
     for pack in packs {
         if bytes(&batch.0) >= BATCH_BYTES {
             batches.push(std::mem::take(&mut batch));
@@ -60,10 +61,8 @@ pub fn complete(
         batch.1.push(pack.clone());
     }
     batches.push(batch);
-    let (arrived, total) = (
-        Arc::new(AtomicU64::new(0)),
-        batches.iter().map(|(parts, _)| bytes(parts)).sum(),
-    );
+    let arrived = Arc::new(AtomicU64::new(0));
+    let total = batches.iter().map(|(parts, _)| bytes(parts)).sum();
     for (parts, packs) in batches {
         fetch(bucket, what, parts, &arrived, &|| {
             progress(arrived.load(Relaxed), total)
@@ -119,7 +118,8 @@ pub fn fetch_missing(
         .collect::<Result<Vec<_>, _>>()?;
     let total = complete(&bucket, FETCHING, Vec::new(), &packs, progress)?;
     if partial_packs(disk, store)?.is_empty() {
-        let (dir, path) = (store.join("chunks"), store.join(ORIGIN));
+        let dir = store.join("chunks");
+        let path = store.join(ORIGIN);
         files::sync_directory(disk, &dir)?;
         files::remove(disk, &path)?;
         tracing::info!(store = %store.display(), bytes = total, "store is fully downloaded");

@@ -96,7 +96,8 @@ impl PartialPack {
             }
             opened => opened,
         };
-        let (data, table) = (open(&data_path(path))?, open(&table_path(path))?);
+        let data = open(&data_path(path))?;
+        let table = open(&table_path(path))?;
         let mut header = [0; HEADER];
         let pack = match table.read_exact_at(&mut header, 0) {
             Ok(()) => decode(&header, number_of(path).unwrap_or(0)),
@@ -176,9 +177,9 @@ impl PartialPack {
 
     /// Forces blocks to be verified again, because some may have been evicted.
     pub fn clear_verified(&self) {
-        self.verified
-            .iter()
-            .for_each(|verified| verified.store(0, Relaxed));
+        for verified in self.verified.iter() {
+            verified.store(0, Relaxed);
+        }
     }
 
     /// Frees the disk space of blocks. Concurrent readers may see zeroes.
@@ -192,7 +193,8 @@ impl PartialPack {
     /// Reads the checksums of blocks from the table. A missing block has 0.
     pub fn sums(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
         let mut sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
-        let (start, mut filled) = (HEADER as u64 + 8 * blocks.start, 0);
+        let start = HEADER as u64 + 8 * blocks.start;
+        let mut filled = 0;
         // The table ends after the highest block that was ever downloaded.
         while filled < sums.len() {
             match self
@@ -284,7 +286,9 @@ impl Target for PartialPack {
             .flat_map(|block| sum_of(block).to_le_bytes())
             .collect();
         self.table.write_all_at(&sums, HEADER as u64 + 8 * first)?;
-        (first..first + sums.len() as u64 / 8).for_each(|block| self.mark_verified(block));
+        for block in first..first + sums.len() as u64 / 8 {
+            self.mark_verified(block);
+        }
         Ok(())
     }
 }
@@ -301,11 +305,13 @@ fn format_of(encoding: Encoding) -> u32 {
 
 fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
     let mut fields = Fields(strip_checksum(header)?);
-    let (is_supported, format) = (fields.bytes(4)? == MAGIC, fields.u32()?);
+    let is_supported = fields.bytes(4)? == MAGIC;
+    let format = fields.u32()?;
     let encoding = [Encoding::Plain, Encoding::Zstd]
         .into_iter()
         .find(|encoding| format_of(*encoding) == format)?;
-    let (length, sum) = (fields.u64()?, fields.u64()?);
+    let length = fields.u64()?;
+    let sum = fields.u64()?;
     (is_supported && length > 0).then_some(StoredPack {
         number,
         length,

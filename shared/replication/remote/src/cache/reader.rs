@@ -78,14 +78,12 @@ impl Reader {
         if blocks.clone().all(|block| self.pack.is_verified(block)) {
             return Ok(());
         }
-        let (
-            start,
-            Backing {
-                bucket,
-                max_bytes,
-                stopped,
-            },
-        ) = (Instant::now(), &self.backing);
+        let start = Instant::now();
+        let Backing {
+            bucket,
+            max_bytes,
+            stopped,
+        } = &self.backing;
         let is_interrupted = || stopped.load(Relaxed) || is_interrupted();
         let is_silent = || start.elapsed() >= TIMEOUT && !bucket.has_received_within(TIMEOUT);
         let should_continue = || !is_silent() && !is_interrupted();
@@ -137,7 +135,8 @@ impl Reader {
                 .next_power_of_two()
                 .clamp(MIN_BLOCKS, MAX_BLOCKS)
         });
-        let (mut size, end) = (MIN_BLOCKS, self.pack.blocks());
+        let mut size = MIN_BLOCKS;
+        let end = self.pack.blocks();
         loop {
             let start = block / size * size;
             let beside = [
@@ -189,8 +188,8 @@ impl File for PartialFile {
         let count = buffer
             .len()
             .min(self.0.pack.length().saturating_sub(offset) as usize);
-        self.read_exact_at(&mut buffer[..count], offset)
-            .map(|()| count)
+        self.read_exact_at(&mut buffer[..count], offset)?;
+        Ok(count)
     }
 
     fn punch_hole(&self, _: Range<u64>) -> io::Result<()> {

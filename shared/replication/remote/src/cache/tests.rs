@@ -65,7 +65,8 @@ fn read_within(
 
 #[test]
 fn refetches_corrupt_blocks() {
-    let (dir, content) = (tempfile::tempdir().unwrap(), content());
+    let dir = tempfile::tempdir().unwrap();
+    let content = content();
     let (path, bucket, pack) = begin(dir.path(), "memory:///damaged", "");
     bucket.put(&pack.name(), content.clone(), &|| true).unwrap();
     let write = |path: &Path, at: u64, bytes: &[u8]| {
@@ -81,7 +82,8 @@ fn refetches_corrupt_blocks() {
         seed = seed
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        let (at, length) = ((seed >> 33) % LENGTH, (seed >> 20) as usize % 9000);
+        let at = (seed >> 33) % LENGTH;
+        let length = (seed >> 20) as usize % 9000;
         let length = length.min((LENGTH - at) as usize);
         assert_eq!(
             read(&path, &bucket, at, length).unwrap(),
@@ -110,7 +112,8 @@ fn refetches_corrupt_blocks() {
 
 #[test]
 fn stays_within_the_cache_limit() {
-    let (dir, content) = (tempfile::tempdir().unwrap(), content());
+    let dir = tempfile::tempdir().unwrap();
+    let content = content();
     let (path, bucket, pack) = begin(dir.path(), "memory:///room", "");
     bucket.put(&pack.name(), content.clone(), &|| true).unwrap();
     let max_bytes = 16 * BLOCK;

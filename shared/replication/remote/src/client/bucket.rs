@@ -295,7 +295,8 @@ impl Bucket {
         seen: &ObjectVersion,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Option<(Bytes, ObjectVersion)>, RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         let e_tag = seen.0.as_ref().and_then(|version| version.e_tag.clone());
         let read = async move {
             let found = storage
@@ -325,7 +326,8 @@ impl Bucket {
         range: Range<u64>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Bytes, RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         let read = self.wait(
             READING,
             async move { storage.get_range(&path, range).await },
@@ -379,7 +381,8 @@ impl Bucket {
         bytes: Vec<u8>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         self.sent.fetch_add(bytes.len() as u64, Relaxed);
         let write = async move { storage.put(&path, PutPayload::from(bytes)).await };
         let written = self.write(name, write, should_continue)?;
@@ -396,7 +399,8 @@ impl Bucket {
         encoding: Encoding,
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         let is_whole = async move {
             match SeekTable::of(encoding, length) {
                 Some(table) => table
@@ -418,7 +422,8 @@ impl Bucket {
         name: &str,
         should_continue: ShouldContinue<'_>,
     ) -> Result<i64, RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         let found = self.wait(
             READING,
             async move { storage.head(&path).await },
@@ -445,7 +450,8 @@ impl Bucket {
                 .parts()
                 .chain(Path::from(name.as_str()).parts())
                 .collect();
-            let (storage, to) = (self.storage(), self.path(name));
+            let storage = self.storage();
+            let to = self.path(name);
             async move {
                 match storage.copy(&from, &to).await {
                     Err(Error::NotFound { .. }) => Ok(()),
@@ -495,10 +501,8 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let part_bytes = PART.max(content.length.div_ceil(MAX_PARTS)) as usize;
-        let (mut upload, mut part) = (
-            None,
-            Vec::with_capacity(part_bytes.min(content.length as usize)),
-        );
+        let mut upload = None;
+        let mut part = Vec::with_capacity(part_bytes.min(content.length as usize));
         content.encode(|bytes, content_bytes| {
             let (fitting, rest) = bytes.split_at(bytes.len().min(part_bytes - part.len()));
             part.extend_from_slice(fitting);
@@ -547,7 +551,9 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<MultipartUpload, RemoteError> {
         let failed = |error: Error| self.failed("writing", name, &error);
-        let (storage, path, part_bytes) = (self.storage(), self.path(name), part.len());
+        let storage = self.storage();
+        let path = self.path(name);
+        let part_bytes = part.len();
         let begin = async move {
             let parts = WriteMultipart::new_with_chunk_size(
                 storage.put_multipart(&path).await?,
@@ -594,14 +600,16 @@ impl Bucket {
         bytes: Vec<u8>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Option<ObjectVersion>, RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         self.sent.fetch_add(bytes.len() as u64, Relaxed);
         let mode = match &seen.0 {
             Some(version) => PutMode::Update(version.clone()),
             None => PutMode::Create,
         };
         let payload = PutPayload::from(bytes);
-        let (folder, has_single_writer) = (self.location.folder.clone(), self.has_single_writer());
+        let folder = self.location.folder.clone();
+        let has_single_writer = self.has_single_writer();
         let write = async move {
             match folder {
                 Some(folder) => swap_file(&*storage, &folder, &path, mode, payload).await,
@@ -634,11 +642,9 @@ impl Bucket {
         name: Option<&str>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Vec<ListedObject>, RemoteError> {
-        let (storage, prefix, offset) = (
-            self.storage(),
-            self.location.prefix.clone(),
-            name.map(|name| self.path(name)),
-        );
+        let storage = self.storage();
+        let prefix = self.location.prefix.clone();
+        let offset = name.map(|name| self.path(name));
         let list = async move {
             let objects = match offset {
                 Some(offset) => storage.list_with_offset(Some(&prefix), &offset),
@@ -669,7 +675,8 @@ impl Bucket {
         name: &str,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        let (storage, path) = (self.storage(), self.path(name));
+        let storage = self.storage();
+        let path = self.path(name);
         match self.wait(
             "removing from object storage",
             async move { storage.delete(&path).await },
@@ -764,7 +771,8 @@ async fn swap_file(
     if let PutMode::Update(expected) = &mode {
         let found = storage.head(path).await?;
         if found.e_tag != expected.e_tag {
-            let (path, source) = (path.to_string(), "another writer has replaced it".into());
+            let path = path.to_string();
+            let source = "another writer has replaced it".into();
             return Err(Error::Precondition { path, source });
         }
         return storage.put(path, payload).await;

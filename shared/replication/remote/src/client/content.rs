@@ -40,7 +40,9 @@ impl<'a> Content<'a> {
     /// Chooses compression if it pays. The choice depends only on the bytes, so that a resumed upload
     /// looks for the same name.
     pub fn compressible(length: u64, read: ReadAt<'a>) -> Result<Content<'a>, RemoteError> {
-        let (plain, mut sampled, mut compressed) = (Content::plain(length, read), 0, 0);
+        let plain = Content::plain(length, read);
+        let mut sampled = 0;
+        let mut compressed = 0;
         let first = (length / FRAME_BYTES).min(SAMPLE_FRAMES) / 2 * FRAME_BYTES;
         for at in (first..length).step_by((SAMPLE_FRAMES * FRAME_BYTES) as usize) {
             let sample = plain.frame_at(at)?;
@@ -78,6 +80,7 @@ impl<'a> Content<'a> {
 
     fn frame_at(&self, at: u64) -> Result<Vec<u8>, RemoteError> {
         let mut bytes = vec![0; (self.length - at).min(FRAME_BYTES) as usize];
-        (self.read)(at, &mut bytes).map(|()| bytes)
+        (self.read)(at, &mut bytes)?;
+        Ok(bytes)
     }
 }

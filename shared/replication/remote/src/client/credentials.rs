@@ -120,7 +120,9 @@ impl Profile {
 /// Parses one section of an INI file, skipping nested settings.
 fn section(text: &str, name: &str) -> Vec<(String, String)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
-    let (mut inside, mut last_indent, mut found) = (false, usize::MAX, Vec::new());
+    let mut inside = false;
+    let mut last_indent = usize::MAX;
+    let mut found = Vec::new();
     for line in text
         .lines()
         .filter(|line| !line.trim_start().starts_with(['#', ';']))
@@ -130,7 +132,8 @@ fn section(text: &str, name: &str) -> Vec<(String, String)> {
             .strip_prefix('[')
             .and_then(|line| line.split_once(']'))
         {
-            (inside, last_indent) = (header.trim() == name, usize::MAX);
+            inside = header.trim() == name;
+            last_indent = usize::MAX;
         } else if inside
             && indent(line) <= last_indent
             && let Some((key, value)) = line.split_once('=')
@@ -158,7 +161,8 @@ impl Program {
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let failed = |error: std::io::Error| format!("can't be run: {error}");
-        let (mut child, began) = (command.spawn().map_err(failed)?, Os.monotonic_ns());
+        let mut child = command.spawn().map_err(failed)?;
+        let began = Os.monotonic_ns();
         // The output fits into the pipe's buffer, so the process can exit before it is read.
         while child.try_wait().map_err(failed)?.is_none() {
             if Duration::from_nanos(Os.monotonic_ns() - began) > timeout {
@@ -195,7 +199,8 @@ impl Keys {
         // `object_store` panics if a credential is not a valid HTTP header value.
         let is_plain = |text: &&str| text.chars().all(|char| char.is_ascii_graphic());
         let text = |name: &str| json[name].as_str().filter(is_plain).map(str::to_owned);
-        let (key_id, secret_key) = (text("AccessKeyId")?, text("SecretAccessKey")?);
+        let key_id = text("AccessKeyId")?;
+        let secret_key = text("SecretAccessKey")?;
         let token = text("SessionToken").filter(|token| !token.is_empty());
         let expire_ms = match json["Expiration"].as_str() {
             Some(time) => time.parse::<jiff::Timestamp>().ok()?.as_millisecond(),

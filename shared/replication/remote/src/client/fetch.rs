@@ -59,10 +59,12 @@ pub fn fetch(
         .into_iter()
         .map(|part| (bucket.path(&part.object), part))
         .collect::<Vec<_>>();
-    let (storage, arrived) = (bucket.storage(), arrived.clone());
+    let storage = bucket.storage();
+    let arrived = arrived.clone();
     let all = async move {
         let one = |(path, part): (Path, Part)| {
-            let (storage, arrived) = (storage.clone(), arrived.clone());
+            let storage = storage.clone();
+            let arrived = arrived.clone();
             async move {
                 let rest = part.range.clone();
                 let result = Download {
@@ -187,7 +189,8 @@ impl Download<'_> {
                 .map_err(Failure::Remote)?;
             Some(range.ok_or(Failure::Corrupt("its seek table is corrupt"))?)
         };
-        let (mut body, mut buffer) = (self.get(range).await?, Vec::new());
+        let mut body = self.get(range).await?;
+        let mut buffer = Vec::new();
         while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
             if self.rest.is_empty() {
                 continue;
@@ -228,7 +231,8 @@ impl Download<'_> {
         };
         let end = answer.range.end;
         let read = move |at: u64| {
-            let (file, mut bytes) = (file.clone(), vec![0; (end - at).min(PIECE) as usize]);
+            let file = file.clone();
+            let mut bytes = vec![0; (end - at).min(PIECE) as usize];
             let read = tokio::task::spawn_blocking(move || {
                 file.read_exact_at(&mut bytes, at).map(|()| bytes.into())
             });

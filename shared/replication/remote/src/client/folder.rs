@@ -38,7 +38,8 @@ impl Folder<'_> {
     /// # Errors
     /// `Storage` if the folder cannot be created, or stays open to other users.
     pub fn create_for(self, store: &Path) -> Result<(), RemoteError> {
-        let (access, parent) = (self.access_from(store)?, self.0.parent().unwrap_or(self.0));
+        let access = self.access_from(store)?;
+        let parent = self.0.parent().unwrap_or(self.0);
         let is_new = Os.stat(self.0).is_err();
         create_durably(parent)?;
         Os.create_directory_for(self.0, access)
@@ -99,7 +100,8 @@ impl Folder<'_> {
         while let Some(folder) = folders.pop() {
             let directory = self.0.join(&folder);
             for name in Os.list(&directory).map_err(failed(&directory, "listing"))? {
-                let (path, name) = (directory.join(&name), format!("{folder}{}", name.display()));
+                let path = directory.join(&name);
+                let name = format!("{folder}{}", name.display());
                 if name
                     .split_once('#')
                     .is_some_and(|(name, _)| name == ROOT_NAME || is_collectable(name))

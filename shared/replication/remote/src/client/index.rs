@@ -53,7 +53,8 @@ impl Index {
             .filter(|archive| cached(archive).is_none())
             .map(Archive::name);
         let mut fetched = bucket.get_all(new.collect(), should_continue)?.into_iter();
-        let (mut checkpoints, mut pieces) = (Vec::new(), Vec::new());
+        let mut checkpoints = Vec::new();
+        let mut pieces = Vec::new();
         for archive in &self.archives {
             let contents = match cached(archive) {
                 Some(contents) => contents,
@@ -77,7 +78,8 @@ impl Index {
 
     /// Returns this index's copy of an archive, if it has all the entries that `wanted` counts.
     fn archive(&self, wanted: &Archive) -> Option<Index> {
-        let (mut checkpoints, mut pieces) = (&self.checkpoints[..], &self.pieces[..]);
+        let mut checkpoints = &self.checkpoints[..];
+        let mut pieces = &self.pieces[..];
         for archive in &self.archives {
             let contents = (
                 checkpoints.split_off(..archive.checkpoints)?,
@@ -144,7 +146,8 @@ impl Index {
                 (&mut archive.pieces, &mut pieces),
             ] {
                 let contents = (*has).min(*expired);
-                (*has, *expired) = (*has - contents, *expired - contents);
+                *has = *has - contents;
+                *expired = *expired - contents;
             }
         }
         self.archives

@@ -158,7 +158,8 @@ fn parse_with(
     let unknown_scheme = || bad("its scheme is not known: use s3, gs, az or file");
     let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| unknown_scheme())?;
     install_tls_provider();
-    let (mut folder, mut server) = (None, String::new());
+    let mut folder = None;
+    let mut server = String::new();
     let retry = RetryConfig {
         retry_timeout: TIMEOUT,
         ..RetryConfig::default()
@@ -302,9 +303,10 @@ fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
         text.parse::<Url>()
             .is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
     };
-    match builder.get_config_value(&Endpoint).is_none_or(is_web) {
-        true => Ok(()),
-        false => Err("the endpoint is not a URL such as http://localhost:9000".into()),
+    if builder.get_config_value(&Endpoint).is_none_or(is_web) {
+        Ok(())
+    } else {
+        Err("the endpoint is not a URL such as http://localhost:9000".into())
     }
 }
 
@@ -313,7 +315,7 @@ fn is_secret(name: &str, value: &str) -> bool {
     // These options only select a server-side key, and other processes must use the same one.
     let names_a_key = name.ends_with("sse_kms_key_id") || name.ends_with("sse_bucket_key_enabled");
     let has_password = (name.ends_with("url") || name.ends_with("endpoint")) && value.contains('@');
-    has_password || !names_a_key && SECRET.iter().any(|secret| name.contains(secret))
+    has_password || (!names_a_key && SECRET.iter().any(|secret| name.contains(secret)))
 }
 
 const INTEGRITY_CHECK: &str = "integrity_check";

@@ -168,12 +168,13 @@ fn next_piece(
             .cloned()
             .collect();
         let intact = |(bytes, name): (Option<Bytes>, &String)| {
-            let (bytes, encoding) = match name.ends_with(Encoding::Zstd.suffix()) {
-                true => (
+            let (bytes, encoding) = if name.ends_with(Encoding::Zstd.suffix()) {
+                (
                     decompress_object(&bytes?, MAX_PIECE_BYTES)?.into(),
                     Encoding::Zstd,
-                ),
-                false => (bytes?, Encoding::Plain),
+                )
+            } else {
+                (bytes?, Encoding::Plain)
             };
             name.ends_with(&format!("-{:016x}{}", checksum(&bytes), encoding.suffix()))
                 .then_some((bytes, encoding))

@@ -49,10 +49,8 @@ impl SeekTable {
                 self.length,
             );
         }
-        let (first, end) = (
-            content.start / FRAME_BYTES,
-            content.end.div_ceil(FRAME_BYTES),
-        );
+        let first = content.start / FRAME_BYTES;
+        let end = content.end.div_ceil(FRAME_BYTES);
         Ok(offsets
             .as_ref()
             .map(|offsets| offsets[first as usize]..offsets[end as usize]))

@@ -282,10 +282,9 @@ impl BucketState {
             .garbage
             .retain(|(_, name)| !referenced.contains(name));
         let now_ms = bucket.disk().now_ms();
-        self.index
-            .garbage
-            .iter_mut()
-            .for_each(|(since_ms, _)| *since_ms = now_ms.min(*since_ms));
+        for (since_ms, _) in self.index.garbage.iter_mut() {
+            *since_ms = now_ms.min(*since_ms);
+        }
         let bytes = self.index.encode(self.root.store);
         let named = (self.root.number + 1, own_checksum(&bytes));
         bucket.put(&index_name(named), bytes, should_continue)?;
@@ -342,15 +341,13 @@ impl BucketState {
     /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write the
     /// index.
     pub fn replace_pieces(&mut self, whole: StoredPiece) {
-        let (
-            pieces,
-            LogPiece {
-                segment,
-                start,
-                end,
-                ..
-            },
-        ) = (&mut self.index.pieces, whole.piece);
+        let pieces = &mut self.index.pieces;
+        let LogPiece {
+            segment,
+            start,
+            end,
+            ..
+        } = whole.piece;
         pieces.append(&mut self.root.pieces);
         let [start, end] = [start, end].map(|offset| {
             pieces.partition_point(|stored| {
@@ -371,11 +368,10 @@ impl BucketState {
         checkpoint: impl Fn(&StoredCheckpoint) -> bool,
         piece: impl Fn(&StoredPiece) -> bool,
     ) {
-        let (checkpoints, pieces) = (self.index.checkpoints.iter(), self.index.pieces.iter());
-        let (checkpoints, pieces) = (
-            checkpoints.filter(|at| checkpoint(at)).count(),
-            pieces.filter(|at| piece(at)).count(),
-        );
+        let checkpoints = self.index.checkpoints.iter();
+        let pieces = self.index.pieces.iter();
+        let checkpoints = checkpoints.filter(|at| checkpoint(at)).count();
+        let pieces = pieces.filter(|at| piece(at)).count();
         let mut gone: Vec<String> = self
             .index
             .expire(checkpoints, pieces)
@@ -439,7 +435,8 @@ mod tests {
         };
         let mut replica = None;
         for n in 1..=50_u64 {
-            let (segment, time_ms) = (Version(n * 1000), n as i64);
+            let segment = Version(n * 1000);
+            let time_ms = n as i64;
             let piece = |at: u64| LogPiece {
                 segment,
                 start: at,

@@ -87,7 +87,8 @@ impl Activity {
                 .last_renewal
                 .is_none_or(|last| last.elapsed() > RENEWAL_INTERVAL);
         if is_due {
-            (state.is_rejected, state.last_renewal) = (false, Some(Instant::now()));
+            state.is_rejected = false;
+            state.last_renewal = Some(Instant::now());
         }
         is_due
     }
@@ -214,16 +215,16 @@ impl HttpService for Client {
             .status()
             .is_success()
             .then(|| self.activity.clone());
-        activity
-            .iter()
-            .for_each(|activity| activity.record_progress());
+        for activity in activity.iter() {
+            activity.record_progress();
+        }
         Ok(response.map(|body| {
             let frames =
                 stream::try_unfold((body, activity), move |(mut body, activity)| async move {
                     let frame = within(timeout, body.frame()).await?.transpose()?;
-                    activity
-                        .iter()
-                        .for_each(|activity| activity.record_progress());
+                    for activity in activity.iter() {
+                        activity.record_progress();
+                    }
                     Ok(frame.map(|frame| (frame, (body, activity))))
                 });
             HttpResponseBody::new(StreamBody::new(frames))

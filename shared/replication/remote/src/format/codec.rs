@@ -64,8 +64,11 @@ pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
 }
 
 pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
-    let (segment, start, end) = (Version(fields.u64()?), fields.u64()?, fields.u64()?);
-    let (last, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
+    let segment = Version(fields.u64()?);
+    let start = fields.u64()?;
+    let end = fields.u64()?;
+    let last = Version(fields.u64()?);
+    let time_ms = fields.u64()? as i64;
     (start < end).then_some(LogPiece {
         segment,
         start,
@@ -87,7 +90,8 @@ pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
 
 pub fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
     let stored = |fields: &mut Fields<'_>| {
-        let (piece, checksum) = (piece(fields)?, fields.u64()?);
+        let piece = piece(fields)?;
+        let checksum = fields.u64()?;
         let compressed_bytes = Some(fields.u64()?).filter(|bytes| *bytes > 0);
         let stored = StoredPiece {
             piece,

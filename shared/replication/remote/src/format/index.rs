@@ -84,13 +84,17 @@ impl Index {
     fn read(fields: &mut Fields<'_>) -> Option<Index> {
         let count = fields.count(44)?;
         let checkpoints = (0..count).map(|_| {
-            let (version, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
-            let (segment, length, checksum) =
-                (Version(fields.u64()?), fields.u64()?, fields.u64()?);
+            let version = Version(fields.u64()?);
+            let time_ms = fields.u64()? as i64;
+            let segment = Version(fields.u64()?);
+            let length = fields.u64()?;
+            let checksum = fields.u64()?;
             let count = fields.count(28)?;
             let packs = (0..count).map(|_| {
-                let (number, length) = (fields.u32()?, fields.u64()?);
-                let (checksum, mark) = (fields.u64()?, fields.u64()?);
+                let number = fields.u32()?;
+                let length = fields.u64()?;
+                let checksum = fields.u64()?;
+                let mark = fields.u64()?;
                 Some(StoredPack {
                     number,
                     length,
@@ -113,7 +117,8 @@ impl Index {
         let pieces = pieces(fields)?;
         let count = fields.count(12)?;
         let garbage = (0..count).map(|_| {
-            let (since_ms, length) = (fields.u64()? as i64, fields.u32()?);
+            let since_ms = fields.u64()? as i64;
+            let length = fields.u32()?;
             let name = String::from_utf8(fields.bytes(length as usize)?.to_vec()).ok()?;
             Some((since_ms, name))
         });

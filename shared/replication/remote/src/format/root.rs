@@ -122,14 +122,17 @@ impl Root {
     }
 
     fn read(fields: &mut Fields<'_>) -> Option<Root> {
-        let (store, writer) = (fields.id()?, fields.id()?);
-        let (number, written_ms) = (fields.u64()?, fields.u64()? as i64);
+        let store = fields.id()?;
+        let writer = fields.id()?;
+        let number = fields.u64()?;
+        let written_ms = fields.u64()? as i64;
         let end = LogPosition {
             version: Version(fields.u64()?),
             segment: Version(fields.u64()?),
             offset: fields.u64()?,
         };
-        let (time_ms, last) = (fields.u64()? as i64, fields.bytes(8)?.try_into().ok()?);
+        let time_ms = fields.u64()? as i64;
+        let last = fields.bytes(8)?.try_into().ok()?;
         let index = Some((fields.u64()?, fields.u64()?)).filter(|index| *index != (0, 0));
         let length = fields.count(1)?;
         let key = fields.bytes(length)?.to_vec();
@@ -138,7 +141,8 @@ impl Root {
         let tail = match fields.count(1)? {
             0 => None,
             length => {
-                let (piece, stored) = (piece(fields)?, fields.bytes(length)?);
+                let piece = piece(fields)?;
+                let stored = fields.bytes(length)?;
                 Some((
                     piece,
                     decompress(stored)

@@ -19,10 +19,8 @@ const SEEKABLE_MAGIC: u32 = 0x8f92_eab1;
 
 /// Returns one frame, which has a checksum.
 pub fn compress(content: &[u8]) -> Vec<u8> {
-    let (mut context, mut frame) = (
-        CCtx::create(),
-        Vec::with_capacity(zstd_safe::compress_bound(content.len())),
-    );
+    let mut context = CCtx::create();
+    let mut frame = Vec::with_capacity(zstd_safe::compress_bound(content.len()));
     for parameter in [
         CParameter::CompressionLevel(LEVEL),
         CParameter::ChecksumFlag(true),
@@ -85,7 +83,9 @@ pub fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
 /// Returns the offset of each frame, followed by `start`, the offset of the table. Returns `None`
 /// unless the table describes all bytes before it, and `length` bytes of content.
 pub fn decode_table(table: &[u8], start: u64, length: u64) -> Option<Vec<u64>> {
-    let (mut fields, mut sizes, mut offsets) = (Fields(table.get(8..)?), Vec::new(), vec![0]);
+    let mut fields = Fields(table.get(8..)?);
+    let mut sizes = Vec::new();
+    let mut offsets = vec![0];
     for _ in 0..length.div_ceil(FRAME_BYTES) {
         let (size, _) = (fields.u32()?, fields.u32()?);
         offsets.push(offsets[sizes.len()] + u64::from(size));

@@ -102,7 +102,8 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     };
     if !Store::is_at(&path) || !updater.poll(&|| true).or_else(ignore_unavailable)? {
         // There is no replica yet, or the bucket has a new generation of files.
-        (updater.lock, updater.store) = (None, None);
+        updater.lock = None;
+        updater.store = None;
         files::remove_directory(disk, &path)?;
         let started_ms = disk.now_ms();
         restore_from(
@@ -323,7 +324,7 @@ impl ReplicaUpdater {
         for (piece, source) in sources(state) {
             let end = store.log().head().end();
             let LogPiece { segment, start, .. } = piece;
-            if segment < end.segment || segment == end.segment && piece.end <= end.position {
+            if segment < end.segment || (segment == end.segment && piece.end <= end.position) {
                 continue;
             }
             let from = if segment == end.segment {
@@ -331,7 +332,7 @@ impl ReplicaUpdater {
             } else {
                 0
             };
-            if start > from || segment > end.segment && segment != end.version.next() {
+            if start > from || (segment > end.segment && segment != end.version.next()) {
                 return Ok(false);
             }
             store
@@ -387,7 +388,8 @@ impl ReplicaUpdater {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let disk = self.bucket.disk();
-        let (start, end) = (from - piece.start, piece.end - piece.start);
+        let start = from - piece.start;
+        let end = piece.end - piece.start;
         let file = disk.open(path, Open::Write).map_err(io(path, "open"))?;
         let object = match source {
             PieceBytes::Root(bytes) => {
@@ -423,7 +425,8 @@ impl ReplicaUpdater {
         stored: &StoredPiece,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Segment, RemoteError> {
-        let (disk, path) = (self.bucket.disk(), self.path.join("download.new"));
+        let disk = self.bucket.disk();
+        let path = self.path.join("download.new");
         files::remove(disk, &path)?;
         download(
             &self.bucket,

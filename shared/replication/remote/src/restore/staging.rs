@@ -145,8 +145,10 @@ pub fn restore_from(
     // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let key = ambient_key(&staging)?;
-    let (mut earlier, mut loss) = (None, None);
-    let (mut intact, mut later) = (state.index.checkpoints.clone(), Vec::new());
+    let mut earlier = None;
+    let mut loss = None;
+    let mut intact = state.index.checkpoints.clone();
+    let mut later = Vec::new();
     let version = loop {
         let attempt = Attempt {
             later: &later,
@@ -192,9 +194,9 @@ pub fn restore_from(
                 .chain([at.name()])
                 .any(|name| error.is_loss_of(&name))
         };
-        [&mut state.index.checkpoints, &mut intact, &mut later]
-            .into_iter()
-            .for_each(|list| list.retain(is_intact));
+        for list in [&mut state.index.checkpoints, &mut intact, &mut later] {
+            list.retain(is_intact);
+        }
         let before = state
             .pieces()
             .take_while(|stored| !error.is_loss_of(&stored.name()))
@@ -235,7 +237,8 @@ pub fn restore_from(
     }
     if let (Some(VersionRef::Time(ms)), Version(0)) = (at, version) {
         files::remove_directory(disk, &staging)?;
-        let (url, newest) = (bucket.url().to_owned(), state.root.end.version);
+        let url = bucket.url().to_owned();
+        let newest = state.root.end.version;
         return Err(RemoteError::OutOfRange {
             url,
             asked: time_text(*ms),
@@ -401,8 +404,8 @@ pub fn download_span(
         Some(&VersionRef::Version(end)),
         attempt,
         progress,
-    )
-    .map(drop)
+    )?;
+    Ok(())
 }
 
 /// Builds a store in the staging directory, reusing intact files. See `finish` for the result.
@@ -414,15 +417,13 @@ fn assemble(
     attempt: Attempt<'_>,
     progress: Progress<'_>,
 ) -> Result<(Version, Option<Version>), RemoteError> {
-    let (
-        disk,
-        Attempt {
-            later,
-            fetch,
-            follows,
-            ..
-        },
-    ) = (bucket.disk(), attempt);
+    let disk = bucket.disk();
+    let Attempt {
+        later,
+        fetch,
+        follows,
+        ..
+    } = attempt;
     let plan = RestorePlan {
         later,
         ..plan_restore(bucket.url(), state, at)?
@@ -599,7 +600,8 @@ fn prepare_packs(
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
     let disk = bucket.disk();
-    let (dir, origin) = (staging.join("chunks"), staging.join(ORIGIN));
+    let dir = staging.join("chunks");
+    let origin = staging.join(ORIGIN);
     files::remove(disk, &origin)?;
     for path in files::list(disk, &dir)? {
         let is_wanted = |name: &str| {

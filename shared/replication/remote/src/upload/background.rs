@@ -338,7 +338,8 @@ pub fn wait(
     timeout: Duration,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Version, RemoteError> {
-    let (failures, start) = (store.upload_state().progress()?.failures, Instant::now());
+    let failures = store.upload_state().progress()?.failures;
+    let start = Instant::now();
     loop {
         if store.upload_state().remote()?.is_none() {
             return Err(RemoteError::NoRemote {
@@ -364,7 +365,7 @@ pub fn wait(
             });
         }
         let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
-        if shipped.refused || shipped.failures > failures && lacks_root() {
+        if shipped.refused || (shipped.failures > failures && lacks_root()) {
             return Err(RemoteError::Refused {
                 reason: shipped.error.unwrap_or_default(),
             });
@@ -554,10 +555,8 @@ fn is_uploader(store: &Store) -> bool {
 }
 
 fn not_uploaded<T>(store: &Store, wanted: Version, reason: String) -> Result<T, RemoteError> {
-    let (url, remote_version) = (
-        store.upload_state().remote()?.unwrap_or_default().url,
-        store.upload_state().progress()?.version,
-    );
+    let url = store.upload_state().remote()?.unwrap_or_default().url;
+    let remote_version = store.upload_state().progress()?.version;
     Err(RemoteError::NotUploaded {
         url,
         remote_version,
@@ -705,7 +704,8 @@ impl Upload {
             mut bytes,
             ..
         } = store.upload_state().progress()?;
-        let (mut progressed_at, mut failing_since) = (Instant::now(), None);
+        let mut progressed_at = Instant::now();
+        let mut failing_since = None;
         loop {
             let sent = lock(&self.uploader, WAITING, &is_alive).and_then(|mut uploader| {
                 let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
@@ -714,7 +714,8 @@ impl Upload {
             });
             let shipped = store.upload_state().progress()?;
             if shipped.bytes != bytes {
-                (bytes, progressed_at) = (shipped.bytes, Instant::now());
+                bytes = shipped.bytes;
+                progressed_at = Instant::now();
             }
             let keeps_failing = (sent.is_err() || shipped.failures > failures)
                 && failing_since.get_or_insert_with(Instant::now).elapsed() > CLOSE_TIMEOUT;
@@ -777,7 +778,8 @@ impl Upload {
         store: &Arc<Store>,
         uploader: &mut Uploader,
     ) -> Result<(), RemoteError> {
-        let (uploads, should_continue) = (store.upload_state(), || self.allows_housekeeping(store));
+        let uploads = store.upload_state();
+        let should_continue = || self.allows_housekeeping(store);
         if !self.is_verification_due(store, &uploads.progress()?) || !should_continue() {
             return Ok(());
         }
@@ -824,7 +826,8 @@ impl Upload {
             store.upload_state().progress()?.version,
             &should_continue,
         );
-        let (now, mut progress) = (self.bucket.totals(), store.upload_state().progress()?);
+        let now = self.bucket.totals();
+        let mut progress = store.upload_state().progress()?;
         progress.requests += now.0 - before.0;
         progress.bytes += now.1 - before.1;
         store.upload_state().set_progress(&progress)?;
@@ -970,8 +973,9 @@ impl Upload {
             // The leader has not uploaded anything new yet.
             Ok(_) => Ok(store.upload_state().set_progress(&totals).map(|()| true)?),
             Err(error) => {
-                let (failures, refused) = (totals.failures + 1, error.kind() == Kind::Input);
-                if before.error.is_none() && error.kind() != Kind::Interrupted || refused {
+                let failures = totals.failures + 1;
+                let refused = error.kind() == Kind::Input;
+                if (before.error.is_none() && error.kind() != Kind::Interrupted) || refused {
                     tracing::error!(store = %store.path().display(), %error, is_retried = !refused, "uploads have stopped");
                 }
                 let text = Some(error.to_string());

@@ -208,7 +208,8 @@ impl Outgoing {
         packs.sort_unstable_by_key(|pack| pack.number);
         let mut sum = [0; 8];
         manifest.read(manifest.length.saturating_sub(8), &mut sum)?;
-        let (length, checksum) = (manifest.length, own_checksum(&sum));
+        let length = manifest.length;
+        let checksum = own_checksum(&sum);
         let CheckpointFiles {
             version,
             time_ms,

@@ -26,7 +26,8 @@ pub fn merge_small_pieces(
     state: &mut BucketState,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    let (pieces, segment) = (state.root.pieces.clone(), state.root.end.segment);
+    let pieces = state.root.pieces.clone();
+    let segment = state.root.end.segment;
     let runs = pieces
         .split(|stored| stored.piece.segment != segment || stored.length() > MAX_INLINE_BYTES);
     for run in runs.filter(|run| run.len() >= MIN_MERGED_PIECES) {

@@ -45,7 +45,8 @@ pub fn compare(
 ) -> Result<Comparison, RemoteError> {
     let bucket = Bucket::open(url, options)?;
     let writer = store.upload_state().writer_id(bucket.url())?;
-    let (uploader, newest) = (Uploader::new(bucket, writer), newest_commit(store)?);
+    let uploader = Uploader::new(bucket, writer);
+    let newest = newest_commit(store)?;
     match uploader.read_continuable(store, should_continue) {
         Ok(state) if newest > state.root.end.version => Ok(Comparison::Ahead),
         Ok(_) => Ok(Comparison::Equal),
@@ -56,9 +57,10 @@ pub fn compare(
         }
         Err(RemoteError::AnotherStore { .. }) => Ok(Comparison::Unrelated),
         Err(RemoteError::Diverged { .. }) => {
-            match has_received(uploader.bucket(), store, newest, should_continue)? {
-                true => Ok(Comparison::Behind),
-                false => Ok(Comparison::Diverged),
+            if has_received(uploader.bucket(), store, newest, should_continue)? {
+                Ok(Comparison::Behind)
+            } else {
+                Ok(Comparison::Diverged)
             }
         }
         Err(error) => Err(error),
@@ -123,7 +125,8 @@ fn has_received(
         return Ok(false);
     };
     // A restored store may begin with a checkpoint that follows its newest commit.
-    let (source, uploads) = (store.replication_source(), store.upload_state());
+    let source = store.replication_source();
+    let uploads = store.upload_state();
     let oldest = source
         .oldest_checkpoint(state.root.end)?
         .filter(|_| source.end_of(version).is_ok_and(|end| end.is_none()));
@@ -207,7 +210,8 @@ pub fn upload_diverged(
         .disk()
         .random()
         .map_err(io(store.path(), "find a random number for"))?;
-    let (newest, mut found) = (newest_commit(store)?, None);
+    let newest = newest_commit(store)?;
+    let mut found = None;
     // The name begins with a part of the store's id, so that other stores need not be read.
     let name = histories::folder_name(
         HistoryKind::Diverged,

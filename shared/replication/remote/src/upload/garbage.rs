@@ -31,7 +31,8 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<BucketGarbage, RemoteError> {
         let state = self.read_owned(should_continue)?;
-        let (referenced, old) = (state.referenced(), self.bucket().disk().now_ms() - GRACE_MS);
+        let referenced = state.referenced();
+        let old = self.bucket().disk().now_ms() - GRACE_MS;
         // The index records when these became garbage. For other objects, their age counts.
         let listed: BTreeSet<&str> = state
             .index
@@ -54,7 +55,7 @@ impl Uploader {
         for object in objects {
             let name = object.name.as_str();
             let is_old = if listed.contains(name) {
-                due.contains(name) || !has_grace && !is_index(name)
+                due.contains(name) || (!has_grace && !is_index(name))
             } else {
                 object.written_ms <= old
             };
@@ -68,10 +69,9 @@ impl Uploader {
             if self.bucket().has_single_writer() {
                 self.read_owned(should_continue)?;
             }
-            garbage
-                .objects
-                .iter()
-                .try_for_each(|name| self.bucket().delete(name, should_continue))?;
+            for name in garbage.objects.iter() {
+                self.bucket().delete(name, should_continue)?;
+            }
             tracing::info!(
                 objects = garbage.objects.len(),
                 bytes = garbage.bytes,

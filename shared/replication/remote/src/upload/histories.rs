@@ -246,7 +246,8 @@ pub fn keep(
     let published = published.ok_or_else(|| RemoteError::ConcurrentUpload {
         url: bucket.url().to_owned(),
     })?;
-    let (root, mut missing) = (published.root.encode(), published.referenced());
+    let root = published.root.encode();
+    let mut missing = published.referenced();
     let name = folder_name(kind, own_checksum(&root));
     let diverged = bucket.below(&name);
     for object in diverged.list(should_continue)? {

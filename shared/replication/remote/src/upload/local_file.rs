@@ -51,7 +51,8 @@ impl LocalFile {
     /// one `writer`, and is never `FOREIGN`.
     pub fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
         // The trailing CRCs are excluded, since they would cancel out the bytes that they cover.
-        let (mut header, mut footer) = ([0; 56], [0; 24]);
+        let mut header = [0; 56];
+        let mut footer = [0; 24];
         self.read(0, &mut header)?;
         self.read(self.length.saturating_sub(32), &mut footer)?;
         Ok(checksum(

@@ -51,7 +51,8 @@ fn decompress(
     segment: &Segment,
     piece: LogPiece,
 ) -> Result<Box<dyn File>, RemoteError> {
-    let (disk, dir) = (&**store.disk(), store.path().join("log"));
+    let disk = &**store.disk();
+    let dir = store.path().join("log");
     let (path, file) = disk
         .create_temporary(&dir, "segment-", ".new")
         .map_err(io(&dir, "create a file in"))?;

@@ -315,7 +315,8 @@ impl Simulation {
             self.instances[1 - index].has_rival |= record.timeout_ms > 0;
             return;
         }
-        let (taker, holder) = (&self.instances[index], &self.instances[1 - index]);
+        let taker = &self.instances[index];
+        let holder = &self.instances[1 - index];
         if previous.token != holder.token || previous.timeout_ms == 0 {
             return;
         }

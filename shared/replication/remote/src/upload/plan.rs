@@ -150,11 +150,9 @@ mod tests {
     fn only_a_small_last_piece_is_inlined() {
         let plan =
             |pieces| UploadPlan::new(&bucket_with(&[]), pieces, LogChange::Appended).unwrap();
-        let (first, small, large) = (
-            piece(1, 100, 3, 30),
-            piece(4, MAX_INLINE_BYTES, 5, 50),
-            piece(4, MAX_INLINE_BYTES + 1, 5, 50),
-        );
+        let first = piece(1, 100, 3, 30);
+        let small = piece(4, MAX_INLINE_BYTES, 5, 50);
+        let large = piece(4, MAX_INLINE_BYTES + 1, 5, 50);
         let end = LogPosition {
             version: Version(5),
             segment: Version(4),
@@ -192,7 +190,8 @@ mod tests {
 
     #[test]
     fn an_empty_segment_is_uploaded_with_the_time_of_the_last_commit() {
-        let (full, empty) = (piece(1, 100, 3, 30), piece(4, 64, 3, 0));
+        let full = piece(1, 100, 3, 30);
+        let empty = piece(4, 64, 3, 0);
         for (state, pieces) in [
             (bucket_with(&[]), vec![full, empty]),
             (bucket_with(&[full]), vec![empty]),
@@ -212,7 +211,8 @@ mod tests {
             choose_checkpoint(&state, 21, false),
             CheckpointChoice::Oldest
         );
-        let (version, segment) = (Version(5), Version(6));
+        let version = Version(5);
+        let segment = Version(6);
         state.index.checkpoints.push(StoredCheckpoint {
             version,
             time_ms: 50,

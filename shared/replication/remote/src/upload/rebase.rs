@@ -33,10 +33,8 @@ pub fn rebase(
     onto: &StoredCheckpoint,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<u32>, RemoteError> {
-    let (directory, stopped) = (
-        store.upload_state().rebase_directory(),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let directory = store.upload_state().rebase_directory();
+    let stopped = Arc::new(AtomicBool::new(false));
     prepare(bucket, &directory, onto, should_continue)?;
     let disk = disk_to_rebase(bucket, &stopped);
     // Pack reads cannot call `should_continue`, so another thread works while this one polls.

@@ -67,8 +67,9 @@ pub struct Uploader {
 
 impl Uploader {
     pub fn new(bucket: Bucket, writer: u128) -> Uploader {
-        let (bucket, checkpoints, compactor) =
-            (Arc::new(bucket), Default::default(), Default::default());
+        let bucket = Arc::new(bucket);
+        let checkpoints = Default::default();
+        let compactor = Default::default();
         Uploader {
             bucket,
             writer: WriterId(writer),
@@ -158,7 +159,8 @@ impl Uploader {
         let Some(Salvaged { state, .. }) = salvage(&self.bucket, should_continue)? else {
             return Ok(());
         };
-        let (url, newest) = (self.bucket.url().to_owned(), state.root.end.version);
+        let url = self.bucket.url().to_owned();
+        let newest = state.root.end.version;
         if ![0, store.id().0].contains(&state.root.store) {
             return Err(RemoteError::AnotherStore { url });
         } else if newest > store.refresh()?
@@ -289,7 +291,8 @@ impl Uploader {
             index,
             ..Root::first(id, writer, key)
         };
-        self.send(store, state, true, should_continue).map(drop)
+        self.send(store, state, true, should_continue)?;
+        Ok(())
     }
 
     /// Uploads the whole store in place of its own history, of which no copy is kept.
@@ -556,7 +559,7 @@ impl Uploader {
     /// Returns true if a root is this directory's, or that of another node of its cluster.
     pub fn may_overwrite(&self, store: &Store, root: &Root) -> bool {
         root.store == store.id().0
-            && (self.writer.matches(root.writer) || store.is_replica() && is_node(root.writer))
+            && (self.writer.matches(root.writer) || (store.is_replica() && is_node(root.writer)))
     }
 
     /// Reads the bucket's state, and fails unless this store may write next. A cluster's leader may
@@ -780,7 +783,8 @@ impl Uploader {
             plan.end.offset - 8,
             &mut state.root.last,
         )?;
-        (state.root.end, state.root.time_ms) = (plan.end, plan.time_ms);
+        state.root.end = plan.end;
+        state.root.time_ms = plan.time_ms;
         Ok(())
     }
 
@@ -796,7 +800,8 @@ impl Uploader {
         let is_continued = state.is_continued_by(store)?.unwrap_or(true);
         let has_rekeyed = !has_same_keys(key, &state.root.key);
         let is_ahead = state.root.end.version > store.head();
-        if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1 && !store.is_replica())
+        if !is_continued
+            && (is_ahead || (!has_rekeyed && data_keys(key) <= 1 && !store.is_replica()))
         {
             // A corrupt entry differs too, but has another remedy.
             if !is_ahead
@@ -912,7 +917,8 @@ impl Uploader {
             return Ok(false);
         }
         self.gc_failure = None;
-        let (mut due, retained_ms) = (state.garbage_since(old), histories::retained_since(store)?);
+        let mut due = state.garbage_since(old);
+        let retained_ms = histories::retained_since(store)?;
         let histories = state.index.garbage.iter().filter(|(since_ms, name)| {
             is_diverged_history(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms
         });
@@ -920,7 +926,8 @@ impl Uploader {
         if due.iter().all(|name| is_index(name) && !is_new) {
             return Ok(false);
         }
-        let (referenced, mut removed) = (state.referenced(), BTreeSet::new());
+        let referenced = state.referenced();
+        let mut removed = BTreeSet::new();
         for name in due {
             let deleted = match name {
                 _ if referenced.contains(name) => Ok(()),
@@ -973,11 +980,9 @@ fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
     let Some(base) = store.replication_source().retention_base(&times)? else {
         return Ok(false);
     };
-    let (version, segment, before) = (
-        times[base].0,
-        state.index.checkpoints[base].segment,
-        state.index.garbage.len(),
-    );
+    let version = times[base].0;
+    let segment = state.index.checkpoints[base].segment;
+    let before = state.index.garbage.len();
     state.drop_where(
         |at| at.version < version,
         |stored| stored.piece.segment < segment,

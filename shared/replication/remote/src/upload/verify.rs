@@ -87,14 +87,12 @@ pub fn verify(
 
 /// Replaces the warnings in the store's status. The caller holds the lock for uploads.
 pub fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), RemoteError> {
-    let (progress, warning) = (
-        store.upload_state().progress()?,
-        (!warnings.is_empty()).then(|| warnings.join("; ")),
-    );
+    let progress = store.upload_state().progress()?;
+    let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     if progress.warning != warning {
-        warnings
-            .iter()
-            .for_each(|warning| tracing::warn!(store = %store.path().display(), "{warning}"));
+        for warning in warnings.iter() {
+            tracing::warn!(store = %store.path().display(), "{warning}");
+        }
         store.upload_state().set_progress(&UploadProgress {
             warning,
             ..progress
@@ -190,7 +188,7 @@ fn repair(
                 bucket.has_whole(name, expected.length, expected.encoding, should_continue)?
             }
         };
-        if !is_whole || depth == Depth::Full && !is_intact(bucket, expected, should_continue)? {
+        if !is_whole || (depth == Depth::Full && !is_intact(bucket, expected, should_continue)?) {
             tracing::warn!(
                 url = bucket.url(),
                 object = name,
@@ -215,7 +213,8 @@ fn reconstruct(
     store: &Arc<Store>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<BucketState, RemoteError> {
-    let (bucket, url) = (uploader.bucket(), uploader.bucket().url().to_owned());
+    let bucket = uploader.bucket();
+    let url = uploader.bucket().url().to_owned();
     let (root, seen) = match bucket.get(ROOT_NAME, should_continue)? {
         Some((bytes, seen)) => (Root::decode(&bytes).ok(), seen),
         None => (None, ObjectVersion::ABSENT),
@@ -249,7 +248,8 @@ fn reconstruct(
             remote_version,
         });
     }
-    (state.seen, state.root.store) = (seen, store.id().0);
+    state.seen = seen;
+    state.root.store = store.id().0;
     state.root.number = root.map_or(0, |root| root.number);
     Ok(state)
 }

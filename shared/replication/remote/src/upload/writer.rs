@@ -36,7 +36,7 @@ impl WriterId {
 
     /// Returns true if a root's `writer` is this directory, standalone or as a node.
     pub fn matches(self, writer: u128) -> bool {
-        self.is_standalone(writer) || is_node(writer) && writer as u64 == self.0 as u64
+        self.is_standalone(writer) || (is_node(writer) && writer as u64 == self.0 as u64)
     }
 
     /// Makes this directory the writer of the next root. A node that takes over marks the packs of
@@ -49,9 +49,9 @@ impl WriterId {
         } else if !self.matches(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
             let newest = state.index.checkpoints.last_mut().into_iter();
-            newest
-                .flat_map(|newest| &mut newest.packs)
-                .for_each(|pack| pack.mark = FOREIGN);
+            for pack in newest.flat_map(|newest| &mut newest.packs) {
+                pack.mark = FOREIGN;
+            }
         } else if !is_node(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
         }

@@ -55,13 +55,11 @@ pub fn first_page(counter: u32) -> [u8; PAGE] {
     }
     let cells: Vec<_> = (0..TABLES)
         .map(|n| {
-            let (name, sql) = (
-                format!("t{n}"),
-                format!("CREATE TABLE t{n}(id INTEGER PRIMARY KEY, v)"),
-            );
+            let name = format!("t{n}");
+            let sql = format!("CREATE TABLE t{n}(id INTEGER PRIMARY KEY, v)");
             let text = |text: &str| 13 + 2 * text.len() as u8;
             let mut record = vec![6, text("table"), text(&name), text(&name), 1, text(&sql)];
-            [
+            for part in [
                 &b"table"[..],
                 name.as_bytes(),
                 name.as_bytes(),
@@ -69,7 +67,9 @@ pub fn first_page(counter: u32) -> [u8; PAGE] {
                 sql.as_bytes(),
             ]
             .iter()
-            .for_each(|part| record.extend_from_slice(part));
+            {
+                record.extend_from_slice(part);
+            }
             (1 + n as i64, record)
         })
         .collect();
@@ -156,7 +156,8 @@ pub fn difference(before: &Tables, after: &Tables) -> Vec<Change> {
     for (n, (before, after)) in before.iter().zip(after).enumerate() {
         let keys: std::collections::BTreeSet<_> = before.keys().chain(after.keys()).collect();
         for key in keys {
-            let (old, new) = (before.get(key).copied(), after.get(key).copied());
+            let old = before.get(key).copied();
+            let new = after.get(key).copied();
             if old != new {
                 changes.push((format!("t{n}"), *key, old, new));
             }
@@ -167,7 +168,8 @@ pub fn difference(before: &Tables, after: &Tables) -> Vec<Change> {
 
 /// What a changeset says, in the same order.
 pub fn changes_of(changeset: &[u8]) -> Vec<Change> {
-    let (mut changes, mut table) = (Vec::new(), String::new());
+    let mut changes = Vec::new();
+    let mut table = String::new();
     for item in Reader::new(changeset) {
         match item.unwrap() {
             Item::Table(header) => table = header.name.to_owned(),

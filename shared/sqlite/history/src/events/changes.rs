@@ -85,9 +85,10 @@ impl Changes {
             .filter(|table| is_selected(table) != previous.includes(&table.name));
         for table in changed.filter_map(|table| publication.describe(table)) {
             let scan = |op| has_rows.then(|| Part::Scan(TableScan::new(state, &table, op)));
-            let both = match is_selected(&table.definition) {
-                true => [Some(schema_change(&table, table.defined(None))), scan("r")],
-                false => [scan("d"), Some(schema_change(&table, table.dropped()))],
+            let both = if is_selected(&table.definition) {
+                [Some(schema_change(&table, table.defined(None))), scan("r")]
+            } else {
+                [scan("d"), Some(schema_change(&table, table.dropped()))]
             };
             parts.extend(both.into_iter().flatten());
         }
@@ -107,7 +108,9 @@ impl Changes {
         after: State,
         mut pieces: Pieces,
     ) -> Changes {
-        let (mut parts, mut definitions, mut scans) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut parts = VecDeque::new();
+        let mut definitions = Vec::new();
+        let mut scans = Vec::new();
         let mut skipped = Vec::new();
         let pairs = before.into_iter().flat_map(|before| {
             match_changed(&before.schema, &after.schema)
@@ -118,7 +121,8 @@ impl Changes {
             let mut published = |table: &Option<Arc<Table>>| {
                 table.as_ref().and_then(|table| publication.table(table))
             };
-            let (old, new) = (published(&pair.old), published(&pair.new));
+            let old = published(&pair.old);
+            let new = published(&pair.new);
             if let (Some(old), Some(new)) = (&old, &new)
                 && new.continues(old, &pair)
             {

@@ -39,9 +39,10 @@ impl Form {
     };
 
     pub fn of(column: &Column, encoding: Encoding) -> Form {
-        let (declared, holds_numbers) = (&column.declared_type, column.affinity != Affinity::Text);
-        match encoding.is_typed() {
-            true => match ColumnType::of_declared(declared).physical() {
+        let declared = &column.declared_type;
+        let holds_numbers = column.affinity != Affinity::Text;
+        if encoding.is_typed() {
+            match ColumnType::of_declared(declared).physical() {
                 ColumnType::Vector(_) => Form::Declared {
                     kind: ColumnType::Blob,
                     holds_numbers,
@@ -52,10 +53,11 @@ impl Form {
                     holds_numbers,
                     unit: encoding.time_unit,
                 },
-            },
-            false => Form::Stored {
+            }
+        } else {
+            Form::Stored {
                 is_blob: declared.to_ascii_uppercase().contains("BLOB"),
-            },
+            }
         }
     }
 

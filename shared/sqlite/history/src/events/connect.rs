@@ -193,10 +193,8 @@ pub static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
         ("optional", BOOLEAN),
         ("previousName?", STRING),
     ];
-    let (names, columns) = (
-        array(STRING),
-        array(&record("io.debezium.connector.schema.Column", &column)),
-    );
+    let names = array(STRING);
+    let columns = array(&record("io.debezium.connector.schema.Column", &column));
     let table = record(
         "io.debezium.connector.schema.Table",
         &[("primaryKeyColumnNames", &names), ("columns", &columns)],

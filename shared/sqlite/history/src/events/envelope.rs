@@ -72,8 +72,9 @@ impl Step {
         origin: Origin,
         changes: Changes,
     ) -> Step {
-        let (name, branch, version) =
-            (&publication.name, quoted(&publication.branch), id.version.0);
+        let name = &publication.name;
+        let branch = quoted(&publication.branch);
+        let version = id.version.0;
         let source = format!(
             r#""source":{{"version":"{}","connector":"maniac","name":"{name}","ts_ms":{time_ms},"db":"{name}","schema":"main","branch":{branch},"txId":{version}"#,
             env!("CARGO_PKG_VERSION")
@@ -128,10 +129,8 @@ impl Step {
             Phase::Begin => {
                 self.phase = Phase::Done;
                 let name = &publication.name;
-                let (key, value) = (
-                    format!(r#"{{"serverName":"{name}"}}"#),
-                    format!(r#"{{"ts_ms":{}}}"#, self.time_ms),
-                );
+                let key = format!(r#"{{"serverName":"{name}"}}"#);
+                let value = format!(r#"{{"ts_ms":{}}}"#, self.time_ms);
                 self.metadata(
                     "heartbeat",
                     format!("{name}.heartbeat"),
@@ -180,19 +179,22 @@ impl Step {
         key: String,
         value: String,
     ) -> Event {
-        match self.has_schemas {
-            true => self.event(
+        if self.has_schemas {
+            self.event(
                 op,
                 topic,
                 connect::wrap(&types[0], &key),
                 Some(connect::wrap(&types[1], &value)),
-            ),
-            false => self.event(op, topic, key, Some(value)),
+            )
+        } else {
+            self.event(op, topic, key, Some(value))
         }
     }
 
     fn boundary(&mut self, publication: &Publication, op: &'static str, counts: &str) -> Event {
-        let (status, version, time_ms) = (op.to_ascii_uppercase(), self.version.0, self.time_ms);
+        let status = op.to_ascii_uppercase();
+        let version = self.version.0;
+        let time_ms = self.time_ms;
         let snapshot = self.is_snapshot();
         let value = format!(
             r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#
@@ -255,7 +257,9 @@ impl Step {
                 after,
             } => (op, key, before, after),
             ChangeKind::Schema(members) => {
-                let (name, source, time_ms) = (&publication.name, source.concat(), self.time_ms);
+                let name = &publication.name;
+                let source = source.concat();
+                let time_ms = self.time_ms;
                 let database = format!(r#""databaseName":"{name}""#);
                 let value = format!(
                     r#"{{{source},"ts_ms":{time_ms},{database},"schemaName":"main",{members}}}"#

@@ -68,7 +68,8 @@ pub fn choose<T: Copy>(option: &str, text: &str, choices: &[(&str, T)]) -> Resul
         .map(|(_, choice)| *choice)
         .ok_or_else(|| {
             let mut names = Vec::from_iter(choices.iter().map(|(name, _)| *name));
-            let (last, others) = (names.pop().unwrap_or_default(), names.join("', '"));
+            let last = names.pop().unwrap_or_default();
+            let others = names.join("', '");
             HistoryError::BadEventOption(format!(
                 "{option} must be '{others}' or '{last}'; got '{text}'"
             ))

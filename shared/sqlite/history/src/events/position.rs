@@ -93,10 +93,8 @@ impl Position {
         let (source, options) = publication.split_once('-')?;
         let (encoding, selection) = Encoding::of_letters(options)?;
         let selection = TableSelection::parse(selection)?;
-        let (source, version) = (
-            u64::from_str_radix(source, 16).ok()?,
-            Version(version.parse().ok()?),
-        );
+        let source = u64::from_str_radix(source, 16).ok()?;
+        let version = Version(version.parse().ok()?);
         Some(Position {
             step: StepId {
                 source,
@@ -123,7 +121,8 @@ impl FromStr for Position {
 impl StepId {
     /// Returns the position after the step's last event.
     pub fn text(&self) -> String {
-        let (letters, selection) = (self.encoding.letters(), self.selection.text());
+        let letters = self.encoding.letters();
+        let selection = self.selection.text();
         format!(
             "{PREFIX}{:016x}-{letters}{selection}:{}:{}",
             self.source, self.version.0, self.time_ms

@@ -64,9 +64,9 @@ fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
         .ok()
         .filter(|names| !names.is_empty());
     let mut names = names.ok_or_else(|| HistoryError::BadEventOption(invalid()))?;
-    names
-        .iter_mut()
-        .for_each(|name| name.make_ascii_lowercase());
+    for name in names.iter_mut() {
+        name.make_ascii_lowercase();
+    }
     names.sort();
     names.dedup();
     Ok(names)
@@ -96,7 +96,8 @@ impl Publication {
             .into_iter()
             .flat_map(u64::to_le_bytes)
             .collect();
-        let (source, selection) = (checksum(&identity), TableSelection::of(&requested));
+        let source = checksum(&identity);
+        let selection = TableSelection::of(&requested);
         Ok(Publication {
             name,
             branch: branch_name,

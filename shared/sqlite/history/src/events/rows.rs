@@ -48,7 +48,9 @@ pub fn push(
     let (table, keyed) = after.or(before).expect("a change has a row");
     let [before, after] =
         [before, after].map(|side| side.map(|(table, row)| table.image(rowid, row)).transpose());
-    let (key, before, after) = (table.key_json(rowid, keyed), before?, after?);
+    let key = table.key_json(rowid, keyed);
+    let before = before?;
+    let after = after?;
     let bytes = key.len()
         + before
             .iter()
@@ -126,13 +128,16 @@ impl ChangesetRows {
             let Some(piece) = self.pieces.next().transpose()? else {
                 return Ok(false);
             };
-            (self.changeset, self.header, self.at) = (piece, None, 0);
+            self.changeset = piece;
+            self.header = None;
+            self.at = 0;
         }
         let version = self.snapshot.version();
         let malformed = |source| HistoryError::Changeset { version, source };
         let mut reader =
             Reader::resume(&self.changeset, self.header, self.at).map_err(malformed)?;
-        let (mut bytes, mut cursor) = (0, None);
+        let mut bytes = 0;
+        let mut cursor = None;
         while bytes < CHUNK_BYTES {
             let offset = reader.offset();
             let mismatch = |what| malformed(ChangesetError::Malformed { offset, what });
@@ -165,7 +170,9 @@ impl ChangesetRows {
                     }) {
                         return Err(mismatch("the table has other columns in the schema"));
                     }
-                    (self.header, self.section, cursor) = (Some(offset), section, None);
+                    self.header = Some(offset);
+                    self.section = section;
+                    cursor = None;
                     continue;
                 }
             };

@@ -60,13 +60,14 @@ impl TableScan {
 
     /// Appends some rows. Returns false once the table has no more.
     pub fn read(&mut self, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
-        let (snapshot, table) = (&*self.state.snapshot, &self.table);
+        let snapshot = &*self.state.snapshot;
+        let table = &self.table;
         self.chunks += 1;
         if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
             snapshot.release();
-            self.counterpart
-                .iter()
-                .for_each(|(state, _)| state.snapshot.release());
+            for (state, _) in self.counterpart.iter() {
+                state.snapshot.release();
+            }
         }
         let failed = |error| schema_failed(snapshot.version())(error);
         let Some(database) = Database::open(snapshot).map_err(failed)? else {
@@ -77,7 +78,8 @@ impl TableScan {
         if let Some(position) = &self.position {
             rows.resume(position).map_err(failed)?;
         }
-        let (mut bytes, mut cursors) = (0, None);
+        let mut bytes = 0;
+        let mut cursors = None;
         if let Some((state, other)) = &self.counterpart {
             let own = RowCursor::open(snapshot, table).map_err(failed)?;
             cursors = own.zip(RowCursor::open(&state.snapshot, other).map_err(failed)?);
@@ -90,10 +92,8 @@ impl TableScan {
             if self.op != "d" {
                 self.units.check(snapshot, table, &values)?;
             }
-            let (rowid, own) = (
-                table.needs_rowid(&values).then_some(row.rowid),
-                Some((table, &values[..])),
-            );
+            let rowid = table.needs_rowid(&values).then_some(row.rowid);
+            let own = Some((table, &values[..]));
             let found = cursors
                 .as_mut()
                 .map_or(Ok(None), |cursors| self.find(cursors, rowid, &values));
@@ -127,11 +127,9 @@ impl TableScan {
             return Ok(None);
         };
         let mut keyed = vec![Value::Null; other.width()];
-        other
-            .key
-            .iter()
-            .zip(&self.table.key)
-            .for_each(|(to, from)| keyed[*to] = row[*from].clone());
+        for (to, from) in other.key.iter().zip(&self.table.key) {
+            keyed[*to] = row[*from].clone();
+        }
         Ok(theirs
             .seek(&state.schema, rowid, &keyed)?
             .filter(|found| other.needs_rowid(found) == rowid.is_some()))

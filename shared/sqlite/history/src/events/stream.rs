@@ -309,10 +309,8 @@ impl Events {
 
     /// Returns true if the branch has another transaction at the step's version, or none.
     fn has_diverged(&self, id: &StepId) -> Result<bool, HistoryError> {
-        let ((store, branch), time_ms) = (
-            self.stream.source(),
-            Some(id.time_ms).filter(|time_ms| *time_ms != 0),
-        );
+        let (store, branch) = self.stream.source();
+        let time_ms = Some(id.time_ms).filter(|time_ms| *time_ms != 0);
         Ok(
             match (Bookmark {
                 store: store.id(),
@@ -353,7 +351,8 @@ impl Events {
         snapshot: Arc<Snapshot>,
         origin: Origin,
     ) -> Result<(), HistoryError> {
-        let (version, schema) = (snapshot.version(), schema_of(&snapshot)?);
+        let version = snapshot.version();
+        let schema = schema_of(&snapshot)?;
         let state = State { snapshot, schema };
         let changes = match &origin {
             Origin::Selection { previous, has_rows } => {
@@ -368,10 +367,8 @@ impl Events {
 
     /// Changes the consumer's tables at the version that it has.
     fn begin_selection(&mut self, requested: TableSelection) -> Result<(), HistoryError> {
-        let (previous, has_rows) = (
-            self.publication.select(requested),
-            self.mode != SnapshotMode::NoData,
-        );
+        let previous = self.publication.select(requested);
+        let has_rows = self.mode != SnapshotMode::NoData;
         self.begin_snapshot(
             self.snapshot(self.version)?,
             Origin::Selection { previous, has_rows },
@@ -400,7 +397,8 @@ impl Events {
                     .table
                     .as_ref()
                     .map_or("the database".into(), |name| format!("table {name}"));
-                let (version, reason) = (entry.version, unreadable.reason.clone());
+                let version = entry.version;
+                let reason = unreadable.reason.clone();
                 deferred.get_or_insert(HistoryError::EventsDeferred {
                     version,
                     what,
@@ -445,11 +443,9 @@ impl Events {
     fn begin_difference(&mut self, newer: Arc<Snapshot>) -> Result<(), HistoryError> {
         let state =
             |snapshot: Arc<Snapshot>| schema_of(&snapshot).map(|schema| State { snapshot, schema });
-        let (version, before, after) = (
-            newer.version(),
-            state(self.snapshot(self.version)?)?,
-            state(newer)?,
-        );
+        let version = newer.version();
+        let before = state(self.snapshot(self.version)?)?;
+        let after = state(newer)?;
         let (_, pieces) = difference_in_pieces(&before.snapshot, &after.snapshot)?;
         let changes = Changes::of_transaction(&mut self.publication, Some(&before), after, pieces);
         self.begin(

@@ -47,9 +47,10 @@ pub struct EventTable {
 fn topic(prefix: &str, table: &str) -> String {
     let mut topic = format!("{prefix}.main.{}", if table.is_empty() { "-" } else { "" });
     for byte in table.bytes() {
-        match byte.is_ascii_alphanumeric() || byte == b'_' {
-            true => topic.push(byte.into()),
-            false => topic.push_str(&format!("-{byte:02X}")),
+        if byte.is_ascii_alphanumeric() || byte == b'_' {
+            topic.push(byte.into())
+        } else {
+            topic.push_str(&format!("-{byte:02X}"))
         }
     }
     topic
@@ -164,7 +165,8 @@ impl EventTable {
                 .first()
                 .and_then(|index| self.definition.changeset_columns().nth(*index))
         {
-            let (table, declared) = (self.definition.name.clone(), column.declared_type.clone());
+            let table = self.definition.name.clone();
+            let declared = column.declared_type.clone();
             return Err(HistoryError::EventMismatch {
                 table,
                 column: column.name.clone(),
@@ -172,14 +174,14 @@ impl EventTable {
             });
         }
         let kind = self.row_kind.as_ref().map(|kind| {
-            match texts.is_empty() && rowid.is_some() == self.key.is_empty() {
-                true => kind.clone(),
-                false => self
-                    .kind(
-                        "Value",
-                        &self.fields(rowid.is_some(), 0..self.width(), &texts),
-                    )
-                    .into(),
+            if texts.is_empty() && rowid.is_some() == self.key.is_empty() {
+                kind.clone()
+            } else {
+                self.kind(
+                    "Value",
+                    &self.fields(rowid.is_some(), 0..self.width(), &texts),
+                )
+                .into()
             }
         });
         Ok(Image { json, kind })
@@ -220,7 +222,8 @@ impl EventTable {
         row: &[Value<'_>],
         capacity: usize,
     ) -> (String, Vec<usize>) {
-        let (mut out, mut texts) = (String::with_capacity(capacity), Vec::new());
+        let mut out = String::with_capacity(capacity);
+        let mut texts = Vec::new();
         if let Some(rowid) = rowid {
             out.extend(["{", &self.rowid, ":"]);
             push_integer(&mut out, rowid);
@@ -321,10 +324,8 @@ impl EventTable {
             r#"{{"primaryKeyColumnNames":[{key}],"columns":[{}]}}"#,
             columns.join(",")
         );
-        let (ddl, kind) = (
-            quoted(&table.sql),
-            if pair.is_some() { "ALTER" } else { "CREATE" },
-        );
+        let ddl = quoted(&table.sql);
+        let kind = if pair.is_some() { "ALTER" } else { "CREATE" };
         format!(
             r#""ddl":{ddl},"tableChanges":[{{"type":"{kind}","id":{},"table":{definition}}}]"#,
             self.name

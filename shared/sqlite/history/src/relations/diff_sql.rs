@@ -35,11 +35,10 @@ pub fn diff_sql(
     to: &Snapshot,
     only: Option<String>,
 ) -> Result<Rows, HistoryError> {
-    let (older, newer) = (schema_of(from)?, schema_of(to)?);
-    let (old, new) = (
-        objects(&older, only.as_deref()),
-        objects(&newer, only.as_deref()),
-    );
+    let older = schema_of(from)?;
+    let newer = schema_of(to)?;
+    let old = objects(&older, only.as_deref());
+    let new = objects(&newer, only.as_deref());
     if let Some(name) = only.clone().filter(|_| old.is_empty() && new.is_empty()) {
         return Err(HistoryError::NoSuchTable {
             name,
@@ -89,7 +88,7 @@ pub fn diff_sql(
         let table = row.table_name.to_ascii_lowercase();
         !common.contains(&row.sql)
             || !kept.contains(&table)
-            || row.kind == "trigger" && written.contains(&table)
+            || (row.kind == "trigger" && written.contains(&table))
     };
     let [(old_tables, old_others), (new_tables, new_others)] =
         [old, new].map(|rows| -> (Vec<_>, Vec<_>) {
@@ -115,7 +114,8 @@ pub fn diff_sql(
     ));
     end.push("COMMIT;".to_owned());
 
-    let (snapshots, to) = ([from.clone(), to.clone()], to.clone());
+    let snapshots = [from.clone(), to.clone()];
+    let to = to.clone();
     let pieces = [changes]
         .into_iter()
         .chain(contents)
@@ -182,7 +182,8 @@ fn drop_object(row: &SchemaRow) -> Vec<String> {
 }
 
 fn create_object(row: &SchemaRow) -> Vec<String> {
-    let (name, sql) = (text(&row.name), row.sql.as_deref().unwrap_or_default());
+    let name = text(&row.name);
+    let sql = row.sql.as_deref().unwrap_or_default();
     // A trailing comment would swallow the semicolon.
     let end = tokens(sql)
         .and_then(|tokens| Some(tokens.last()?.end()))
@@ -216,9 +217,10 @@ fn settings(
         .chain(new.sequences.keys())
         .collect::<BTreeSet<_>>()
     {
-        let (name, counter) = (text(table), new.sequences.get(table));
+        let name = text(table);
+        let counter = new.sequences.get(table);
         if written.contains(&table.to_ascii_lowercase())
-            || is_whole && old.sequences.get(table) != counter
+            || (is_whole && old.sequences.get(table) != counter)
         {
             statements.push(format!("DELETE FROM sqlite_sequence WHERE name = {name};"));
             statements.extend(
@@ -232,7 +234,8 @@ fn settings(
 }
 
 fn statements(piece: &[u8], to: &Snapshot, schema: &Schema) -> Result<Vec<String>, HistoryError> {
-    let (mut statements, mut current) = (Vec::new(), None);
+    let mut statements = Vec::new();
+    let mut current = None;
     for item in Reader::new(piece) {
         match item.map_err(|source| HistoryError::Changeset {
             version: to.version(),

@@ -96,7 +96,9 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
                    value,
                    position,
                }| {
-        let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
+        let topic = Field::Text(topic);
+        let key = Field::Text(key);
+        let position = Field::Text(position);
         vec![
             Field::count(version.0),
             Field::text(op),

@@ -183,15 +183,14 @@ fn row(
     };
     let [inserts, updates, deletes] = sums.map(count);
     let mut tables = JsonObject::default();
-    counts
-        .tables
-        .iter()
-        .for_each(|(table, rows)| tables.add(table, &Value::Integer(rows.total() as i64)));
+    for (table, rows) in counts.tables.iter() {
+        tables.add(table, &Value::Integer(rows.total() as i64));
+    }
     // The number of changed rows is unknown for an unreadable table.
     let unreadable = || entry.unreadable.iter();
-    unreadable()
-        .filter_map(|unreadable| unreadable.table.as_ref())
-        .for_each(|table| tables.add(table, &Value::Null));
+    for table in unreadable().filter_map(|unreadable| unreadable.table.as_ref()) {
+        tables.add(table, &Value::Null);
+    }
     let none = counts.is_estimate || unreadable().any(|unreadable| unreadable.table.is_none());
     vec![
         Field::count(entry.version.0),

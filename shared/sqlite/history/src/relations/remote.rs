@@ -42,7 +42,8 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let Some(remote) = store.upload_state().remote()? else {
         return Ok(Box::new(std::iter::empty()));
     };
-    let (head, shipped) = (store.refresh()?, store.upload_state().progress()?);
+    let head = store.refresh()?;
+    let shipped = store.upload_state().progress()?;
     let versions = head.0.saturating_sub(shipped.version.0);
     // The lag is the age of the oldest commit not yet uploaded, or else an upper bound of it.
     let oldest = store
@@ -64,11 +65,10 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let is_idle =
         || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
     let stopped = (ms > OVERDUE_MS + shipped.interval_ms as i64 && is_idle()).then(|| {
-        let advice = match store.is_replica() {
-            true => "See maniac_remote on the leader",
-            false => {
-                "No process is uploading: open the store in SQLite and call maniac_wait_remote()"
-            }
+        let advice = if store.is_replica() {
+            "See maniac_remote on the leader"
+        } else {
+            "No process is uploading: open the store in SQLite and call maniac_wait_remote()"
         };
         format!(
             "a commit from {} s ago is not in the bucket. {advice}",
@@ -123,11 +123,9 @@ fn bulk_bytes(store: &Store, uploaded: Version, head: Version) -> Result<u64, St
         segment: head.next(),
         offset: 0,
     };
-    let (source, mut packs, mut after) = (
-        store.replication_source(),
-        BTreeSet::new(),
-        before(uploaded).version,
-    );
+    let source = store.replication_source();
+    let mut packs = BTreeSet::new();
+    let mut after = before(uploaded).version;
     while let Some(next) = source
         .next_checkpoint(after, before(head))?
         .filter(|next| next.has_bulk_tree && next.version > after)

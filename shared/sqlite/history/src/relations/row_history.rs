@@ -70,7 +70,8 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
         });
     };
     // A pending row has the index of its column at the version that the search has reached.
-    let (mut rows, mut pending) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut pending = Vec::new();
     for ((index, column), value) in table.changeset_columns().zip(values.iter().flatten()) {
         let mut json = String::new();
         push_exact(&mut json, value);
@@ -163,18 +164,17 @@ impl Trail {
                 .as_ref()
                 .filter(|old| !old.name.eq_ignore_ascii_case(&self.probe.table))
             {
-                (self.probe.table, self.up_to, self.candidates) =
-                    (old.name.clone(), base, Vec::new());
+                self.probe.table = old.name.clone();
+                self.up_to = base;
+                self.candidates = Vec::new();
             }
             return Ok(Some((version, time_ms, step)));
         }
     }
 
     fn read_range(&mut self) -> Result<(), StoreError> {
-        let (after, mut found) = (
-            Version(self.up_to.0.saturating_sub(self.span)).max(self.oldest),
-            Vec::new(),
-        );
+        let after = Version(self.up_to.0.saturating_sub(self.span)).max(self.oldest);
+        let mut found = Vec::new();
         for entry in self
             .at
             .store()

@@ -24,7 +24,8 @@ pub const TAGS: Relation = Relation {
 /// # Errors
 /// `Store` if the log cannot be read.
 pub fn tags(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let (tags, branches) = (store.refs().tags()?, store.refs().all_branches()?);
+    let tags = store.refs().tags()?;
+    let branches = store.refs().all_branches()?;
     let row = move |tag: maniac_store::Tag| {
         let branch = branches
             .iter()

@@ -31,11 +31,14 @@ fn same_token(one: &Token<'_>, other: &Token<'_>) -> bool {
 /// Performs a three-way merge of statements in which each side only replaced tokens, as ALTER TABLE
 /// RENAME does. Returns `None` if the token counts differ or the replacements conflict.
 pub fn merged_statement(base: &str, ours: &str, theirs: &str) -> Option<String> {
-    let (base, here, there) = (tokens(base)?, tokens(ours)?, tokens(theirs)?);
+    let base = tokens(base)?;
+    let here = tokens(ours)?;
+    let there = tokens(theirs)?;
     if base.len() != here.len() || base.len() != there.len() {
         return None;
     }
-    let (mut merged, mut copied) = (String::with_capacity(ours.len()), 0);
+    let mut merged = String::with_capacity(ours.len());
+    let mut copied = 0;
     for ((base, here), there) in base.iter().zip(&here).zip(&there) {
         merged.push_str(&ours[copied..here.start]);
         copied = here.end();

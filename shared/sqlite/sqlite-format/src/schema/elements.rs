@@ -37,7 +37,8 @@ impl<'t> TableText<'t> {
             constraints: Vec::new(),
             options: "",
         };
-        let (mut depth, mut first) = (0usize, open + 1);
+        let mut depth = 0usize;
+        let mut first = open + 1;
         for (at, token) in tokens.iter().enumerate().skip(open + 1) {
             if token.is_sign("(") {
                 depth += 1;

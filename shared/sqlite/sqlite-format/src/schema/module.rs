@@ -34,7 +34,8 @@ impl ModuleCall {
             .filter(|_| is_virtual)?;
         let module = tokens.get(using + 1)?.unquoted().to_ascii_lowercase();
         let mut arguments = Vec::new();
-        let (mut depth, mut start) = (0_u32, using + 3);
+        let mut depth = 0_u32;
+        let mut start = using + 3;
         for (i, token) in tokens.iter().enumerate().skip(using + 2) {
             let ends = (depth == 1 && (token.is_sign(",") || token.is_sign(")"))) && i >= start;
             if ends && (i > start || token.is_sign(",")) {

@@ -146,8 +146,8 @@ impl Schema {
             let is_named = names.contains(lower_case(value(2), &mut buffer));
             let is_virtual = || matches!(value(3), Value::Null | Value::Integer(0));
             if is_named
-                || (is_virtual() || lower_case(value(1), &mut buffer).starts_with("sqlite_"))
-                    && lower_case(value(0), &mut buffer) == "table"
+                || ((is_virtual() || lower_case(value(1), &mut buffer).starts_with("sqlite_"))
+                    && lower_case(value(0), &mut buffer) == "table")
             {
                 rows.push(Arc::new(schema_row(db, &layout, &cell, &mut fields)?));
             }
@@ -162,7 +162,8 @@ impl Schema {
     pub fn read_valid(db: &Database<'_>) -> Result<(Schema, Vec<InvalidSchemaRow>), FormatError> {
         let layout = schema_layout(db);
         let mut fields = RecordFields::default();
-        let (mut rows, mut invalid) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut invalid = Vec::new();
         let mut walk = TreeWalk::new(db, ROOT)?;
         while let Some(cell) = walk.next()? {
             match read_row(db, &layout, &cell, &mut fields)? {
@@ -180,7 +181,9 @@ impl Schema {
             match read {
                 Ok(read) => tables.extend(read),
                 Err(error) => {
-                    let (name, is_table, root) = (row.name.clone(), true, row.root);
+                    let name = row.name.clone();
+                    let is_table = true;
+                    let root = row.root;
                     invalid.push(InvalidSchemaRow {
                         rowid: row.rowid,
                         name,
@@ -359,7 +362,9 @@ fn read_row(
         Value::Integer(root) => u32::try_from(root).map_err(|_| "its root page is out of range"),
         _ => Err("its root page is not a number"),
     };
-    let (kind, name, table_name) = (text(0), text(1), text(2));
+    let kind = text(0);
+    let name = text(1);
+    let table_name = text(2);
     let reason = match (&kind, &name, &table_name) {
         (Some(_), Some(_), Some(_)) => root.err(),
         _ => Some("its row of sqlite_schema lacks a type or name"),
@@ -367,7 +372,9 @@ fn read_row(
     let root = root.unwrap_or_default();
     if let Some(reason) = reason {
         let is_table = !["index", "view", "trigger"].contains(&kind.as_deref().unwrap_or_default());
-        let (rowid, name, reason) = (cell.rowid, name.unwrap_or_default(), reason.to_owned());
+        let rowid = cell.rowid;
+        let name = name.unwrap_or_default();
+        let reason = reason.to_owned();
         return Ok(Err(InvalidSchemaRow {
             rowid,
             name,
@@ -377,7 +384,9 @@ fn read_row(
         }));
     }
     let named = |text: Option<String>| text.unwrap_or_default();
-    let (kind, name, table_name) = (named(kind), named(name), named(table_name));
+    let kind = named(kind);
+    let name = named(name);
+    let table_name = named(table_name);
     Ok(Ok(SchemaRow {
         rowid: cell.rowid,
         kind,

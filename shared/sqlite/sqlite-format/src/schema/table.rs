@@ -116,16 +116,15 @@ impl Table {
             .unique
             .into_iter()
             .map(|parts| parts.into_iter().map(named).collect());
-        let (key, unique): (Vec<KeyPart>, Vec<Vec<KeyPart>>) = (
-            definition.key.into_iter().map(named).collect(),
-            unique.collect(),
-        );
+        let key: Vec<KeyPart> = definition.key.into_iter().map(named).collect();
+        let unique: Vec<Vec<KeyPart>> = unique.collect();
         table.key = key;
         if table.rowid_alias.is_none()
             && !table.without_rowid
             && let Some((index, parts)) = index_of(&table.key, &unique)
         {
-            (table.key_index, table.key) = (Some(index), parts.to_vec());
+            table.key_index = Some(index);
+            table.key = parts.to_vec();
         }
         if table.strict {
             for column in &mut table.columns {
@@ -152,7 +151,8 @@ impl Table {
     /// # Errors
     /// See [`Table::from_row`].
     pub fn from_sql(name: &str, sql: &str, encoding: Encoding) -> Result<Table, String> {
-        let (kind, sql) = ("table".into(), Some(sql.into()));
+        let kind = "table".into();
+        let sql = Some(sql.into());
         let row = SchemaRow {
             rowid: 0,
             kind,

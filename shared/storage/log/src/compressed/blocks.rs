@@ -148,7 +148,9 @@ impl BlockReader {
 
     /// Returns `length` bytes of the stream, which must lie within it.
     pub fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Defect> {
-        let (mut bytes, mut at, end) = (Vec::new(), offset, offset + length);
+        let mut bytes = Vec::new();
+        let mut at = offset;
+        let end = offset + length;
         while at < end {
             let block = self.block((at / BLOCK_BYTES) as usize)?;
             let rest = &block[(at % BLOCK_BYTES) as usize..];
@@ -177,7 +179,9 @@ impl BlockReader {
                 .map(|(key, _)| *key)
                 .filter(|(reader, _)| *reader == self.id)
                 .collect();
-            own.iter().for_each(|key| drop(cached.pop(key)));
+            for key in own.iter() {
+                drop(cached.pop(key));
+            }
         }
         self.map.release();
     }

@@ -44,8 +44,11 @@ impl Directory {
         start: u64,
         is_encrypted: bool,
     ) -> Result<Directory, Defect> {
-        let (mut entries, mut frames) = (Vec::new(), Vec::new());
-        let (mut head, mut offset, mut content) = (0, start, footer.head_bytes);
+        let mut entries = Vec::new();
+        let mut frames = Vec::new();
+        let mut head = 0;
+        let mut offset = start;
+        let mut content = footer.head_bytes;
         while head < heads.len() {
             let entry = EntryRef::of_head(&heads[head..], is_encrypted)?;
             entries.push(EntryPosition {

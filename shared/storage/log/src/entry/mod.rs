@@ -143,7 +143,8 @@ impl<'a> EntryRef<'a> {
     }
 
     fn with_valid_frames(self) -> Result<EntryRef<'a>, Defect> {
-        let (header, mut total) = (&self.header, 0);
+        let header = &self.header;
+        let mut total = 0;
         for frame in self.frames() {
             if header.kind.is_some() {
                 frame.stored.check(header.page_size)?;

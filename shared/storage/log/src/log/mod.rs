@@ -237,10 +237,8 @@ impl Log {
     /// Returns false if the log's directory has been deleted, moved or replaced since it was
     /// opened.
     pub fn is_in_place(&self) -> bool {
-        let (open, there) = (
-            self.directory.stat(),
-            self.disk().stat(&segment::log_dir(self.path())),
-        );
+        let open = self.directory.stat();
+        let there = self.disk().stat(&segment::log_dir(self.path()));
         there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
     }
 
@@ -329,7 +327,8 @@ impl Log {
         if written.published {
             return Ok(());
         }
-        let (version, truncations) = (written.end.version, written.truncations);
+        let version = written.end.version;
+        let truncations = written.truncations;
         let Err(error) = self.syncer.durable_to(version, truncations) else {
             self.head.publish(version);
             return Ok(());
@@ -420,7 +419,8 @@ impl Log {
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails. Some
     /// segments may have been removed.
     pub fn purge(&self, version: Version) -> Result<usize, LogError> {
-        let (mut removed, lock) = (0, LockFile::open(&**self.disk(), self.path())?);
+        let mut removed = 0;
+        let lock = LockFile::open(&**self.disk(), self.path())?;
         // Otherwise a compressed copy could take the place of a removed segment.
         lock.lock(LockName::Purge)?;
         loop {

@@ -130,7 +130,8 @@ impl Log {
             .open(&dir, Open::Read)
             .map_err(LogError::io(&dir, "open"))?;
         let files = Arc::new(LogFiles::new(disk, path, first.store, keys, lock.is_some()));
-        let (head, claims) = (Arc::new(head), Arc::new(claims));
+        let head = Arc::new(head);
+        let claims = Arc::new(claims);
         let syncer = Arc::new(Syncer::new(files.clone(), head.clone()));
         let lock = lock.map(|lock| AppendLock::new(lock, &head)).transpose()?;
         let writer = lock.map(|lock| {
@@ -162,7 +163,8 @@ impl Log {
         id: StoreId,
         keys: Option<(&[u8], OpenEnvelope)>,
     ) -> Result<bool, LogError> {
-        let (disk, path) = (self.disk(), self.path());
+        let disk = self.disk();
+        let path = self.path();
         // Prevent other processes from creating a log while there is none.
         let lock = lock_recovery(&**disk, path)?;
         if !self.is_in_place() {
@@ -172,7 +174,8 @@ impl Log {
             if self.head.written() > Version(0) {
                 return Ok(false);
             }
-            let (dir, head) = (segment::log_dir(path), path.join("HEAD"));
+            let dir = segment::log_dir(path);
+            let head = path.join("HEAD");
             disk.remove(&head).map_err(LogError::io(&head, "remove"))?;
             let removed = disk
                 .remove_directory(&dir)

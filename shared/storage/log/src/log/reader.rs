@@ -68,8 +68,10 @@ impl LogReader {
     pub fn read(&self, last: Version, cursor: &mut Cursor) -> Result<EntryRef<'_>, LogError> {
         let log = &self.log;
         // These must be loaded after the caller has seen that the entry is written.
-        let (truncations, active) = (log.truncations(), log.head.end().segment);
-        let (segment, next) = (self.segment(cursor.segment), last.next());
+        let truncations = log.truncations();
+        let active = log.head.end().segment;
+        let segment = self.segment(cursor.segment);
+        let next = last.next();
         // Segments are named after their first version.
         if segment.first != active && cursor.offset >= segment.full_length(truncations)? {
             // After `reset_after`, an empty segment can briefly remain before the gap.
@@ -107,8 +109,8 @@ impl LogReader {
 
     /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
-        self.segments
-            .iter()
-            .for_each(|(_, segment)| segment.release());
+        for (_, segment) in self.segments.iter() {
+            segment.release();
+        }
     }
 }

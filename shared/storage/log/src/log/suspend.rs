@@ -37,13 +37,11 @@ impl SuspendedLog {
     pub fn new(log: &Arc<Log>) -> Result<Option<SuspendedLog>, LogError> {
         let lock_inode = log.appender.with_lock_file(|lock| lock.inode())?;
         log.syncer.flush();
-        let (directory, inodes) = (
-            stat(log, &log_dir(log.path()))?,
-            [
-                (SharedFile::Lock, lock_inode),
-                (SharedFile::Head, log.head.inode()),
-            ],
-        );
+        let directory = stat(log, &log_dir(log.path()))?;
+        let inodes = [
+            (SharedFile::Lock, lock_inode),
+            (SharedFile::Head, log.head.inode()),
+        ];
         if log
             .directory
             .stat()
@@ -51,11 +49,12 @@ impl SuspendedLog {
         {
             return Ok(None);
         }
-        let (boot, written) = (log.head.boot(), log.head.written());
+        let boot = log.head.boot();
+        let written = log.head.written();
         log.syncer.set_suspended(true);
-        inodes
-            .into_iter()
-            .for_each(|(file, inode)| log.claims.release(file, inode));
+        for (file, inode) in inodes {
+            log.claims.release(file, inode);
+        }
         log.appender.with_lock_file(|lock| {
             lock.unlock(LockName::Open);
             Ok(Some(SuspendedLog {
@@ -79,14 +78,12 @@ impl SuspendedLog {
             .with_lock_file(|lock| lock.share(LockName::Open))?;
         key::open(&**log.disk(), log.path(), key).map(drop)?;
         // Claim the files before checking them, so that no other opener replaces them in between.
-        self.inodes
-            .into_iter()
-            .try_for_each(|(file, inode)| log.claims.claim(file, inode))?;
+        for (file, inode) in self.inodes {
+            log.claims.claim(file, inode)?;
+        }
         let [(_, lock_inode), (_, head_inode)] = self.inodes;
-        let (lock, head) = (
-            stat(log, &log.path().join("LOCK"))?,
-            stat(log, &log.path().join("HEAD"))?,
-        );
+        let lock = stat(log, &log.path().join("LOCK"))?;
+        let head = stat(log, &log.path().join("HEAD"))?;
         let is_valid = stat(log, &log_dir(log.path()))? == self.directory
             && (lock.identity.1, head.identity.1, head.length)
                 == (lock_inode, head_inode, HEAD_BYTES as u64)

@@ -87,7 +87,8 @@ pub(crate) struct BulkTree<'a> {
 impl BulkTree<'_> {
     /// Moves the transaction's packs into the directory of `packs`, and returns the union.
     fn move_into(&self, log: &Log, packs: &Packs) -> Result<Packs, StoreError> {
-        let (own, dir) = (self.pages.packs(), packs.directory());
+        let own = self.pages.packs();
+        let dir = packs.directory();
         for number in own.sorted_numbers() {
             let path = pack_path(dir, number);
             log.disk()
@@ -193,7 +194,8 @@ impl<'a> Checkpointer<'a> {
 
     /// Makes a checkpoint due at the close if opening the store has read a long log.
     pub(crate) fn record_opening(&self) {
-        let (limits, epoch) = (self.store.limits(), self.epochs.current());
+        let limits = self.store.limits();
+        let epoch = self.epochs.current();
         let index = epoch.index.read();
         let (entries, bytes) = index.length();
         if entries >= limits.entries.div_ceil(OPENING_ENTRIES_DIVISOR)
@@ -278,7 +280,8 @@ impl<'a> Checkpointer<'a> {
     /// enough for the background thread. Begins no segment after `time_limit`. The caller must not
     /// hold the checkpoint lock. A failure is logged, and leaves all segments readable.
     pub(crate) fn compress_if_followed(&self, time_limit: Duration) {
-        let (disk, compressor) = (self.log.disk(), self.log.compressor());
+        let disk = self.log.disk();
+        let compressor = self.log.compressor();
         let length = |segment: &ClosedSegment| {
             disk.stat(&segment_path(self.log.path(), segment.first))
                 .map_or(0, |stat| stat.length)
@@ -290,7 +293,8 @@ impl<'a> Checkpointer<'a> {
             let Some(newest) = Manifest::read_all(self.log)?.pop() else {
                 return Ok(());
             };
-            let (pending, start_ns) = (compressor.pending(newest.segment)?, disk.monotonic_ns());
+            let pending = compressor.pending(newest.segment)?;
+            let start_ns = disk.monotonic_ns();
             if pending.iter().map(length).sum::<u64>() < self.store.limits().segment_bytes {
                 return Ok(());
             }
@@ -553,7 +557,8 @@ impl<'a> Checkpointer<'a> {
         let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
         let mut draft = self.draft(&epoch, &mut writer)?;
         if let Some(snapshot) = archived {
-            let (branch, at) = (snapshot.branch(), snapshot.version());
+            let branch = snapshot.branch();
+            let at = snapshot.version();
             let relatives = {
                 let index = epoch.index.read();
                 StoredTrees::new(&index, draft.trees()).relatives(&index, (branch, at))
@@ -681,10 +686,8 @@ impl<'a> Checkpointer<'a> {
                 .checkpoint_trees()
                 .map(|tree| ((tree.branch, tree.at), tree)),
         );
-        let (mut stored, mut missing) = (
-            StoredTrees::new(&index, trees.values().copied()),
-            BTreeSet::new(),
-        );
+        let mut stored = StoredTrees::new(&index, trees.values().copied());
+        let mut missing = BTreeSet::new();
         for &(branch, at) in heads
             .union(pinned)
             .filter(|point| !trees.contains_key(point))
@@ -731,7 +734,8 @@ pub(crate) struct UnreferencedPacks<'s> {
 
 impl Drop for UnreferencedPacks<'_> {
     fn drop(&mut self) {
-        let (disk, dir) = (self.log.disk(), pack_directory(self.log));
+        let disk = self.log.disk();
+        let dir = pack_directory(self.log);
         for number in self.numbers.drain(..) {
             // The next successful checkpoint prunes any that remain.
             if let Err(error) = remove_file(&**disk, &pack_path(&dir, number)) {

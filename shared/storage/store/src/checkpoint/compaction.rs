@@ -56,7 +56,8 @@ impl PackUsage {
 
     /// Keeps the sparse packs with the most live bytes, so that at most `budget` bytes are copied.
     fn limit_to(&mut self, budget: u64, packs: &Packs) -> Result<(), StoreError> {
-        let (mut sparse, mut copied) = (self.sparse().collect::<Vec<_>>(), 0);
+        let mut sparse = self.sparse().collect::<Vec<_>>();
+        let mut copied = 0;
         if sparse.iter().map(|(_, used)| used).sum::<u64>() <= budget {
             return Ok(());
         }
@@ -110,7 +111,8 @@ pub(crate) fn packs_to_rewrite(
     manifest: &Manifest,
     packs: &Packs,
 ) -> Result<BTreeSet<u32>, StoreError> {
-    let (mut rewritten, mut small) = (BTreeSet::new(), Vec::new());
+    let mut rewritten = BTreeSet::new();
+    let mut small = Vec::new();
     for number in &manifest.packs {
         let pack = packs.pack(*number)?;
         let has_pages = pack.plain_bytes() > 0 || pack.header().has_dictionary;

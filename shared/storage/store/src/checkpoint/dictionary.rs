@@ -70,7 +70,8 @@ pub(crate) fn with_dictionary(
 
 /// Returns evenly spaced pages of a database, concatenated.
 fn samples(snapshot: &Snapshot) -> Result<Vec<u8>, StoreError> {
-    let (size, count) = (snapshot.page_size(), snapshot.page_count());
+    let size = snapshot.page_size();
+    let count = snapshot.page_count();
     let wanted = (MAX_SAMPLE_BYTES / size).min(count as usize);
     let mut samples = Vec::with_capacity(wanted * size);
     for n in 0..wanted {

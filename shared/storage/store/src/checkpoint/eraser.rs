@@ -94,7 +94,8 @@ impl<'a> Eraser<'a> {
     /// # Errors
     /// `CannotErase` with the reason, and `Log` if a file cannot be read.
     pub fn plan(&self) -> Result<ErasurePlan, StoreError> {
-        let (head, first) = (self.epochs.refresh()?, self.first);
+        let head = self.epochs.refresh()?;
+        let first = self.first;
         if self.log.is_replica() {
             return self.refuse("it is a node of a cluster, and each node has that history. Stop the applications, make a backup with \
                  maniac_backup, erase the backup, and found the cluster again with it as the seed. The steps are in \
@@ -102,7 +103,8 @@ impl<'a> Eraser<'a> {
         } else if first > head {
             return self.refuse(format!("the newest version is {head}"));
         }
-        let (base, now) = (self.epoch_to(first)?, self.epochs.current());
+        let base = self.epoch_to(first)?;
+        let now = self.epochs.current();
         if base.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
         } else if base.index.read().page_size() == 0 {
@@ -116,14 +118,16 @@ impl<'a> Eraser<'a> {
                 .tags()
                 .map(|tag| (tag.name.clone(), tag.branch, tag.version)),
         );
-        let (mut references, mut cursor) = (BTreeMap::new(), *base.cursor.lock());
+        let mut references = BTreeMap::new();
+        let mut cursor = *base.cursor.lock();
         let (mut reader, _) = self
             .log
             .reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
         cursor.segment = 0;
         for last in first.0..head.0 {
             let entry = reader.read(Version(last), &mut cursor)?;
-            let (header, corrupt) = (entry.header, |defect: Defect| defect.at(self.log.path(), 0));
+            let header = entry.header;
+            let corrupt = |defect: Defect| defect.at(self.log.path(), 0);
             if entry
                 .bulk_checkpoint()
                 .is_some_and(|checkpoint| checkpoint < first)
@@ -151,7 +155,8 @@ impl<'a> Eraser<'a> {
                     .reader_at(reader.segment(cursor.segment).first, cursor.offset)?;
             }
         }
-        let (then, now) = (base.index.read(), now.index.read());
+        let then = base.index.read();
+        let now = now.index.read();
         let is_old = |branch, at| branch != BranchId::MAIN || at < then.version_at(branch, first);
         let mut holders = BTreeSet::new();
         for (name, _, at) in tags
@@ -192,7 +197,8 @@ impl<'a> Eraser<'a> {
     /// kept are intact, and another call completes the erasure.
     pub fn erase(&self, should_continue: &dyn Fn() -> bool) -> Result<ErasurePlan, StoreError> {
         self.plan()?;
-        let (disk, settings) = (&**self.log.disk(), Settings::new(self.store));
+        let disk = &**self.log.disk();
+        let settings = Settings::new(self.store);
         // A compression holds a copy of its segment.
         let compression = LockFile::open(disk, self.log.path())?;
         compression.lock(LockName::Compress)?;
@@ -260,7 +266,8 @@ impl<'a> Eraser<'a> {
         head: Version,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<(), StoreError> {
-        let (base, newest) = (self.epoch_to(self.first)?, self.epoch_to(head)?);
+        let base = self.epoch_to(self.first)?;
+        let newest = self.epoch_to(head)?;
         let mut kept = BTreeMap::from_iter(
             Manifest::read_all(self.log)?
                 .into_iter()
@@ -294,8 +301,8 @@ impl<'a> Eraser<'a> {
 
         let (new, dictionary, number) =
             with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
-        let ((copies, originals), page_size) =
-            (Default::default(), self.store.page_size() as usize);
+        let (copies, originals) = Default::default();
+        let page_size = self.store.page_size() as usize;
         let mut repacker = Repacker {
             old: &old,
             new,
@@ -382,25 +389,29 @@ impl<'a> Eraser<'a> {
         base: &Epoch,
         kept: &mut BTreeMap<Version, Manifest>,
     ) -> Result<(), StoreError> {
-        let (start, mut cursor) = (self.first.next(), *base.cursor.lock());
+        let start = self.first.next();
+        let mut cursor = *base.cursor.lock();
         let mut point = |version, segment, offset| {
             kept.entry(version)
                 .and_modify(|manifest| (manifest.segment, manifest.offset) = (segment, offset));
         };
         point(self.first, start, HEADER);
         base.log_reader.read(self.first, &mut cursor)?;
-        let (disk, old) = (&**self.log.disk(), base.log_reader.segment(cursor.segment));
+        let disk = &**self.log.disk();
+        let old = base.log_reader.segment(cursor.segment);
         if old.first == start {
             return Ok(());
         }
-        let (path, shipping) = (segment_path(self.log.path(), start), self.log.shipping());
+        let path = segment_path(self.log.path(), start);
+        let shipping = self.log.shipping();
         let bytes = shipping.excerpt(old.first, cursor.offset..old.file_length()?)?;
         replace_whole(disk, &path, |file| {
             file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
         })
         .and_then(|_| disk.sync_directory(&self.log.path().join("log")))
         .map_err(StoreError::io(&path, "write"))?;
-        let (new, mut offset) = (shipping.segment(start)?, HEADER);
+        let new = shipping.segment(start)?;
+        let mut offset = HEADER;
         while offset < bytes.len() as u64 {
             let entry = new.entry(offset)?;
             entry
@@ -415,7 +426,8 @@ impl<'a> Eraser<'a> {
     /// Removes what a killed compression or erasure has left. A writer may be using
     /// `segment-*.new`.
     fn remove_temporary_segments(&self) -> Result<(), StoreError> {
-        let (disk, directory) = (&**self.log.disk(), self.log.path().join("log"));
+        let disk = &**self.log.disk();
+        let directory = self.log.path().join("log");
         for name in catalog::names_in(disk, &directory)? {
             if name
                 .to_str()

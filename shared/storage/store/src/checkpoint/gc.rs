@@ -99,7 +99,8 @@ impl<'a> GarbageCollector<'a> {
     /// `Log` if the store is read-only or a file cannot be read.
     pub fn dry_run(&self) -> Result<Garbage, StoreError> {
         with_checkpoint_lock(self.log, || {
-            let (head, mut checkpoints) = (self.epochs.refresh()?, Manifest::read_all(self.log)?);
+            let head = self.epochs.refresh()?;
+            let mut checkpoints = Manifest::read_all(self.log)?;
             let sparse = self.newest_sparse()?.unwrap_or_default();
             if checkpoints
                 .last()

@@ -22,7 +22,8 @@ pub(crate) fn next_pack(log: &Log, mut last: u32) -> Result<u32, StoreError> {
     let disk = log.disk();
     for dir in [pack_directory(log), catalog::directory(log.path())] {
         for name in catalog::names_in(&**disk, &dir)? {
-            let (path, name) = (dir.join(&name), name.to_string_lossy());
+            let path = dir.join(&name);
+            let name = name.to_string_lossy();
             let number = |suffix| {
                 name.strip_suffix(suffix)
                     .and_then(|stem| u32::from_str_radix(stem, 16).ok())
@@ -86,10 +87,8 @@ pub(crate) struct Reservation {
 impl Reservation {
     pub fn new(log: &Arc<Log>, last_pack: u32) -> Result<Reservation, StoreError> {
         create_directories(log)?;
-        let (first, lock) = (
-            next_pack(log, last_pack)?,
-            LockFile::open(&**log.disk(), log.path())?,
-        );
+        let first = next_pack(log, last_pack)?;
+        let lock = LockFile::open(&**log.disk(), log.path())?;
         lock.lock(bulk_writer(first))?;
         let directory = pack_directory(log).join(format!("{first:08x}{BULK_SUFFIX}"));
         let reservation = Reservation {

@@ -173,15 +173,11 @@ impl<'a> Pruner<'a> {
 
     /// Records the clock of an idle store, which has no commits that could confirm a later reading.
     fn record_clock(&self) -> Result<(), StoreError> {
-        let (now_ms, last_ms, before) = (
-            self.log.disk().now_ms(),
-            self.epochs.last_time_ms(),
-            ClockFile::read(self.log),
-        );
-        let (recent, mut clock) = (
-            now_ms - clock_margin_ms(self.epochs.retention()?)..=now_ms,
-            before,
-        );
+        let now_ms = self.log.disk().now_ms();
+        let last_ms = self.epochs.last_time_ms();
+        let before = ClockFile::read(self.log);
+        let recent = now_ms - clock_margin_ms(self.epochs.retention()?)..=now_ms;
+        let mut clock = before;
         if last_ms < *recent.start() && !recent.contains(&clock.reading_ms) {
             clock.reading_ms = now_ms;
         }
@@ -211,8 +207,8 @@ impl<'a> Pruner<'a> {
         self.remove_obsolete(&RetainedSet {
             segment: kept[0].segment,
             checkpoints: kept,
-        })
-        .map(drop)
+        })?;
+        Ok(())
     }
 
     /// Returns the version up to which the log could be removed if no other node needed it.
@@ -293,7 +289,8 @@ impl<'a> Pruner<'a> {
         kept: &RetainedSet<'_>,
         segments: &[Version],
     ) -> Result<Vec<ObsoleteFile>, StoreError> {
-        let (disk, dir) = (self.log.disk(), pack_directory(self.log));
+        let disk = self.log.disk();
+        let dir = pack_directory(self.log);
         let RetainedSet {
             checkpoints: kept,
             segment,
@@ -348,7 +345,7 @@ impl<'a> Pruner<'a> {
         });
         let base = base.checked_sub(1).min(plan.base);
         let is_kept = |(n, at): &(usize, &Manifest)| {
-            *n == 0 && plan.keeps_first || plan.intermediate.contains(&at.version)
+            (*n == 0 && plan.keeps_first) || plan.intermediate.contains(&at.version)
         };
         let kept = checkpoints[base.unwrap_or(0)..]
             .iter()
@@ -390,7 +387,9 @@ impl<'a> Pruner<'a> {
         all: &[Manifest],
         kept: &[&Manifest],
     ) -> Result<Vec<ObsoleteFile>, StoreError> {
-        let (disk, store, mut copies) = (self.log.disk(), self.log.path(), Vec::new());
+        let disk = self.log.disk();
+        let store = self.log.path();
+        let mut copies = Vec::new();
         for gone in all
             .iter()
             .filter(|one| kept.iter().all(|kept| kept.version != one.version))
@@ -412,7 +411,8 @@ impl<'a> Pruner<'a> {
     /// A cluster node uses the time of its log instead of its clock, and keeps `slack_ms` more. It
     /// then has every version that an entry may reference, however late the entry arrives.
     fn expired(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<usize, StoreError> {
-        let (retention, is_node) = (self.epochs.retention()?, self.log.is_replica());
+        let retention = self.epochs.retention()?;
+        let is_node = self.log.is_replica();
         let now_ms = if is_node {
             self.epochs.last_time_ms() - slack_ms
         } else {
@@ -483,14 +483,10 @@ impl<'a> Pruner<'a> {
         } else {
             GRACE_PERIOD_MS
         };
-        let (expired, usage) = (
-            self.expired(checkpoints, grace_ms)?,
-            DiskUsage::read(self.log, checkpoints)?,
-        );
-        let (allowance, has_large_packs) = (
-            self.allowance(&usage),
-            usage.old_pack_bytes() > TOLERATED_PACK_BYTES,
-        );
+        let expired = self.expired(checkpoints, grace_ms)?;
+        let usage = DiskUsage::read(self.log, checkpoints)?;
+        let allowance = self.allowance(&usage);
+        let has_large_packs = usage.old_pack_bytes() > TOLERATED_PACK_BYTES;
         let keeps_recent = usage.history_bytes() <= allowance
             && !(pruning == Pruning::Thorough && has_large_packs);
         let recent_ms = self.log.disk().now_ms() - if keeps_recent { grace_ms } else { 0 };
@@ -499,11 +495,9 @@ impl<'a> Pruner<'a> {
         let oversized = self.oversized(checkpoints, &intermediate, &usage, grace_ms);
         let uploaded = self.uploaded(checkpoints, grace_ms > 0)?;
         if oversized > expired {
-            let (store, bytes, is_waiting) = (
-                self.log.path().display(),
-                usage.history_bytes(),
-                uploaded < oversized,
-            );
+            let store = self.log.path().display();
+            let bytes = usage.history_bytes();
+            let is_waiting = uploaded < oversized;
             tracing::warn!(%store, bytes, allowance, is_waiting, "the history exceeds its size limit");
         }
         let behind = expired.max(oversized);
@@ -574,7 +568,8 @@ impl<'a> Pruner<'a> {
             Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
         };
         let max_gap_bytes = TARGET_BYTES.min(self.allowance(usage) / STEPS);
-        let (mut intermediate, mut rest) = (BTreeSet::new(), usage.segments());
+        let mut intermediate = BTreeSet::new();
+        let mut rest = usage.segments();
         for (n, checkpoint) in checkpoints.iter().enumerate() {
             let (gap, after) =
                 rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));

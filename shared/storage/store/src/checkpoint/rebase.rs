@@ -106,7 +106,8 @@ impl<'a> Rebaser<'a> {
         }
         let written = (!writer.is_empty()).then(|| writer.finish()).transpose()?;
         let packs = packs.with(packs.numbers().chain(written.map(|_| number)));
-        (manifest.packs, manifest.last_pack) = (packs.sorted_numbers(), number);
+        manifest.packs = packs.sorted_numbers();
+        manifest.last_pack = number;
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(own_bytes);
         compact(

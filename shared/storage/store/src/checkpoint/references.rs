@@ -38,7 +38,8 @@ pub(crate) fn references_before(
             || Snapshot::at_version(store, branch, checkpoint)
                 .is_ok_and(|then| then.version() <= at)
     };
-    let (mut version, mut found) = (after, false);
+    let mut version = after;
+    let mut found = false;
     while version < to && !found {
         let entry = log_reader.read(version, &mut cursor)?;
         found = !referenced_by(&entry)

@@ -139,7 +139,8 @@ impl StoredTrees {
         origin: Option<Root>,
     ) -> Result<Update, StoreError> {
         let relatives = {
-            let (index, point) = (epoch.index.read(), (snapshot.branch(), snapshot.version()));
+            let index = epoch.index.read();
+            let point = (snapshot.branch(), snapshot.version());
             if let Some(base) = self.get(&index, point) {
                 return Ok(Update {
                     base,

@@ -128,9 +128,10 @@ impl<'a> Appender<'a> {
         };
         // Readers do not wait for the append lock. The next reader tries again.
         self.log.try_with_append_lock(is_abandoned, || {
-            match TailReader::new(self.epochs).touches(branch)? {
-                true => self.publish_up_to(head.written(), head.truncations()),
-                false => Ok(()),
+            if TailReader::new(self.epochs).touches(branch)? {
+                self.publish_up_to(head.written(), head.truncations())
+            } else {
+                Ok(())
             }
         })?;
         Ok(())

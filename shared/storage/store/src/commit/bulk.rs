@@ -58,7 +58,8 @@ impl BulkWrite {
         };
         store.epochs().switch_if_outdated()?;
         let last_pack = store.epochs().current().index.read().last_pack();
-        let (reservation, key) = (Reservation::new(log, last_pack)?, newest_key(log)?);
+        let reservation = Reservation::new(log, last_pack)?;
+        let key = newest_key(log)?;
         drop(lock);
         let compression = Settings::new(store).compression()?;
         let dictionary = (compression.method == Method::Zstd).then(train).flatten();
@@ -70,10 +71,8 @@ impl BulkWrite {
             [],
         )
         .with_keys(log.shared_keys());
-        let (numbers, pack_bytes) = (
-            reservation.numbers.clone(),
-            store.limits().transaction_bytes,
-        );
+        let numbers = reservation.numbers.clone();
+        let pack_bytes = store.limits().transaction_bytes;
         let pages = BulkPages::begin(packs, numbers, compression, dictionary.as_ref(), pack_bytes)?;
         Ok(Some(BulkWrite {
             pages,

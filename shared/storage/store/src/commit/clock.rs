@@ -80,7 +80,8 @@ impl CommitClock {
     /// if that needs more readings than this one.
     fn was_clock_ahead(&self, now_ms: i64, last_ms: i64) -> Result<Option<bool>, StoreError> {
         const HOUR_MS: i64 = 3_600_000;
-        let (epoch, is_before_creation) = (self.epochs.current(), now_ms < self.log.created_ms());
+        let epoch = self.epochs.current();
+        let is_before_creation = now_ms < self.log.created_ms();
         if is_before_creation
             && (now_ms < MIN_PLAUSIBLE_MS
                 || last_ms - self.log.created_ms() > HOUR_MS
@@ -109,8 +110,8 @@ impl CommitClock {
                     .is_some_and(|entry| entry.time_ms == last_ms)
             })
         };
-        Ok((first_ms == last_ms && !is_before_creation
-            || self.log.visible().0 >= 3 && is_confirmed())
+        Ok(((first_ms == last_ms && !is_before_creation)
+            || (self.log.visible().0 >= 3 && is_confirmed()))
         .then_some(true))
     }
 }

@@ -101,10 +101,8 @@ impl<'a> ClusterAppender<'a> {
             });
         }
         let found = committed.and_then(|_| {
-            let (store, asked) = (
-                self.epochs.refresh().map_or(0, |_| self.store.page_size()),
-                entry.header().page_size,
-            );
+            let store = self.epochs.refresh().map_or(0, |_| self.store.page_size());
+            let asked = entry.header().page_size;
             if store != 0 && store != asked {
                 return Err(StoreError::PageSize { store, asked });
             }

@@ -229,8 +229,9 @@ fn check_stored(
             .pruned_dependency(index, &checkpoints, branch, at)?
             .is_some(),
     };
-    match is_pruned && log.start()? > Version(0) {
-        true => Err(epochs.pruned_error(format!("version {at}"), checkpoints[0])),
-        false => Ok(()),
+    if is_pruned && log.start()? > Version(0) {
+        Err(epochs.pruned_error(format!("version {at}"), checkpoints[0]))
+    } else {
+        Ok(())
     }
 }

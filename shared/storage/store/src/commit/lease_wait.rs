@@ -70,7 +70,7 @@ impl LeaseWait {
         let outcome = match &last {
             None => request(sleep.max(GRACE), waited),
             Some(last)
-                if is_reported && !last.is_reported || !is_reported && last.overrun > sleep =>
+                if (is_reported && !last.is_reported) || (!is_reported && last.overrun > sleep) =>
             {
                 last.no_leader
                     .clone()
@@ -112,8 +112,10 @@ mod tests {
     #[test]
     fn slow_requests_do_not_extend_the_deadline() {
         for (delay_ms, local_refusals) in [(0, 0), (30, 0), (1000, 0), (0, 7), (1000, 7)] {
-            let (delay, waited) = (Duration::from_millis(delay_ms), Duration::from_secs(3));
-            let (clock, mut wait) = (Cell::new(waited), LeaseWait::default());
+            let delay = Duration::from_millis(delay_ms);
+            let waited = Duration::from_secs(3);
+            let clock = Cell::new(waited);
+            let mut wait = LeaseWait::default();
             let refuse = |wait: &mut LeaseWait, attempt| {
                 let request = |timeout: Duration, waited| {
                     clock.set(clock.get() + timeout.max(TIMEOUT.saturating_sub(waited)) + delay);

@@ -53,8 +53,9 @@ impl PendingCommits {
         let is_over = || self.log.visible() >= pending || self.newest().is_none();
         let timeout = timeout().unwrap_or(TIMEOUT);
         let is_over = wait_until(&self.log, Some(timeout.min(RESTART)), is_over)?
-            || TaskLock::is_taken(&**self.log.disk(), self.log.path(), Task::Node).unwrap_or(true)
-                && wait_until(&self.log, Some(timeout.saturating_sub(RESTART)), is_over)?;
+            || (TaskLock::is_taken(&**self.log.disk(), self.log.path(), Task::Node)
+                .unwrap_or(true)
+                && wait_until(&self.log, Some(timeout.saturating_sub(RESTART)), is_over)?);
         if !is_over {
             tracing::warn!(version = %pending, "timed out waiting for an acknowledged commit to become visible");
             *self.overdue.lock() = awaited;

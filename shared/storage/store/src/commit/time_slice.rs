@@ -54,7 +54,8 @@ impl TimeSlice {
     /// Starts a slice if the writer has earned one. Returns false if none is running.
     pub fn acquired(&mut self, now: u64, queued: u32) -> bool {
         if self.end.is_none() && self.credit >= MIN_CREDIT {
-            (self.start, self.transactions) = (now, 0);
+            self.start = now;
+            self.transactions = 0;
             self.end = Some(now + MAX_SLICE_NS.min(MAX_ROUND_NS / u64::from(queued.max(1))));
         }
         self.is_running(now)
@@ -85,7 +86,9 @@ mod tests {
 
     /// Returns how many of 1,000 commits leave the lock idle, and how many run in a slice.
     fn run(commits_between_pauses: u64) -> (u32, u32) {
-        let (mut slice, mut now, mut counts) = (TimeSlice::default(), 0, (0, 0));
+        let mut slice = TimeSlice::default();
+        let mut now = 0;
+        let mut counts = (0, 0);
         for commit in 1..=1000 {
             counts.0 += u32::from(slice.requested(now));
             counts.1 += u32::from(slice.acquired(now, 8));

@@ -143,7 +143,8 @@ pub struct Transaction {
 impl Transaction {
     /// Starts a transaction on `base`. In an empty store, the first write sets the page size.
     pub fn new(base: Snapshot) -> Transaction {
-        let (page_size, page_count) = (base.page_size() as u32, base.page_count());
+        let page_size = base.page_size() as u32;
+        let page_count = base.page_count();
         Transaction {
             free_memory: base.store().limits().transaction_bytes,
             base,
@@ -228,9 +229,9 @@ impl Transaction {
                     .map_err(StoreError::io(self.path(), "spill pages in"))?;
                 self.spilled += 1;
                 self.pages.insert(no, Slot::Spilled(n));
-                self.bulk
-                    .iter_mut()
-                    .for_each(|bulk| bulk.get_mut().pages.remove(no));
+                for bulk in self.bulk.iter_mut() {
+                    bulk.get_mut().pages.remove(no);
+                }
             }
         }
         Ok(())
@@ -334,9 +335,9 @@ impl Transaction {
     pub fn truncate(&mut self, pages: u32) {
         self.page_count = pages;
         self.pages.retain(|no, _| no.0 <= pages);
-        self.bulk
-            .iter_mut()
-            .for_each(|bulk| bulk.get_mut().pages.truncate(pages));
+        for bulk in self.bulk.iter_mut() {
+            bulk.get_mut().pages.truncate(pages);
+        }
     }
 
     fn path(&self) -> &std::path::Path {
@@ -363,10 +364,8 @@ impl Transaction {
     pub fn changed(&mut self) -> Result<Vec<PageNo>, StoreError> {
         self.fill_gaps()?;
         let mut changed = Vec::with_capacity(self.pages.len());
-        let (mut same, mut compared) = (
-            Vec::new(),
-            Vec::with_capacity(self.pages.len().min(LARGE_TRANSACTION_PAGES)),
-        );
+        let mut same = Vec::new();
+        let mut compared = Vec::with_capacity(self.pages.len().min(LARGE_TRANSACTION_PAGES));
         // Compute no differences for a large transaction, since they would be held in memory.
         let few = self.bulk.is_none() && self.pages.len() <= LARGE_TRANSACTION_PAGES;
         for no in self.pages.keys().copied() {
@@ -411,7 +410,9 @@ impl Transaction {
             }
         }
         self.compared = compared;
-        same.iter().for_each(|no| drop(self.pages.remove(no)));
+        for no in same.iter() {
+            drop(self.pages.remove(no));
+        }
         Ok(self.with_packed_pages(changed))
     }
 

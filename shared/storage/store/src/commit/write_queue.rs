@@ -104,7 +104,8 @@ impl QueueTicket {
     /// Joins the queue and sleeps until this connection is next, the timeout expires, or `stop`
     /// returns true. `stop` is polled. Returns the time slept.
     pub fn wait(&self, timeout: Duration, stop: &dyn Fn() -> bool) -> Duration {
-        let (head, disk) = (self.store.log().head(), self.store.disk());
+        let head = self.store.log().head();
+        let disk = self.store.disk();
         let start = disk.monotonic_ns();
         let end = start.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let reservation = self.enter();
@@ -302,7 +303,7 @@ impl QueueTicket {
         let free = head.slots().iter().position(|slot| {
             let state = slot.state.load(SeqCst);
             let idle = now.saturating_sub(slot.since.load(SeqCst));
-            let takable = state == FREE || state != CLAIMED && idle > ABANDONED_NS;
+            let takable = state == FREE || (state != CLAIMED && idle > ABANDONED_NS);
             let taken = takable
                 && slot
                     .state
@@ -314,7 +315,8 @@ impl QueueTicket {
             taken
         });
         *reservation = free.map(|n| {
-            let (slot, ticket) = (head.slot(n), head.next_ticket());
+            let slot = head.slot(n);
+            let ticket = head.next_ticket();
             slot.branch.store(self.branch.0, SeqCst);
             slot.since.store(now, SeqCst);
             slot.ticket.store(ticket, SeqCst);

@@ -85,7 +85,8 @@ impl Index {
                     .chain([(id, state.head().min(horizon))]),
             );
         }
-        let (mut candidates, mut anchors) = (BTreeSet::new(), BTreeSet::new());
+        let mut candidates = BTreeSet::new();
+        let mut anchors = BTreeSet::new();
         for (merge, source) in self.all_merges() {
             if merge.1 > horizon {
                 tips.insert(source);

@@ -62,12 +62,15 @@ impl Frames {
         offset: u32,
         stored: Stored,
     ) -> FrameId {
-        let (frames, id) = (&self.0, self.0.len() as u32);
+        let frames = &self.0;
+        let id = self.0.len() as u32;
         let (older, jump, depth) = match older {
             None => (NONE, id, 0),
             Some(FrameId(older)) => {
-                let (parent, far) = (&frames[older as usize], frames[older as usize].jump);
-                let (jump, further) = (&frames[far as usize], frames[far as usize].jump);
+                let parent = &frames[older as usize];
+                let far = frames[older as usize].jump;
+                let jump = &frames[far as usize];
+                let further = frames[far as usize].jump;
                 let even = parent.depth - jump.depth == jump.depth - frames[further as usize].depth;
                 (older, if even { further } else { older }, parent.depth + 1)
             }

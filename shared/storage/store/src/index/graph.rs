@@ -53,8 +53,9 @@ impl<'i> VersionGraph<'i> {
         points.sort_unstable_by_key(|&(branch, version)| (version, branch));
         points.dedup();
         let sources = FxHashMap::from_iter(index.all_merges());
-        let (mut nodes, mut positions, mut newest) =
-            (Vec::new(), FxHashMap::default(), FxHashMap::default());
+        let mut nodes = Vec::new();
+        let mut positions = FxHashMap::default();
+        let mut newest = FxHashMap::default();
         for (n, point) in points.into_iter().enumerate() {
             let find = |point: Point| positions.get(&index.owner(point)).copied();
             let previous = newest
@@ -81,7 +82,8 @@ impl<'i> VersionGraph<'i> {
     /// Returns points that, together with `tips`, include the merge bases of all pairs of `tips`
     /// and the bases of those bases. The merges in `ignored` count as ordinary commits.
     pub fn bases(&self, tips: &BTreeSet<Point>, ignored: &BTreeSet<Point>) -> BTreeSet<Point> {
-        let (mut level, mut bases) = (Vec::from_iter(tips.iter().copied()), BTreeSet::new());
+        let mut level = Vec::from_iter(tips.iter().copied());
+        let mut bases = BTreeSet::new();
         for _ in 0..=MAX_BASE_DEPTH {
             if level.len() < 2 {
                 break;
@@ -107,14 +109,14 @@ impl<'i> VersionGraph<'i> {
                 .map_or((branch, at), |fork| merged.unwrap_or(fork))
         });
         let numbers = self.number(tips.into_iter());
-        let (mut reached, mut found) =
-            (vec![(RangeSet::default(), 0); self.nodes.len()], Vec::new());
+        let mut reached = vec![(RangeSet::default(), 0); self.nodes.len()];
+        let mut found = Vec::new();
         for (n, node) in self.nodes.iter().enumerate().rev() {
             let (mut tips, max_child_tips) = std::mem::take(&mut reached[n]);
             found.extend((tips.len() > max_child_tips).then_some(node.point));
-            numbers[n]
-                .into_iter()
-                .for_each(|number| tips.insert(number));
+            for number in numbers[n] {
+                tips.insert(number);
+            }
             for parent in node
                 .previous
                 .into_iter()
@@ -141,15 +143,17 @@ impl<'i> VersionGraph<'i> {
                 .copied()
                 .filter(|at| last_child[self.position(*at)].is_some()),
         );
-        let (mut included, mut found) =
-            (vec![RangeSet::default(); self.nodes.len()], BTreeSet::new());
+        let mut included = vec![RangeSet::default(); self.nodes.len()];
+        let mut found = BTreeSet::new();
         for (n, node) in self.nodes.iter().enumerate() {
             let [mut own, merged] = [node.previous, node.source]
                 .map(|parent| parent.map(|n| included[n].clone()).unwrap_or_default());
             found.extend((node.source.is_some() && own == merged).then_some(node.point));
             if last_child[n].is_some() {
                 own.extend(&merged);
-                numbers[n].into_iter().for_each(|number| own.insert(number));
+                for number in numbers[n] {
+                    own.insert(number);
+                }
                 included[n] = own;
             }
             for parent in node
@@ -164,7 +168,8 @@ impl<'i> VersionGraph<'i> {
 
     /// Gives consecutive numbers to the nodes of `points`, and returns them by position.
     fn number(&self, points: impl Iterator<Item = Point>) -> Vec<Option<usize>> {
-        let (mut numbers, mut unused) = (vec![None; self.nodes.len()], 0..);
+        let mut numbers = vec![None; self.nodes.len()];
+        let mut unused = 0..;
         for n in points.map(|point| self.position(point)) {
             numbers[n] = numbers[n].or_else(|| unused.next());
         }

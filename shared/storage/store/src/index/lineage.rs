@@ -53,7 +53,8 @@ fn has(lineage: &Lineage, (branch, version): (BranchId, Version)) -> bool {
 impl Index {
     pub fn lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let mut lineage = Lineage::from_slice(&[(branch, at)]);
-        let (mut id, mut limit) = (branch, at);
+        let mut id = branch;
+        let mut limit = at;
         while let Some(parent) = self.branches[id].parent {
             limit = limit.min(self.branches[id].fork);
             id = parent;
@@ -206,7 +207,8 @@ impl Index {
         }
         pages.sort_unstable();
         pages.dedup();
-        let (one, other) = (&a[..self.origin(a).0], &b[..self.origin(b).0]);
+        let one = &a[..self.origin(a).0];
+        let other = &b[..self.origin(b).0];
         pages.retain(|&page| self.find(one, page) != self.find(other, page));
         pages
     }

@@ -64,7 +64,8 @@ impl Index {
                 .map(|other| mark(*other, OTHER))
                 .chain([mark(one, ONE)]),
         );
-        let (mut marks, mut bases) = (FxHashMap::<BranchId, u8>::default(), Vec::new());
+        let mut marks = FxHashMap::<BranchId, u8>::default();
+        let mut bases = Vec::new();
         loop {
             let pending = steps.iter().map(|(_, step, branch)| match step {
                 Step::Mark(marks) => *marks,
@@ -161,8 +162,9 @@ impl Index {
     /// Returns the graph of all paths from `ancestor` to `point`.
     pub fn paths(&self, ancestor: Point, point: Point) -> BTreeMap<(Version, BranchId), Parents> {
         let node = |point: Point| (point.1, self.owner(point).0);
-        let (start, mut pending, mut found) =
-            (node(ancestor), BTreeSet::from([node(point)]), Vec::new());
+        let start = node(ancestor);
+        let mut pending = BTreeSet::from([node(point)]);
+        let mut found = Vec::new();
         while let Some(at @ (version, branch)) =
             pending.pop_last().filter(|(version, _)| *version > start.0)
         {

@@ -247,7 +247,8 @@ impl Index {
     /// Returns the checkpoint's trees: its pins, and its heads that have pages.
     pub fn checkpoint_trees(&self) -> impl Iterator<Item = Pin> {
         let heads = self.branches.iter().filter_map(|(branch, state)| {
-            let (at, root) = (state.checkpoint_head()?, state.root()?);
+            let at = state.checkpoint_head()?;
+            let root = state.root()?;
             (root.pages > 0).then_some(Pin {
                 branch,
                 at,
@@ -504,8 +505,9 @@ impl Index {
     fn apply_transaction(&mut self, entry: &EntryRef<'_>) -> Result<bool, String> {
         let header = &entry.header;
         self.check_branch(header.branch)?;
-        let (start, lacks_base, has_checkpoint) =
-            (self.start, self.lacks_base(), self.has_checkpoint);
+        let start = self.start;
+        let lacks_base = self.lacks_base();
+        let has_checkpoint = self.has_checkpoint;
         let Some(branch) = self.branches.get_mut(header.branch) else {
             return Ok(false);
         };

@@ -8,14 +8,12 @@ use super::*;
 use crate::manifests::manifest::BranchRecord;
 
 fn record(parent: Option<BranchId>, fork: Version) -> BranchRecord {
-    let (name, merges, root) = (
-        String::new(),
-        Vec::new(),
-        Root {
-            pages: 1,
-            ..Root::EMPTY
-        },
-    );
+    let name = String::new();
+    let merges = Vec::new();
+    let root = Root {
+        pages: 1,
+        ..Root::EMPTY
+    };
     BranchRecord {
         name,
         parent,
@@ -61,7 +59,8 @@ fn heads(manifest: &Manifest) -> Vec<Point> {
 
 /// Forks, drops, commits or merges.
 fn apply(manifest: &mut Manifest, (kind, one, other): (u8, usize, usize)) {
-    let (heads, version) = (heads(manifest), manifest.version.next());
+    let heads = heads(manifest);
+    let version = manifest.version.next();
     let [(id, head), (source, of)] = [one, other].map(|n| heads[n % heads.len()]);
     let has_child = heads
         .iter()
@@ -87,7 +86,8 @@ fn apply(manifest: &mut Manifest, (kind, one, other): (u8, usize, usize)) {
 
 /// Returns the bases of two points, and the bases from which those are merged.
 fn all_bases(index: &Index, one: Point, other: Point) -> BTreeSet<Vec<Point>> {
-    let (mut pending, mut sets) = (vec![index.merge_bases(one, &[other])], BTreeSet::new());
+    let mut pending = vec![index.merge_bases(one, &[other])];
+    let mut sets = BTreeSet::new();
     while let Some(set) = pending.pop() {
         if sets.insert(set.clone()) {
             pending.extend((1..set.len()).map(|n| index.merge_bases(set[n], &set[..n])));

@@ -49,7 +49,9 @@ pub fn encrypt(
     out[at::KEY..][..4].copy_from_slice(&key.number().to_le_bytes());
     out.extend_from_slice(&(plain.len() as u64).to_le_bytes());
     out.extend_from_slice(plain);
-    packs.iter().for_each(|salt| out.extend_from_slice(salt));
+    for salt in packs.iter() {
+        out.extend_from_slice(salt);
+    }
     let (header, body) = out.split_at_mut(HEADER);
     let tag = key
         .cipher(Purpose::Manifest, &salt)
@@ -134,13 +136,14 @@ pub fn check_packs(
             return Err(StoreError::corrupt(&pack_path(&dir, *number), 32, reason));
         }
     }
-    match packs.len() == salts.len() {
-        true => Ok(()),
-        false => Err(StoreError::corrupt(
+    if packs.len() == salts.len() {
+        Ok(())
+    } else {
+        Err(StoreError::corrupt(
             &dir,
             0,
             "a manifest has more or fewer salts than packs",
-        )),
+        ))
     }
 }
 

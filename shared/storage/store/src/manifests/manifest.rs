@@ -329,9 +329,9 @@ impl Manifest {
             out.extend_from_slice(&created_ms.to_le_bytes());
             out.extend_from_slice(name.as_bytes());
         }
-        self.packs
-            .iter()
-            .for_each(|pack| out.extend_from_slice(&pack.to_le_bytes()));
+        for pack in self.packs.iter() {
+            out.extend_from_slice(&pack.to_le_bytes());
+        }
         out.extend(self.size_limits.encode());
         if let Some(root) = self.bulk_root {
             out.extend(
@@ -351,9 +351,11 @@ impl Manifest {
         if bytes[8..24] != id.0.to_be_bytes() {
             return Err("the manifest belongs to another store".into());
         }
-        let (count, packs) = (bytes.u32_at(60) as usize, bytes.u32_at(64) as usize);
-        let (mut rest, mut branches, mut next_branch) =
-            (&bytes[HEADER..], BTreeMap::new(), BranchId::MAIN);
+        let count = bytes.u32_at(60) as usize;
+        let packs = bytes.u32_at(64) as usize;
+        let mut rest = &bytes[HEADER..];
+        let mut branches = BTreeMap::new();
+        let mut next_branch = BranchId::MAIN;
         let mut take = |length: usize| {
             let taken = rest
                 .split_at_checked(length)
@@ -372,7 +374,8 @@ impl Manifest {
                 .checked_add(1)
                 .ok_or("a manifest has too many branches")?;
         }
-        let (mut pins, mut tags) = (Vec::new(), Vec::new());
+        let mut pins = Vec::new();
+        let mut tags = Vec::new();
         for _ in 0..bytes.u32_at(68) {
             pins.push(Pin::decode(take(PIN)?)?);
         }
@@ -474,13 +477,14 @@ impl Pin {
 }
 
 fn root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
-    match (1..=4).contains(&levels) {
-        true => Ok(Root {
+    if (1..=4).contains(&levels) {
+        Ok(Root {
             address: PackAddress::from_bytes(address),
             levels,
             pages,
-        }),
-        false => Err("a tree has too few or too many levels"),
+        })
+    } else {
+        Err("a tree has too few or too many levels")
     }
 }
 
@@ -628,7 +632,8 @@ mod tests {
         ] {
             let mut bytes = manifest.encode(StoreId(9));
             assert_eq!(bytes.u32_at(4), FORMAT);
-            (bytes[4], bytes[HAS_BULK_ROOT]) = (format, 0);
+            bytes[4] = format;
+            bytes[HAS_BULK_ROOT] = 0;
             bytes.truncate(bytes.len() - 8 - omitted);
             assert_eq!(
                 Manifest::decode(&with_checksum(bytes), StoreId(9)),

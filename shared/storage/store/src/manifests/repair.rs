@@ -10,14 +10,16 @@ use crate::manifests::manifest::ManifestFiles;
 /// Restores missing manifests whose packs and log segment still exist, and returns their number.
 /// The caller must hold the checkpoint lock.
 pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
-    let (disk, path) = (&**log.disk(), log.path());
+    let disk = &**log.disk();
+    let path = log.path();
     let there = catalog::list_originals(disk, path)?;
     let mut lost = catalog::list_copies(disk, path)?;
     lost.retain(|version| !there.contains(version) && *version <= log.visible());
     if lost.is_empty() {
         return Ok(0);
     }
-    let (dir, mut restored) = (catalog::directory(path), 0);
+    let dir = catalog::directory(path);
+    let mut restored = 0;
     ensure_directory(disk, &dir)?;
     for version in lost {
         let copy = ManifestFiles::of(log).read_copy(version);
@@ -42,8 +44,11 @@ pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
 
 /// Replaces each unreadable manifest or copy with its counterpart, and returns their number.
 pub(crate) fn repair_manifests(log: &Log) -> Result<usize, StoreError> {
-    let (disk, path, files) = (&**log.disk(), log.path(), ManifestFiles::of(log));
-    let (copies, mut repaired) = (catalog::list_copies(disk, path)?, 0);
+    let disk = &**log.disk();
+    let path = log.path();
+    let files = ManifestFiles::of(log);
+    let copies = catalog::list_copies(disk, path)?;
+    let mut repaired = 0;
     for version in catalog::list(disk, path)? {
         let original = StoreError::readable(files.read_original(version))?;
         let copy = StoreError::readable(files.read_copy(version))?;

@@ -70,12 +70,14 @@ impl CheckpointImage {
 
     /// Copies the checkpoint into the directory `arrived` of a store, atomically and durably.
     pub(crate) fn stage(&self, log: &Log) -> Result<(), StoreError> {
-        let (disk, arriving) = (log.disk(), log.path().join(ARRIVING));
+        let disk = log.disk();
+        let arriving = log.path().join(ARRIVING);
         if disk.stat(&arriving).is_ok() {
             disk.remove_directory(&arriving)
                 .map_err(StoreError::io(&arriving, "remove"))?;
         }
-        let (chunks, catalog) = (arriving.join("chunks"), catalog::directory(&arriving));
+        let chunks = arriving.join("chunks");
+        let catalog = catalog::directory(&arriving);
         for dir in [&arriving, &chunks, &catalog] {
             disk.create_directory(dir)
                 .map_err(StoreError::io(dir, "create the directory"))?;
@@ -119,16 +121,17 @@ impl CheckpointImage {
     fn verify(&self) -> Result<(), StoreError> {
         // A new set has no record of earlier verifications.
         let packs = self.packs.with(self.packs.numbers());
-        let (mut seen, mut first) = (FxHashSet::default(), None);
+        let mut seen = FxHashSet::default();
+        let mut first = None;
         for root in self.manifest.roots() {
             packs.check(root, &mut seen, &mut |_, error| {
                 first = first.take().or(Some(error))
             });
         }
         first.map_or(Ok(()), Err)?;
-        self.packs()
-            .iter()
-            .try_for_each(|number| packs.check_names(*number))?;
+        for number in self.packs().iter() {
+            packs.check_names(*number)?;
+        }
         packs.release();
         Ok(())
     }
@@ -170,10 +173,13 @@ impl CheckpointImage {
     ) -> Result<(), StoreError> {
         self.verify()
             .inspect_err(|error| CorruptionMarker(log).record(error.kind(), error))?;
-        self.packs()
+        for number in self
+            .packs()
             .iter()
             .filter(|number| !present.contains(number))
-            .try_for_each(|number| self.pieces_of(*number, take))?;
+        {
+            self.pieces_of(*number, take)?;
+        }
         self.manifest
             .encode(log.id())
             .chunks(PIECE)
@@ -195,7 +201,8 @@ pub struct IncomingCheckpoint {
 
 impl IncomingCheckpoint {
     pub(crate) fn new(store: &Arc<Store>) -> Result<IncomingCheckpoint, StoreError> {
-        let (disk, directory) = (store.disk(), store.path().join(INCOMING));
+        let disk = store.disk();
+        let directory = store.path().join(INCOMING);
         if disk.stat(&directory).is_ok() {
             disk.remove_directory(&directory)
                 .map_err(StoreError::io(&directory, "remove"))?;
@@ -264,7 +271,8 @@ impl IncomingCheckpoint {
             manifest,
             packs: Arc::new(packs),
         };
-        image.verify().map(|()| image)
+        image.verify()?;
+        Ok(image)
     }
 }
 
@@ -294,11 +302,13 @@ pub(crate) fn publish_checkpoint(log: &Log) -> Result<(), StoreError> {
 /// Replaces the store's checkpoints with the one in `arrived/`. It is idempotent. The caller must
 /// hold the checkpoint lock.
 pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
-    let (disk, arrived) = (&**log.disk(), log.path().join(ARRIVED));
+    let disk = &**log.disk();
+    let arrived = log.path().join(ARRIVED);
     if disk.stat(&arrived).is_err() {
         return Ok(());
     }
-    let (catalog, chunks) = (catalog::directory(log.path()), pack_directory(log));
+    let catalog = catalog::directory(log.path());
+    let chunks = pack_directory(log);
     ensure_directory(disk, &catalog)?;
     ensure_directory(disk, &chunks)?;
     if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {

@@ -367,7 +367,8 @@ impl<'a> ReplicationSource<'a> {
             return Ok(None);
         };
         let retention = self.epochs.retention()?;
-        let (head, now_ms) = (self.store.head(), self.log.disk().now_ms());
+        let head = self.store.head();
+        let now_ms = self.log.disk().now_ms();
         let is_old =
             |at: &(Version, i64)| at.0 <= oldest && retention.starts_after(*at, (head, now_ms));
         Ok(checkpoints.iter().rposition(is_old))

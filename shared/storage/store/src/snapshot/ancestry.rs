@@ -39,10 +39,8 @@ impl Snapshot {
     pub fn merge_bases_with(&self, merged: &[Snapshot]) -> Result<MergeBases, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
-            let (here, there) = (
-                self.point(),
-                Vec::from_iter(merged.iter().map(Snapshot::point)),
-            );
+            let here = self.point();
+            let there = Vec::from_iter(merged.iter().map(Snapshot::point));
             for point in there.iter().chain([&here]) {
                 self.store
                     .epochs()
@@ -52,21 +50,23 @@ impl Snapshot {
             let is_up_to_date = there
                 .iter()
                 .all(|there| epoch.index.read().is_up_to_date(here, *there));
-            let (mut others, mut pruned) = (Vec::new(), Vec::new());
+            let mut others = Vec::new();
+            let mut pruned = Vec::new();
             for point in points {
                 match self.ancestor(point)? {
                     Some(base) => others.push(base),
                     None => pruned.push(point.1),
                 }
             }
-            let newest = match others.is_empty() {
-                true => Snapshot::from_epoch(
+            let newest = if others.is_empty() {
+                Snapshot::from_epoch(
                     &self.store,
                     &epoch,
                     self.branch,
                     self.fork_point(&merged[0]),
-                )?,
-                false => others.remove(0),
+                )?
+            } else {
+                others.remove(0)
             };
             Ok(MergeBases {
                 newest,

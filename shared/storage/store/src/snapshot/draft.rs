@@ -40,10 +40,8 @@ impl Draft {
                 asked: bytes.len() as u32,
             });
         }
-        let (no, store) = (
-            PageNo((offset / bytes.len() as u64) as u32 + 1),
-            &self.base.store,
-        );
+        let no = PageNo((offset / bytes.len() as u64) as u32 + 1);
+        let store = &self.base.store;
         self.page_count = self.page_count.max(no.0);
         let excess = (self.pages.len() * bytes.len()).checked_sub(MEMORY_BYTES);
         let new =
@@ -72,7 +70,8 @@ impl Draft {
     /// Returns a snapshot with these pages. It has the branch and the version of the original, but
     /// the log does not describe its content, and no transaction may start on it.
     pub fn finish(self) -> Snapshot {
-        let (base, page_count) = ((*self.base.0).clone(), self.page_count);
+        let base = (*self.base.0).clone();
+        let page_count = self.page_count;
         Snapshot(Arc::new(SnapshotState {
             page_count,
             draft: Some(Arc::new(self)),

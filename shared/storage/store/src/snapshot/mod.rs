@@ -254,7 +254,8 @@ impl Snapshot {
         overlay: TailOverlay,
     ) -> Snapshot {
         let visible = Arc::unwrap_or_clone(self.0);
-        let (overlay, header) = (Some(Arc::new(overlay)), OnceLock::new());
+        let overlay = Some(Arc::new(overlay));
+        let header = OnceLock::new();
         Snapshot(Arc::new(SnapshotState {
             version,
             page_count,
@@ -279,9 +280,9 @@ impl Snapshot {
 
     /// Records that the snapshot's newest commit was acknowledged before it became visible.
     pub fn acknowledge(&self) {
-        self.overlay
-            .iter()
-            .for_each(|overlay| overlay.is_acknowledged.store(true, Relaxed));
+        for overlay in self.overlay.iter() {
+            overlay.is_acknowledged.store(true, Relaxed);
+        }
     }
 
     /// Returns true if [`Snapshot::acknowledge`] has recorded such a commit.
@@ -310,13 +311,13 @@ impl Snapshot {
         if !Arc::ptr_eq(&self.epoch, &newer.epoch) {
             // Compare both in the later epoch, which can reach the earlier one.
             let start = |snapshot: &Snapshot| snapshot.epoch.index.read().start();
-            let differing = match start(self) < start(newer) {
-                true => self
-                    .in_epoch(&newer.epoch)
-                    .and_then(|this| this.differing_pages(newer)),
-                false => newer
+            let differing = if start(self) < start(newer) {
+                self.in_epoch(&newer.epoch)
+                    .and_then(|this| this.differing_pages(newer))
+            } else {
+                newer
                     .in_epoch(&self.epoch)
-                    .and_then(|newer| self.differing_pages(&newer)),
+                    .and_then(|newer| self.differing_pages(&newer))
             };
             return match differing {
                 // An open snapshot stays usable after its version has been pruned.
@@ -378,7 +379,8 @@ impl Snapshot {
 
     /// Returns the pages that may differ in the data from before the epoch.
     fn differing_origins(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
-        let ((mut pages, one), (more, other)) = (self.checkpoint_base(), newer.checkpoint_base());
+        let (mut pages, one) = self.checkpoint_base();
+        let (more, other) = newer.checkpoint_base();
         match (one, other) {
             // A checkpoint from another node or from the bucket may use the same pack numbers.
             (Some((packs, _)), Some((more, _)))
@@ -452,7 +454,8 @@ impl Snapshot {
 
     /// Converts the error of a page read. If the snapshot was truncated, reports that instead.
     pub(crate) fn read_error(&self, error: &PageError) -> LogError {
-        let (path, version) = (self.store.path(), self.version);
+        let path = self.store.path();
+        let version = self.version;
         match error.kind {
             _ if self
                 .truncations()

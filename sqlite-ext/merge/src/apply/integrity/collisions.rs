@@ -13,7 +13,8 @@ use crate::planner::KeyCollision;
 impl<'m> Resolver<'m> {
     /// Moves such children to the row that a rule identifies with their parent, or else detaches them.
     pub fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
-        let (mut lost_rows, mut lost_keys) = (Vec::new(), HashSet::new());
+        let mut lost_rows = Vec::new();
+        let mut lost_keys = HashSet::new();
         for KeyCollision { our_table, key, .. } in collisions {
             let Some(relation) = self.model.relation(our_table) else {
                 continue;
@@ -41,7 +42,8 @@ impl<'m> Resolver<'m> {
                 self.replaced.push(replacement);
             }
         }
-        let (mut edits, mut strays) = (Edits::new(), Vec::new());
+        let mut edits = Edits::new();
+        let mut strays = Vec::new();
         for (lost, mut survivor) in lost_rows {
             if self.refers_to_any(&lost, &lost_keys)? {
                 survivor = None;
@@ -71,7 +73,8 @@ impl<'m> Resolver<'m> {
         for mut edit in edits.into_values() {
             if let Some(now) = self.merged.get(&edit.from)? {
                 let columns = edit.from.differences(&edit.to);
-                (edit.to, edit.from) = (now.with(&columns, edit.to.pick(&columns)), now);
+                edit.to = now.with(&columns, edit.to.pick(&columns));
+                edit.from = now;
                 self.replace(edit)?;
             }
         }

@@ -56,7 +56,8 @@ impl Integrity<'_> {
             db, plan, policy, ..
         } = *self;
         let model = Model::read(db, &plan.tables, &plan.rules)?;
-        let (merged, mut suspects) = (State::new(db), Suspects::default());
+        let merged = State::new(db);
+        let mut suspects = Suspects::default();
         for relation in plan
             .overwritten
             .iter()
@@ -74,7 +75,8 @@ impl Integrity<'_> {
         {
             return Ok(());
         }
-        let (ours, theirs) = (to_snapshot(self.sides[0])?, to_snapshot(self.sides[1])?);
+        let ours = to_snapshot(self.sides[0])?;
+        let theirs = to_snapshot(self.sides[1])?;
         let sides = [
             State::of_side(&ours, &model, &plan.renumbered)?,
             State::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),
@@ -83,9 +85,9 @@ impl Integrity<'_> {
         if policy == Policy::Abort {
             resolver.list_orphans(&orphans)?;
         } else {
-            orphans
-                .iter()
-                .for_each(|orphan| resolver.suspects.add_orphan(orphan));
+            for orphan in orphans.iter() {
+                resolver.suspects.add_orphan(orphan);
+            }
             resolver.place_rejected(rejected)?;
             resolver.separate_collisions(&plan.collisions)?;
             resolver.resolve_orphans(self.is_enforced)?;

@@ -67,13 +67,11 @@ pub struct Reference {
 impl Model {
     /// Leaves out the foreign keys whose parent table or parent columns do not exist.
     pub fn read(db: &Connection, schema: &Schema, rules: &Rules) -> Result<Model> {
-        let (mut model, mut terms) = (
-            Model {
-                relations: BTreeMap::new(),
-                references: Vec::new(),
-            },
-            db.prepare(UNIQUE_TERMS)?,
-        );
+        let mut model = Model {
+            relations: BTreeMap::new(),
+            references: Vec::new(),
+        };
+        let mut terms = db.prepare(UNIQUE_TERMS)?;
         for table in schema
             .tables
             .iter()
@@ -106,20 +104,16 @@ impl Model {
     }
 
     fn reference(&self, key: &ForeignKey, is_rule: bool) -> Option<Reference> {
-        let (child, parent) = (
-            &self.relation(&key.child)?.table,
-            &self.relation(&key.parent)?.table,
-        );
+        let child = &self.relation(&key.child)?.table;
+        let parent = &self.relation(&key.parent)?.table;
         let pairs = key
             .columns
             .iter()
             .map(|(from, to)| child.position(from).zip(parent.position(to.as_ref()?)));
         let (from, to) = pairs.collect::<Option<_>>()?;
-        let (id, child, parent) = (
-            self.references.len(),
-            child.name.clone(),
-            parent.name.clone(),
-        );
+        let id = self.references.len();
+        let child = child.name.clone();
+        let parent = parent.name.clone();
         Some(Reference {
             id,
             child,
@@ -213,8 +207,8 @@ impl Relation {
         for (n, key) in unique_keys.iter_mut().enumerate() {
             let named = |sql: &String| columns(&tokens(sql).unwrap_or_default());
             key.columns = key.terms.iter().flat_map(named).collect();
-            key.identifies =
-                n == 0 && !table.key.is_empty() || key.columns.iter().all(|n| identity.contains(n));
+            key.identifies = (n == 0 && !table.key.is_empty())
+                || key.columns.iter().all(|n| identity.contains(n));
             constrained.push(
                 key.filter
                     .iter()

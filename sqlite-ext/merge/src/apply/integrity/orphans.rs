@@ -185,7 +185,8 @@ impl<'m> Resolver<'m> {
     /// Follows the actions of all cases. If some are forbidden, only withdraws their causes,
     /// because that may give the other orphans their parents back.
     fn follow_or_withdraw(&mut self, cases: &[Case<'m>]) -> Result<()> {
-        let (listed, mut blockers) = (self.conflicts.len(), Vec::new());
+        let listed = self.conflicts.len();
+        let mut blockers = Vec::new();
         self.merged.execute("SAVEPOINT maniac_actions")?;
         for (n, case) in cases.iter().enumerate() {
             blockers.extend(self.follow(case)?.into_iter().map(|blocker| (n, blocker)));
@@ -212,10 +213,8 @@ impl<'m> Resolver<'m> {
 
     /// Follows the action of a case through all descendants, and returns the rows that forbid it.
     fn follow(&mut self, case: &Case<'m>) -> Result<Vec<Orphan<'m>>> {
-        let (mut queue, mut blockers) = (
-            vec![(case.orphan.clone(), case.changed.is_none())],
-            Vec::new(),
-        );
+        let mut queue = vec![(case.orphan.clone(), case.changed.is_none())];
+        let mut blockers = Vec::new();
         while let Some((orphan, is_deleted)) = queue.pop() {
             let Some(orphan) = self.refreshed(&orphan)? else {
                 continue;
@@ -283,9 +282,9 @@ impl<'m> Resolver<'m> {
         };
         let restored = match restored {
             None if *side == self.winner => {
-                changed
-                    .iter()
-                    .try_for_each(|changed| self.delete(changed))?;
+                for changed in changed.iter() {
+                    self.delete(changed)?;
+                }
                 self.impose(parent)?
                     .inspect(|row| _ = self.pinned.insert(row.key()))
             }
@@ -373,10 +372,8 @@ impl<'m> Resolver<'m> {
 
 fn conflict(Orphan { key, row }: &Orphan<'_>) -> Conflict {
     let reason = format!("the row would refer to no row of {}", key.parent);
-    let (new, current) = (
-        Some(row.json()),
-        Some(format!("refers to no row of {}", key.parent)),
-    );
+    let new = Some(row.json());
+    let current = Some(format!("refers to no row of {}", key.parent));
     Conflict {
         new,
         current,

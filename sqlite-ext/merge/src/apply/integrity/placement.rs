@@ -24,7 +24,8 @@ impl<'m> Resolver<'m> {
     /// Applies as much of the rejected changes as the constraints allow.
     pub fn place_rejected(&mut self, rejected: &Rejected) -> crate::error::Result<()> {
         for (spool, keeps_rowid) in [(&rejected.changes, true), (&rejected.appended, false)] {
-            let (bytes, mut changes) = (spool.select(&mut |_, _| true)?, Vec::new());
+            let bytes = spool.select(&mut |_, _| true)?;
+            let mut changes = Vec::new();
             each(&bytes, |header, change| changes.push((header, change)))?;
             for (header, change) in changes {
                 let Some((relation, new)) = self
@@ -276,16 +277,17 @@ impl<'m> Resolver<'m> {
                     }
                 }
             }
-            edits
-                .into_values()
-                .try_for_each(|edit| self.replace(edit))?;
+            for edit in edits.into_values() {
+                self.replace(edit)?;
+            }
         }
         Ok(())
     }
 
     /// Returns the children of a row that has lost its key, without those of the key's new owner.
     pub fn children_of_lost(&self, key: &Reference, parent: &Row<'m>) -> Result<Vec<Row<'m>>> {
-        let (values, mut children) = (parent.pick(&key.to), Vec::new());
+        let values = parent.pick(&key.to);
+        let mut children = Vec::new();
         let is_vacant = self
             .merged
             .find(parent.relation, &key.to, &values)?

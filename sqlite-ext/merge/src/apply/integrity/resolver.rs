@@ -168,7 +168,8 @@ impl<'m> Resolver<'m> {
     }
 
     pub fn refuse(&mut self, row: &Row<'m>, cause: &str) {
-        let (table, key) = (&row.relation.table.name, row.key_json());
+        let table = &row.relation.table.name;
+        let key = row.key_json();
         let reason = format!(
             "row {key} of \"{table}\" cannot be merged: {cause}; correct it on its branch first"
         );
@@ -198,7 +199,9 @@ impl<'m> Resolver<'m> {
                 .version(Side::Ours, row)?
                 .map_or(Op::Insert, |_| Op::Update),
         };
-        let (op, new, current) = (Some(op), theirs.map(Row::json), ours.map(Row::json));
+        let op = Some(op);
+        let new = theirs.map(Row::json);
+        let current = ours.map(Row::json);
         let key = self
             .version(Side::Theirs, row)?
             .as_ref()

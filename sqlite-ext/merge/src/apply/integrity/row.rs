@@ -53,10 +53,9 @@ impl<'m> Row<'m> {
 
     pub fn with(&self, columns: &[usize], values: Values) -> Row<'m> {
         let mut row = self.clone();
-        columns
-            .iter()
-            .zip(values)
-            .for_each(|(&n, value)| row.values[n] = value);
+        for (&n, value) in columns.iter().zip(values) {
+            row.values[n] = value;
+        }
         row
     }
 

@@ -81,9 +81,9 @@ impl<'c> State<'c> {
 
     /// Hides a side's local tables, whose rows take no part in the merge.
     pub fn without_local_tables(mut self, rules: &Rules) -> State<'c> {
-        self.tables
-            .iter_mut()
-            .for_each(|tables| tables.retain(|table| !rules.is_local(table)));
+        for tables in self.tables.iter_mut() {
+            tables.retain(|table| !rules.is_local(table));
+        }
         self
     }
 
@@ -125,7 +125,8 @@ impl<'c> State<'c> {
                 "NULL".into()
             }
         }));
-        let (columns, rowid) = (columns.join(", "), relation.rowid.unwrap_or("NULL"));
+        let columns = columns.join(", ");
+        let rowid = relation.rowid.unwrap_or("NULL");
         let sql = format!(
             "SELECT {columns}, {rowid} FROM {} WHERE {condition}",
             relation.quoted()
@@ -237,8 +238,11 @@ impl<'c> State<'c> {
     ) -> Result<Vec<Row<'m>>> {
         let [child, parent] = model.ends(key);
         let tests = values.iter().enumerate().map(|(n, value)| {
-            let (from, to) = (child.column(key.from[n]), &parent.table.columns[key.to[n]]);
-            let (collate, typed, n) = (self.collate(&to.collation), typed(n + 1, value, to), n + 1);
+            let from = child.column(key.from[n]);
+            let to = &parent.table.columns[key.to[n]];
+            let collate = self.collate(&to.collation);
+            let typed = typed(n + 1, value, to);
+            let n = n + 1;
             // The first test can use an index, and the second one is exact.
             let candidates = match to.affinity {
                 Affinity::Text => format!("IN (?{n}, CAST(?{n} AS NUMERIC))"),
@@ -260,8 +264,9 @@ impl<'c> State<'c> {
             )
         });
         let (refers, matches): (Vec<_>, Vec<_>) = tests.unzip();
-        let (refers, matches, parent) =
-            (refers.join(" AND "), matches.join(" AND "), parent.quoted());
+        let refers = refers.join(" AND ");
+        let matches = matches.join(" AND ");
+        let parent = parent.quoted();
         self.select(
             child,
             &format!(
@@ -292,7 +297,8 @@ impl<'c> State<'c> {
         row: &Row<'m>,
         keys: impl Iterator<Item = &'m UniqueKey>,
     ) -> Result<Vec<Row<'m>>> {
-        let (relation, mut found) = (row.relation, Vec::new());
+        let relation = row.relation;
+        let mut found = Vec::new();
         let fields = relation
             .table
             .columns
@@ -364,7 +370,8 @@ impl<'c> State<'c> {
 
     /// Inserts a row, under its rowid if that is free, and returns it as it is stored.
     pub fn insert<'m>(&self, row: &Row<'m>) -> Attempt<Row<'m>> {
-        let (relation, table) = (row.relation, row.relation.quoted());
+        let relation = row.relation;
+        let table = row.relation.quoted();
         let (mut names, mut values): (Vec<_>, Values) = relation
             .writable()
             .map(|n| (relation.column(n), row.values[n].clone()))
@@ -396,8 +403,9 @@ impl<'c> State<'c> {
 
     /// Sets the columns in which `new` differs from `old`, and returns the row as it is stored.
     pub fn update<'m>(&self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
-        let (relation, columns, (condition, key)) =
-            (old.relation, old.differences(new), self.address(old));
+        let relation = old.relation;
+        let columns = old.differences(new);
+        let (condition, key) = self.address(old);
         let sets_generated = (0..old.values.len())
             .any(|n| relation.is_generated(n) && old.values[n] != new.values[n]);
         if columns.is_empty()

@@ -143,7 +143,8 @@ impl Suspects {
             },
         ) in std::mem::take(&mut self.0)
         {
-            let (key, mut rows) = (&model.references[id], BTreeMap::new());
+            let key = &model.references[id];
+            let mut rows = BTreeMap::new();
             let [child, parent] = model.ends(key);
             for ((end, _), values) in &values {
                 if !needs_scan && !merged.find(parent, &key.to, values)?.is_empty() {

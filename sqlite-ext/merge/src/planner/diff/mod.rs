@@ -35,14 +35,13 @@ impl<'s> Diff<'s> {
         snapshots @ [base, ours, theirs]: [&'s Snapshot; 3],
         changes: fn(&Snapshot, &Snapshot) -> Result<(Spool, bool)>,
     ) -> Result<Option<Diff<'s>>> {
-        let ((there, has_schema_changes), settings) = (
-            changes(base, theirs)?,
-            settings::Sides::read(base, ours, theirs)?,
-        );
+        let (there, has_schema_changes) = changes(base, theirs)?;
+        let settings = settings::Sides::read(base, ours, theirs)?;
         if there.rows() == 0 && !has_schema_changes && !settings.changed_there() {
             return Ok(None);
         }
-        let (here, also_changed) = (changes(base, ours)?.0, HashSet::new());
+        let here = changes(base, ours)?.0;
+        let also_changed = HashSet::new();
         let schemas = Schemas {
             base: schema_of(base)?,
             ours: schema_of(ours)?,
@@ -60,7 +59,8 @@ impl<'s> Diff<'s> {
     }
 
     pub fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
-        let (rules, by_hidden_rowid) = (rules.clone(), self.theirs.sibling());
+        let rules = rules.clone();
+        let by_hidden_rowid = self.theirs.sibling();
         MergePlan {
             source_changed: true,
             is_undo,

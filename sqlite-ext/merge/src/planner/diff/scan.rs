@@ -25,7 +25,8 @@ pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64,
         let Some(db) = Database::open(snapshot)? else {
             return Ok(0);
         };
-        let (mut cells, mut count) = (TreeWalk::new(&db, table.root)?, 0);
+        let mut cells = TreeWalk::new(&db, table.root)?;
+        let mut count = 0;
         while count < limit && cells.next()?.is_some() {
             count += 1;
         }
@@ -39,8 +40,8 @@ pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64,
 
 /// Returns the row changes between two snapshots, and true if their schemas differ.
 pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
-    let ((schema, mut pieces), mut spool) =
-        (difference_in_pieces(from, to)?, Spool::new(to.store()));
+    let (schema, mut pieces) = difference_in_pieces(from, to)?;
+    let mut spool = Spool::new(to.store());
     pieces.try_for_each(|piece| spool.extend(&piece?))?;
     Ok((spool, !schema.is_empty()))
 }
@@ -64,7 +65,9 @@ pub fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), M
 }
 
 fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
-    let (mut group, mut at, mut bytes) = (Group::new(), older.version(), 0);
+    let mut group = Group::new();
+    let mut at = older.version();
+    let mut bytes = 0;
     let branch = Some(newer.branch()).filter(|branch| *branch == older.branch())?;
     let entries = newer
         .store()

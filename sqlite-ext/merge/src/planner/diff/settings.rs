@@ -45,7 +45,8 @@ impl Sides {
         for (&name, &theirs) in &self.theirs.header {
             let number_of =
                 |settings: &Settings| settings.header.get(name).copied().unwrap_or_default();
-            let (base, ours) = (number_of(&self.base), number_of(&self.ours));
+            let base = number_of(&self.base);
+            let ours = number_of(&self.ours);
             if theirs == base || theirs == ours {
                 continue;
             }

@@ -62,9 +62,12 @@ fn pairs(
     let traced = pairs
         .iter()
         .any(is_guessed)
-        .then(|| match is_reverted(base.0, side.0) {
-            true => trace(side, base.0, None, merges).map(|forward| inverted(forward, base.1)),
-            false => trace(base, side.0, Some(renames), merges),
+        .then(|| {
+            if is_reverted(base.0, side.0) {
+                trace(side, base.0, None, merges).map(|forward| inverted(forward, base.1))
+            } else {
+                trace(base, side.0, Some(renames), merges)
+            }
         })
         .flatten();
     let correct = |pair: TableMatch| {
@@ -129,10 +132,8 @@ fn trace(
             (table.clone(), (0..table.columns.len()).map(Some).collect()),
         )
     };
-    let (mut traced, mut schema): (Traced, _) = (
-        base_schema.tables.iter().map(itself).collect(),
-        base_schema.clone(),
-    );
+    let mut traced: Traced = base_schema.tables.iter().map(itself).collect();
+    let mut schema = base_schema.clone();
     let mut since = base.version();
     // If the ancestor is on another branch, start at the merge that brought it here.
     if let Some(version) = side.merge_of(base) {
@@ -159,11 +160,9 @@ fn trace(
         .transactions()
     {
         let entry = entry.ok()?;
-        if !entry.schema.is_empty() || entry.derived && entry.references.is_none() {
-            let (before, after) = (
-                snapshot_at(side, entry.base).ok()?,
-                snapshot_at(side, entry.version).ok()?,
-            );
+        if !entry.schema.is_empty() || (entry.derived && entry.references.is_none()) {
+            let before = snapshot_at(side, entry.base).ok()?;
+            let after = snapshot_at(side, entry.version).ok()?;
             let next = schema_of(&after).ok()?;
             let kept = step(&traced, renames, (&before, &schema), (&after, &next))?;
             traced.retain(|_, (origin, _)| {
@@ -172,7 +171,8 @@ fn trace(
             if !traced.is_empty() {
                 dropped.push((traced, before, schema));
             }
-            (traced, schema) = (kept, next);
+            traced = kept;
+            schema = next;
         }
     }
     // A table that was rebuilt in several transactions continues from its state before the drop.
@@ -188,7 +188,8 @@ fn trace(
 
 /// Returns the state that the branch of `lineage` had at a version of the store.
 pub fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapshot, StoreError> {
-    let (store, branch) = (lineage.store(), lineage.branch());
+    let store = lineage.store();
+    let branch = lineage.branch();
     store.snapshot(
         branch,
         store.refs().resolve(branch, VersionRef::Version(version))?,
@@ -232,14 +233,10 @@ fn through_merge(
     *merges = merges.checked_sub(1)?;
     let before = snapshot_at(side, Version(version.0 - 1)).ok()?;
     let ancestor = before.merge_bases(source.0).ok()?.newest;
-    let (ancestor, own) = (
-        (&ancestor, &schema_of(&ancestor).ok()?),
-        (&before, &schema_of(&before).ok()?),
-    );
-    let (own, theirs) = (
-        pairs(ancestor, own, &[], merges).ok()?,
-        pairs(ancestor, source, &[], merges).ok()?,
-    );
+    let ancestor = (&ancestor, &schema_of(&ancestor).ok()?);
+    let own = (&before, &schema_of(&before).ok()?);
+    let own = pairs(ancestor, own, &[], merges).ok()?;
+    let theirs = pairs(ancestor, source, &[], merges).ok()?;
     // The tables that both sides inherited from their common ancestor.
     let both = theirs.iter().filter_map(|(theirs, _)| {
         let old = theirs.old.as_ref()?;
@@ -264,7 +261,8 @@ fn through_merge(
         &renamed,
     );
     let follow = |(table, from): (&Arc<Table>, Option<usize>)| {
-        let (from, mut renamed) = (&source.1.tables[from?], HashMap::new());
+        let from = &source.1.tables[from?];
+        let mut renamed = HashMap::new();
         if let Some((old, own, theirs)) =
             both.iter().find(|(.., theirs)| Arc::ptr_eq(theirs.0, from))
         {

@@ -102,7 +102,8 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
             .iter()
             .position(|known| Arc::ptr_eq(known, table))
     };
-    let (mut known, mut new) = (HashMap::new(), Vec::new());
+    let mut known = HashMap::new();
+    let mut new = Vec::new();
     for pair in pairs {
         match (pair.old.as_ref().and_then(index_of), pair.new) {
             (Some(at), Some(table)) => drop(known.insert(
@@ -141,7 +142,8 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
 
 /// Returns the lineages of all tables except SQLite's own: first the ancestor's, then the new ones.
 pub fn lineages(base: &Schema, ours: Vec<TableMatch>, theirs: Vec<TableMatch>) -> Vec<Lineage> {
-    let (mut ours, mut theirs) = (side(base, ours), side(base, theirs));
+    let mut ours = side(base, ours);
+    let mut theirs = side(base, theirs);
     let mut lineages = Vec::new();
     for (at, base) in base
         .tables
@@ -149,7 +151,8 @@ pub fn lineages(base: &Schema, ours: Vec<TableMatch>, theirs: Vec<TableMatch>) -
         .enumerate()
         .filter(|(_, table)| is_merged(table))
     {
-        let (ours, theirs) = (ours.known.remove(&at), theirs.known.remove(&at));
+        let ours = ours.known.remove(&at);
+        let theirs = theirs.known.remove(&at);
         lineages.push(Lineage {
             base: Some(base.clone()),
             ours,

@@ -42,13 +42,14 @@ impl Rename {
 
     /// Returns the old and the new index of the column, if this renames one in the pair's table.
     pub fn column_in(&self, pair: &TableMatch) -> Option<(usize, usize)> {
-        let (old, new) = (pair.old.as_ref()?, pair.new.as_ref()?);
+        let old = pair.old.as_ref()?;
+        let new = pair.new.as_ref()?;
         let from = old.columns.iter().position(|column| {
             format!("{}.{}", old.name, column.name).eq_ignore_ascii_case(&self.from)
         })?;
         let to = new.position(&self.to)?;
         let is_key = |table: &Table, column| table.key_position(column) != 0;
-        (pair.columns[to] == Some(from) || !is_key(old, from) && !is_key(new, to))
+        (pair.columns[to] == Some(from) || (!is_key(old, from) && !is_key(new, to)))
             .then_some((from, to))
     }
 }
@@ -121,7 +122,8 @@ fn check_names(
     after @ (_, new): (&Snapshot, &Table),
     columns: &[Option<usize>],
 ) -> Result<(), MergeError> {
-    let (old_data, new_data) = (sample(before)?, sample(after)?);
+    let old_data = sample(before)?;
+    let new_data = sample(after)?;
     let overlap = |(from, to): (usize, usize)| old_data[from].intersection(&new_data[to]).count();
     for (from, to) in columns
         .iter()
@@ -228,7 +230,8 @@ fn sample((snapshot, table): (&Snapshot, &Table)) -> Result<Vec<HashSet<u64>>, H
         .iter()
         .filter_map(|part| stored.iter().position(|column| *column == part.column))
         .collect();
-    let (mut samples, mut position) = (vec![HashSet::new(); table.columns.len()], 0);
+    let mut samples = vec![HashSet::new(); table.columns.len()];
+    let mut position = 0;
     each_row(snapshot, table, &mut |_, values| {
         position += u64::from(key.is_empty());
         let key = key

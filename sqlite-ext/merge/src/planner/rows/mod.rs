@@ -139,7 +139,7 @@ impl MergedRows {
     ) -> bool {
         let id = normalized_key(&shape.header(), new, None);
         replaced.keyed.contains(&part.0)
-            || replaced.is_document(part.0) && self.added_twice.contains(&id)
+            || (replaced.is_document(part.0) && self.added_twice.contains(&id))
     }
 }
 
@@ -157,7 +157,7 @@ impl<'m> Rows<'m> {
                 continue;
             };
             let table = &merged.table;
-            if !(table.is_tracked() || is_virtual(table) && !table.columns.is_empty()) {
+            if !(table.is_tracked() || (is_virtual(table) && !table.columns.is_empty())) {
                 continue;
             }
             for null_key in [false, true] {
@@ -227,10 +227,8 @@ impl<'m> Rows<'m> {
     /// before our changes are replayed. See `MergePlan::reshaped`.
     fn reshaped_tables(&self) -> impl Iterator<Item = String> {
         let report = |(lineage, decision): (&Lineage, &'m Decision)| {
-            let (merged, ours) = (
-                decision.merged.as_ref()?,
-                lineage.ours.as_ref()?.columns.as_ref()?,
-            );
+            let merged = decision.merged.as_ref()?;
+            let ours = lineage.ours.as_ref()?.columns.as_ref()?;
             let mut both = merged.from_ours.iter().zip(&merged.from_theirs);
             let dropped = both.any(|(here, there)| {
                 there.is_none() && here.is_some_and(|here| ours[here].is_some())
@@ -250,7 +248,8 @@ impl<'m> Rows<'m> {
     }
 
     pub fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
-        let (contended, mut ours) = (self.contended()?, Keyed::new());
+        let contended = self.contended()?;
+        let mut ours = Keyed::new();
         each(&contended, |header, change| {
             let Some((part, shape)) = self.part(&self.ours_by_name, &header) else {
                 return;
@@ -261,10 +260,8 @@ impl<'m> Rows<'m> {
                 .push((header, change));
         })?;
         plan.reshaped.extend(self.reshaped_tables());
-        let (mut output, mut replayed) = (
-            MergedRows::beside(self.sides.whole),
-            MergedRows::beside(self.sides.whole),
-        );
+        let mut output = MergedRows::beside(self.sides.whole);
+        let mut replayed = MergedRows::beside(self.sides.whole);
         let shared = self
             .sides
             .moves
@@ -282,7 +279,8 @@ impl<'m> Rows<'m> {
                 is_shared
             })?;
         // The rows that both sides changed, in the order of their changeset.
-        let (mut order, mut twice) = (Vec::new(), Keyed::new());
+        let mut order = Vec::new();
+        let mut twice = Keyed::new();
         each(&shared, |header, change| {
             let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else {
                 return;
@@ -546,9 +544,9 @@ impl<'m> Rows<'m> {
         )
         else {
             // Several distinct rows have the same key in the merged table.
-            theirs.iter().for_each(|(_, change)| {
+            for (_, change) in theirs.iter() {
                 take(shape, &shape.theirs, change, &mut output.conflicting)
-            });
+            }
             output
                 .conflicts
                 .push(Conflict::of_change(Kind::Both, self.describe(theirs), None));

@@ -95,11 +95,14 @@ struct Edits {
 
 /// Takes the moves out of both sides' changes.
 pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<Moves, MergeError> {
-    let (mut moved_here, mut moved_there, mut free) =
-        (HashMap::new(), HashMap::new(), HashMap::new());
-    let (mut our_parts, mut their_parts) = (BTreeMap::new(), BTreeMap::new());
+    let mut moved_here = HashMap::new();
+    let mut moved_there = HashMap::new();
+    let mut free = HashMap::new();
+    let mut our_parts = BTreeMap::new();
+    let mut their_parts = BTreeMap::new();
     let mut unmatched = BTreeSet::new();
-    let (edited_here, edited_there) = (here.edited(lineages), there.edited(lineages));
+    let edited_here = here.edited(lineages);
+    let edited_there = there.edited(lineages);
     for (part, images) in edited_here {
         // Any move has both an old and a new row image.
         if !edited_there
@@ -109,15 +112,11 @@ pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<
             continue;
         }
         let selected = [here.select(lineages, part)?, there.select(lineages, part)?];
-        let (lineage, our_changes, their_changes) = (
-            &lineages[part.0],
-            by_rowid(&selected[0])?,
-            &by_rowid(&selected[1])?,
-        );
-        let (mut one, mut other) = (
-            here.separate_moves(lineages, part.0, &our_changes)?,
-            there.separate_moves(lineages, part.0, their_changes)?,
-        );
+        let lineage = &lineages[part.0];
+        let our_changes = by_rowid(&selected[0])?;
+        let their_changes = &by_rowid(&selected[1])?;
+        let mut one = here.separate_moves(lineages, part.0, &our_changes)?;
+        let mut other = there.separate_moves(lineages, part.0, their_changes)?;
         if one.moved.is_empty() && other.moved.is_empty() {
             continue;
         }
@@ -140,11 +139,13 @@ pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<
         }
         if here.names(lineage) == there.names(lineage) {
             // Equal rows that both sides inserted under the same rowid are one row.
-            one.inserts
-                .retain(|rowid, row| match other.inserts.get(rowid) == Some(row) {
-                    true => other.inserts.remove(rowid).is_none(),
-                    false => true,
-                });
+            one.inserts.retain(|rowid, row| {
+                if other.inserts.get(rowid) == Some(row) {
+                    other.inserts.remove(rowid).is_none()
+                } else {
+                    true
+                }
+            });
         }
         unmatched
             .extend((one.may_have_moved(&other) || other.may_have_moved(&one)).then_some(part.0));
@@ -266,9 +267,9 @@ fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
 /// Pairs the rows of `before` and `after` that have identical contents.
 fn moves(before: &Rows, after: &Rows) -> Moved {
     let mut rowids: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
-    before
-        .iter()
-        .for_each(|(rowid, row)| rowids.entry(row).or_default().push_back(*rowid));
+    for (rowid, row) in before.iter() {
+        rowids.entry(row).or_default().push_back(*rowid);
+    }
     let mut from = |row: &[u8]| rowids.get_mut(row).and_then(VecDeque::pop_front);
     after
         .iter()
@@ -305,9 +306,9 @@ impl Edits {
     /// Encodes the changes. Inserted rows get rowids from `next` on.
     fn encode(&self, next: &mut i64) -> Vec<u8> {
         let mut out = Writer::new();
-        self.deletes
-            .iter()
-            .for_each(|(rowid, row)| out.whole_row(Op::Delete, &record_of(*rowid, row)));
+        for (rowid, row) in self.deletes.iter() {
+            out.whole_row(Op::Delete, &record_of(*rowid, row));
+        }
         let mut key = vec![0; self.columns + 1];
         key[0] = 1;
         let header = TableHeader {
@@ -315,7 +316,8 @@ impl Edits {
             key: &key,
         };
         for (rowid, old, new) in &self.updates {
-            let (old, new) = (record_of(*rowid, old), record_of(*rowid, new));
+            let old = record_of(*rowid, old);
+            let new = record_of(*rowid, new);
             if let (Ok(old), Ok(new)) = (
                 Record::parse(&old, key.len()),
                 Record::parse(&new, key.len()),
@@ -372,7 +374,7 @@ impl Side<'_> {
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
         let is_known =
             (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
-        let is_movable = by_rowid && table.kind == TableKind::Ordinary
+        let is_movable = (by_rowid && table.kind == TableKind::Ordinary)
             || self.documents.content.contains_key(&n);
         (is_movable && is_known).then_some((n, target.null_key))
     }
@@ -422,13 +424,15 @@ impl Side<'_> {
         n: usize,
         changes: &Changes<'_>,
     ) -> Result<Edits, HistoryError> {
-        let (mut before, mut after) = (Rows::new(), Rows::new());
+        let mut before = Rows::new();
+        let mut after = Rows::new();
         let columns = self.names(&lineages[n]).len();
         let now = self
             .rows(self.storage(lineages, n), changes)
             .map_err(|source| self.unreadable(source))?;
         for (&rowid, change) in changes {
-            let (mut old, mut new) = (change.old, change.new);
+            let mut old = change.old;
+            let mut new = change.new;
             let row = now
                 .get(&rowid)
                 .and_then(|row| Record::parse(row, columns + 1).ok());
@@ -509,10 +513,9 @@ impl Side<'_> {
             if table.kind == TableKind::Ordinary {
                 push_value(&mut record, &Value::Integer(rowid));
             }
-            layout
-                .row(rowid, &payload, &fields)
-                .values()
-                .for_each(|value| push_value(&mut record, &value));
+            for value in layout.row(rowid, &payload, &fields).values() {
+                push_value(&mut record, &value);
+            }
             rows.insert(rowid, record);
         }
         Ok(rows)

@@ -51,7 +51,8 @@ impl Constraints {
 
     /// Returns a column, and all columns that refer to it through any number of foreign keys.
     pub fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
-        let (mut columns, mut next) = (vec![column], 0);
+        let mut columns = vec![column];
+        let mut next = 0;
         while let Some(parent) = columns.get(next).cloned() {
             for key in self.foreign_keys.iter().filter(|key| key.parent == parent) {
                 columns.extend((!columns.contains(&key.child)).then(|| key.child.clone()));
@@ -350,7 +351,8 @@ impl Inputs<'_> {
 
     /// Applies each table's new ids to its id column, and to all columns that refer to that.
     fn propagate(&self, tables: &[Collisions<'_>], rules: &Rules) -> Renumbering {
-        let (mut renumbering, indexes) = (Renumbering::default(), virtual_tables(self.schema));
+        let mut renumbering = Renumbering::default();
+        let indexes = virtual_tables(self.schema);
         for Collisions { table, ids, .. } in tables.iter().filter(|table| !table.ids.is_empty()) {
             let mut pending =
                 id_column(table).map_or_else(Vec::new, |id| self.constraints.referring(id));

@@ -69,10 +69,8 @@ impl ReusedKeys {
     /// Adds the undeclared columns that are named like references. They can only cause conflicts.
     pub fn guess_references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
-            let (known, from_end) = (
-                self.references.entry(table.name.clone()).or_default(),
-                table.changeset_columns().count() - field,
-            );
+            let known = self.references.entry(table.name.clone()).or_default();
+            let from_end = table.changeset_columns().count() - field;
             known.extend(
                 known
                     .iter()
@@ -97,13 +95,11 @@ impl ReusedKeys {
             .into_iter()
             .flatten()
             .filter_map(|(from_end, parent)| {
-                let (value, mut key) = (
-                    change
-                        .new?
-                        .values()
-                        .nth(header.columns().checked_sub(*from_end)?)??,
-                    Vec::new(),
-                );
+                let value = change
+                    .new?
+                    .values()
+                    .nth(header.columns().checked_sub(*from_end)?)??;
+                let mut key = Vec::new();
                 push_value(
                     &mut key,
                     &Value::Integer(
@@ -119,10 +115,8 @@ impl ReusedKeys {
     /// Returns a checksum of an inserted row without its id and its references to ids. Only the columns
     /// that `table` has count, and `names` are those of the change.
     pub fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
-        let (references, count) = (
-            self.references.get(&table.name),
-            table.changeset_columns().count(),
-        );
+        let references = self.references.get(&table.name);
+        let count = table.changeset_columns().count();
         let own = table
             .changeset_columns()
             .enumerate()

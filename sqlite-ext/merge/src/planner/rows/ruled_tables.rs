@@ -32,8 +32,9 @@ impl LocalTables {
         [base, ours, theirs]: [&Snapshot; 3],
         [our_changes, their_changes]: [&mut Spool; 2],
     ) -> Result<LocalTables> {
-        let (earlier, mut local, mut published) =
-            (Rules::known(base)?, LocalTables::default(), HashSet::new());
+        let earlier = Rules::known(base)?;
+        let mut local = LocalTables::default();
+        let mut published = HashSet::new();
         for lineage in lineages {
             let names = || {
                 lineage
@@ -41,7 +42,8 @@ impl LocalTables {
                     .map(|table| table.name.to_ascii_lowercase())
             };
             let was_local = earlier.is_local(lineage.name());
-            if names().any(|name| rules.is_local(&name)) || was_local && lineage.theirs.is_none() {
+            if names().any(|name| rules.is_local(&name)) || (was_local && lineage.theirs.is_none())
+            {
                 local.names.extend(names());
                 if let Some(here) = &lineage.ours
                     && scan::count_rows(ours, &here.table, 1)? > 0

@@ -119,7 +119,8 @@ impl SearchInputs<'_> {
             &*self.schemas.ours,
             &*self.schemas.theirs,
         ];
-        let (all, mut found) = (schemas.map(virtual_tables), Searches::default());
+        let all = schemas.map(virtual_tables);
+        let mut found = Searches::default();
         if all
             .iter()
             .flat_map(|indexes| indexes.values())
@@ -132,9 +133,9 @@ impl SearchInputs<'_> {
             .snapshots
             .map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
         let connections = [base?, ours?, theirs?].map(Rc::new);
-        connections
-            .iter()
-            .try_for_each(|db| db.execute_batch("BEGIN"))?;
+        for db in connections.iter() {
+            db.execute_batch("BEGIN")?;
+        }
         for decision in self.decisions.iter().filter(|decision| !decision.resolved) {
             let Some(name) = decision
                 .merged
@@ -162,7 +163,7 @@ impl SearchInputs<'_> {
                         .map(|(row, _)| &row.sql),
                 )
             });
-            let side = if decision.make || triggers[0] == triggers[1] && versions[2].is_some() {
+            let side = if decision.make || (triggers[0] == triggers[1] && versions[2].is_some()) {
                 2
             } else {
                 1
@@ -220,11 +221,9 @@ impl SearchInputs<'_> {
         else {
             return Ok(None);
         };
-        let (merged, name, storage) = (
-            &merged.table,
-            definition.index.table.name.clone(),
-            definition.storage,
-        );
+        let merged = &merged.table;
+        let name = definition.index.table.name.clone();
+        let storage = definition.storage;
         let row_columns = Vec::from_iter(
             merged
                 .columns
@@ -237,10 +236,8 @@ impl SearchInputs<'_> {
             .iter()
             .flatten()
             .any(|formula| has_keyword(formula, "from"));
-        let (shadow, mut changed_documents) = (
-            format!("{name}_{}", storage.shadow()),
-            self.changes[1].sibling(),
-        );
+        let shadow = format!("{name}_{}", storage.shadow());
+        let mut changed_documents = self.changes[1].sibling();
         for changes in &self.changes[usize::from(!reads_tables)..] {
             changes.for_each(&mut |header, change| {
                 if header.name.eq_ignore_ascii_case(&shadow) {
@@ -258,13 +255,14 @@ impl SearchInputs<'_> {
         versions[0].take_if(|_| self.is_upgraded && has_local_keys);
         let is_altered = decision.make || tables[1].is_none_or(|ours| ours.sql != merged.sql);
         let index = SearchIndex {
-            identity: match has_local_keys {
-                true => merged
+            identity: if has_local_keys {
+                merged
                     .key
                     .iter()
                     .map(|part| row_columns[part.column].clone())
-                    .collect(),
-                false => vec![link.key.clone()],
+                    .collect()
+            } else {
+                vec![link.key.clone()]
             },
             examines_all: is_new
                 || is_altered
@@ -378,7 +376,8 @@ impl Definition<'_> {
 
     /// Returns the links of an index that stores its documents, and all tables whose text it has.
     fn links_of_documents(&self, rules: &Rules) -> Result<(Vec<Link>, Vec<String>)> {
-        let (inserts, mut links) = (self.inserts(), Vec::<(Link, &Insert)>::new());
+        let inserts = self.inserts();
+        let mut links = Vec::<(Link, &Insert)>::new();
         let mut related = Vec::from_iter(inserts.iter().map(|(table, _)| table.name.clone()));
         for (table, insert) in &inserts {
             if links.iter().all(|(link, _)| link.table != table.name) {

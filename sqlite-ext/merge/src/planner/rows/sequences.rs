@@ -27,10 +27,8 @@ impl Sides {
                 counter(settings, side.as_ref().map(|present| &*present.table))
             };
             let base = counter(&self.base, lineage.base.as_deref());
-            let (here, there) = (
-                of_side(&self.ours, &lineage.ours),
-                of_side(&self.theirs, &lineage.theirs),
-            );
+            let here = of_side(&self.ours, &lineage.ours);
+            let there = of_side(&self.theirs, &lineage.theirs);
             let counts = |side: &Option<SideTable>| {
                 side.as_ref()
                     .is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))

@@ -48,9 +48,9 @@ impl Shape {
         }
         if by_rowid {
             key.insert(0, 1);
-            defaults
-                .iter_mut()
-                .for_each(|row| row.insert(0, NULL_VALUE));
+            for row in defaults.iter_mut() {
+                row.insert(0, NULL_VALUE);
+            }
         }
         let sources = |side: Option<&Table>, from: &[Option<usize>]| {
             let index_of = |column: usize| {
@@ -188,11 +188,15 @@ impl Shape {
             }
             _ => return None,
         };
-        let row = |record: Record<'c>| match changes.len() == 1 && first.op == Op::Update {
-            true => self.fields(side, record),
-            false => self.whole(side, record, first.op),
+        let row = |record: Record<'c>| {
+            if changes.len() == 1 && first.op == Op::Update {
+                self.fields(side, record)
+            } else {
+                self.whole(side, record, first.op)
+            }
         };
-        let (old, mut new) = (old.map(row), new.map(row));
+        let old = old.map(row);
+        let mut new = new.map(row);
         if let (Some(old), Some(new)) = (&old, &mut new) {
             let same = old.iter().zip(new).filter(|(old, new)| old == new);
             same.for_each(|(_, new)| *new = Field::UNDEFINED);

@@ -49,8 +49,8 @@ fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
 /// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
 /// takes away their new parent.
 pub fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
-    let ([(here, ours, our_schema), (there, theirs, their_schema)], tables) =
-        (sides, sides.map(updated_tables));
+    let [(here, ours, our_schema), (there, theirs, their_schema)] = sides;
+    let tables = sides.map(updated_tables);
     if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
         return Ok(Default::default());
     }
@@ -60,7 +60,8 @@ pub fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
     } else {
         &ReusedKeys::new(theirs, their_schema, rules)?
     };
-    let (here, there) = ((here, our_keys), (there, their_keys));
+    let here = (here, our_keys);
+    let there = (there, their_keys);
     Ok([
         of_side(&tables[0], here, there)?,
         of_side(&tables[1], there, here)?,
@@ -76,11 +77,9 @@ fn of_side(
     if tables.is_empty() {
         return Ok(shared);
     }
-    let (mut filter, mut changed, mut referenced) = (
-        KeyFilter::with_capacity(own.rows()),
-        HashMap::new(),
-        HashSet::new(),
-    );
+    let mut filter = KeyFilter::with_capacity(own.rows());
+    let mut changed = HashMap::new();
+    let mut referenced = HashSet::new();
     own.for_each(&mut |header, change| {
         if change.op != Op::Insert {
             for row in own_keys
@@ -117,9 +116,8 @@ fn of_side(
         }
     })?;
     own.for_each(&mut |header, change| {
-        let (row, is_lost) = (row_id(&header, &change), |parent| {
-            changed.get(&parent).is_some_and(|op| *op != Op::Update)
-        });
+        let row = row_id(&header, &change);
+        let is_lost = |parent| changed.get(&parent).is_some_and(|op| *op != Op::Update);
         if change.op == Op::Update
             && tables.contains(header.name)
             && (changed.contains_key(&row)
@@ -141,13 +139,15 @@ pub fn exchanged_ids(
     [base, ours, theirs]: [&Snapshot; 3],
     shared: &[IdsByTable; 2],
 ) -> Result<Vec<Conflict>> {
-    let (schema, mut conflicts) = (schema_of(base)?, Vec::new());
+    let schema = schema_of(base)?;
+    let mut conflicts = Vec::new();
     for (side, tables) in [ours, theirs]
         .into_iter()
         .zip(shared)
         .filter(|(_, tables)| tables.keys().any(|table| has_unique_key(&schema, table)))
     {
-        let (before, after) = (to_snapshot(base)?, to_snapshot(side)?);
+        let before = to_snapshot(base)?;
+        let after = to_snapshot(side)?;
         let keys = constraints::read(&before, base, &Rules::default())?.unique_keys;
         for ((table, ids), (of, key)) in tables
             .iter()
@@ -156,10 +156,8 @@ pub fn exchanged_ids(
             let ([column], true) = (&key[..], table.eq_ignore_ascii_case(of)) else {
                 continue;
             };
-            let (from, name) = (
-                quote_identifier(table),
-                format!("t.{}", quote_identifier(column)),
-            );
+            let from = quote_identifier(table);
+            let name = format!("t.{}", quote_identifier(column));
             let queries = [
                 format!(
                     "SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'"

@@ -83,14 +83,12 @@ impl<'t> ValueRules<'t> {
         by_rowid: bool,
         context: &Context<'_>,
     ) -> ValueRules<'t> {
-        let (
-            Context {
-                rules,
-                counters,
-                may_repeat,
-            },
-            table,
-        ) = (context, &merged.table.name);
+        let Context {
+            rules,
+            counters,
+            may_repeat,
+        } = context;
+        let table = &merged.table.name;
         let columns = || merged.table.changeset_columns();
         let time_of = |column: &Column| match rules.of_column(table, &column.name) {
             Some(Rule::NewestBy(time)) => {

@@ -88,10 +88,8 @@ impl Merge<'_> {
     /// Decides how to merge each virtual table. The schema must already have been planned.
     pub fn run(mut self) -> Result<Replacements> {
         let base = virtual_tables(&self.schemas.base);
-        let (ours, theirs) = (
-            virtual_tables(&self.schemas.ours),
-            virtual_tables(&self.schemas.theirs),
-        );
+        let ours = virtual_tables(&self.schemas.ours);
+        let theirs = virtual_tables(&self.schemas.theirs);
         let mut replaced = Replacements::default();
         for n in 0..self.lineages.len() {
             let lineage = &self.lineages[n];
@@ -190,7 +188,8 @@ impl Merge<'_> {
     /// Lets an undo run the triggers that maintain an index, instead of rebuilding or merging it.
     /// Returns true if the index needs no other treatment.
     fn leave_to_triggers(&mut self, index: &VirtualTable) -> bool {
-        let (name, schema) = (&index.table.name, self.schemas.ours.clone());
+        let name = &index.table.name;
+        let schema = self.schemas.ours.clone();
         let is_changed = |table: &str| self.changed_there.contains(&table.to_ascii_lowercase());
         let writers = Trigger::writers(&schema, name);
         let is_source = |maintained: &str| match &index.content {
@@ -401,10 +400,8 @@ impl Merge<'_> {
         replaced: &mut Replacements,
     ) -> Result<()> {
         let name = &ours.table.name;
-        let (here, there) = (
-            trio.touched(self.changed_here),
-            trio.touched(self.changed_there),
-        );
+        let here = trio.touched(self.changed_here);
+        let there = trio.touched(self.changed_there);
         if !there {
             return self.index_of_other_table(ours, Some(theirs), false);
         }
@@ -439,10 +436,8 @@ impl Merge<'_> {
                     .map(|table| read::entries(self.base, table))
                     .transpose()?
                     .unwrap_or_default();
-                let (one, mut other) = (
-                    read::entries(self.ours, ours)?,
-                    read::entries(self.theirs, theirs)?,
-                );
+                let one = read::entries(self.ours, ours)?;
+                let mut other = read::entries(self.theirs, theirs)?;
                 let sources = self
                     .schemas
                     .ours
@@ -579,7 +574,7 @@ impl Merge<'_> {
             return Ok(());
         };
         // If the reverted versions have left the index of a view alone, so does their revert.
-        let content_changed = self.is_view(table) && !self.is_revert
+        let content_changed = (self.is_view(table) && !self.is_revert)
             || self.changed_there.contains(&table.to_ascii_lowercase());
         if !there && !content_changed {
             return Ok(());

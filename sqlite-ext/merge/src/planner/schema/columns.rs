@@ -27,7 +27,9 @@ pub fn merge(
     theirs: &SideTable,
     encoding: Encoding,
 ) -> Result<MergedTable, String> {
-    let (before, here, there) = (read(base)?, read(&ours.table)?, read(&theirs.table)?);
+    let before = read(base)?;
+    let here = read(&ours.table)?;
+    let there = read(&theirs.table)?;
     let (Some(our_columns), Some(their_columns)) = (&ours.columns, &theirs.columns) else {
         return Err("changed on both branches, and its key on one".into());
     };
@@ -89,7 +91,7 @@ pub fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
         // Copying the rows would re-evaluate a default such as CURRENT_TIMESTAMP.
         None => {
             let column = &other.table.columns[at];
-            column.default.is_some() || !column.not_null && column.default_sql.is_none()
+            column.default.is_some() || (!column.not_null && column.default_sql.is_none())
         }
     };
     let alike = |one: &[&str], other: &[&str]| {
@@ -113,7 +115,9 @@ fn chosen<'t>(base: &str, ours: &'t str, theirs: &'t str) -> Option<Cow<'t, str>
 }
 
 fn name(base: &Table, ours: &Table, theirs: &Table) -> Result<String, String> {
-    let (base, ours, theirs) = (&base.name, &ours.name, &theirs.name);
+    let base = &base.name;
+    let ours = &ours.name;
+    let theirs = &theirs.name;
     match (ours == theirs || base == theirs, base == ours) {
         (true, _) => Ok(ours.clone()),
         (false, true) => Ok(theirs.clone()),
@@ -146,7 +150,8 @@ fn constraints<'t>(
             .filter(|one| !has(base, one) && !has(other, one))
             .collect()
     };
-    let (here, there) = (added(ours, theirs), added(theirs, ours));
+    let here = added(ours, theirs);
+    let there = added(theirs, ours);
     let gone_twice = base.iter().any(|one| !has(ours, one) && !has(theirs, one));
     if gone_twice && !here.is_empty() && !there.is_empty() {
         return Err("a constraint changed differently on both branches".into());
@@ -250,17 +255,13 @@ impl Columns<'_> {
                 "changed on this branch, dropped on the other",
             );
         };
-        let (base, ours, theirs) = (
-            &self.base.1.columns[known],
-            &self.ours.1.columns[here],
-            &self.theirs.1.columns[there],
-        );
+        let base = &self.base.1.columns[known];
+        let ours = &self.ours.1.columns[here];
+        let theirs = &self.theirs.1.columns[there];
         let name = |table: &Table, at: usize| table.columns[at].name.clone();
-        let (old, own, other) = (
-            name(self.base.0, known),
-            name(self.ours.0, here),
-            name(self.theirs.0, there),
-        );
+        let old = name(self.base.0, known);
+        let own = name(self.ours.0, here);
+        let other = name(self.theirs.0, there);
         let (name, written) = match (own == other || old == other, old == own) {
             (true, _) => (own, ours.name),
             (false, true) => (other, theirs.name),

@@ -15,10 +15,8 @@ pub fn has_equal_constraints(
     lineages: &[Lineage],
     plan: &MergePlan,
 ) -> bool {
-    let (here, there) = (
-        definitions(ours, theirs, plan),
-        definitions(theirs, ours, plan),
-    );
+    let here = definitions(ours, theirs, plan);
+    let there = definitions(theirs, ours, plan);
     let mut shared = lineages
         .iter()
         .filter_map(|lineage| lineage.ours.as_ref().zip(lineage.theirs.as_ref()));

@@ -122,9 +122,10 @@ impl Ancestor<'_> {
             let columns = self.table.columns.iter().zip(&table.columns);
             let shared = columns.filter(|(old, new)| old.name == new.name).count();
             let is_copy = || has_deletes && self.schema.table(&table.name).is_none();
-            match (table.schema_rowid, table.root) == (self.table.schema_rowid, self.table.root) {
-                true => 2 * shared > self.table.columns.len(),
-                false => shared == self.table.columns.len().max(table.columns.len()) && is_copy(),
+            if (table.schema_rowid, table.root) == (self.table.schema_rowid, self.table.root) {
+                2 * shared > self.table.columns.len()
+            } else {
+                shared == self.table.columns.len().max(table.columns.len()) && is_copy()
             }
         };
         let mut others = side
@@ -161,8 +162,8 @@ impl Ancestor<'_> {
             });
             if updates > 1
                 && (is_replaced
-                    || has_migrated
-                        && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates)
+                    || (has_migrated
+                        && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates))
             {
                 names.extend(
                     self.rules
@@ -178,7 +179,8 @@ impl Ancestor<'_> {
     /// Returns true if a side has changed the schema. Each branch counts its own changes, so an
     /// ancestor on another branch is represented by the merge that has brought it here.
     fn has_migrated(&self, side: Side<'_>) -> bool {
-        let (store, branch) = (side.snapshot.store(), side.snapshot.branch());
+        let store = side.snapshot.store();
+        let branch = side.snapshot.branch();
         let merge = side
             .snapshot
             .merge_of(self.snapshot)
@@ -203,7 +205,7 @@ impl Ancestor<'_> {
         }
         let is_unchanged = |since: &Snapshot| schema_cookie(since) == schema_cookie(side.snapshot);
         !(is_unchanged(self.snapshot)
-            || merge.flatten().as_ref().is_some_and(is_unchanged) && has_same_objects(false))
+            || (merge.flatten().as_ref().is_some_and(is_unchanged) && has_same_objects(false)))
     }
 
     fn is_added(&self, side: Side<'_>, name: &str) -> bool {

@@ -13,7 +13,8 @@ use crate::rules::Rule;
 
 /// Returns a conflict for each such row. A policy could only discard it.
 pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<Conflict>> {
-    let (mut required, mut conflicts) = (Vec::new(), Vec::new());
+    let mut required = Vec::new();
+    let mut conflicts = Vec::new();
     for MergedTable {
         table,
         from_ours,
@@ -39,7 +40,8 @@ pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<C
     for changes in changesets.into_iter().filter(|_| !required.is_empty()) {
         changes.for_each(&mut |header, change| {
             let Some(new) = change.new.filter(|_| change.op == Op::Insert) else { return };
-            let (table, names) = (Target::of(&header).table, columns(&plan.tables, &header));
+            let table = Target::of(&header).table;
+let names = columns(&plan.tables, &header);
             let mut missing =
                 names.iter().zip(new.values()).filter(|(_, value)| value.as_ref().is_some_and(|value| value.is_null()));
             if let Some((column, _)) = missing.find(|(name, _)| required.contains(&(table, name))) {

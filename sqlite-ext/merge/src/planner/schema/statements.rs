@@ -38,11 +38,9 @@ fn objects(schema: &Schema) -> Objects {
 
 /// Returns the unique indexes that only our side has.
 pub fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
-    let (base, ours, theirs) = (
-        objects(&schemas.base),
-        objects(&schemas.ours),
-        objects(&schemas.theirs),
-    );
+    let base = objects(&schemas.base);
+    let ours = objects(&schemas.ours);
+    let theirs = objects(&schemas.theirs);
     let unique = ours
         .iter()
         .filter(|(key, index)| key.0 == "index" && has_keyword(&index.sql, "unique"));
@@ -63,12 +61,11 @@ pub fn plan(
     policy: Policy,
     plan: &mut MergePlan,
 ) {
-    let (base, ours, theirs) = (
-        objects(&schemas.base),
-        objects(&schemas.ours),
-        objects(&schemas.theirs),
-    );
-    (plan.ours, plan.theirs) = (texts(&schemas.ours), texts(&schemas.theirs));
+    let base = objects(&schemas.base);
+    let ours = objects(&schemas.ours);
+    let theirs = objects(&schemas.theirs);
+    plan.ours = texts(&schemas.ours);
+    plan.theirs = texts(&schemas.theirs);
     let resolved = ResolvedTables::of(lineages, decisions, policy);
     let mut merged = Objects::new();
     let keys: BTreeSet<_> = base
@@ -77,7 +74,9 @@ pub fn plan(
         .chain(theirs.keys())
         .collect();
     for key in keys {
-        let (before, here, there) = (base.get(key), ours.get(key), theirs.get(key));
+        let before = base.get(key);
+        let here = ours.get(key);
+        let there = theirs.get(key);
         let text = |object: Option<&SchemaObject>| object.map(|object| object.sql.clone());
         let exactly = |one, other| text(one) == text(other);
         let alike = |one: Option<&SchemaObject>, other: Option<&SchemaObject>| match (one, other) {
@@ -153,7 +152,9 @@ fn merge_object(
     here: Option<&SchemaObject>,
     there: Option<&SchemaObject>,
 ) -> Option<SchemaObject> {
-    let (before, here, there) = (before?, here?, there?);
+    let before = before?;
+    let here = here?;
+    let there = there?;
     let sql = merged_statement(&before.sql, &here.sql, &there.sql)?;
     let table = if here.table.eq_ignore_ascii_case(&before.table) {
         &there.table
@@ -293,7 +294,8 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
     }
     for (lineage, _, temporary) in &moves {
         let Some(ours) = &lineage.ours else { continue };
-        let (table, name) = (&*ours.table, ours.table.name.clone());
+        let table = &*ours.table;
+        let name = ours.table.name.clone();
         let sql = format!(
             "ALTER TABLE main.{} RENAME TO {}",
             quote_identifier(&name),
@@ -346,7 +348,8 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
 /// Returns statements that move a table's rows to a new table without ALTER TABLE.
 fn moved_by_copy(table: &Table, temporary: &str) -> Vec<String> {
     let columns = column_list(table.changeset_columns().map(|(_, column)| &column.name));
-    let (name, temporary) = (quote_identifier(&table.name), quote_identifier(temporary));
+    let name = quote_identifier(&table.name);
+    let temporary = quote_identifier(temporary);
     let rowid = rowid_name([table])
         .filter(|_| !table.without_rowid)
         .map(|name| format!("{name}, "))
@@ -367,7 +370,8 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
         return;
     };
     let old = &ours.table;
-    let (mut to, mut from) = (Vec::new(), Vec::new());
+    let mut to = Vec::new();
+    let mut from = Vec::new();
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
         if let (Generated::No, Some(before)) = (column.generated, before) {
             to.push(quote_identifier(&column.name));
@@ -382,7 +386,9 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
         new.kind,
         TableKind::Ordinary | TableKind::Shadow { .. }
     ));
-    let (name, to, from) = (quote_identifier(&new.name), to.join(", "), from.join(", "));
+    let name = quote_identifier(&new.name);
+    let to = to.join(", ");
+    let from = from.join(", ");
     let sql = format!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{temporary}");
     let name = new.name.clone();
     plan.statements.push(Statement {

@@ -197,11 +197,10 @@ pub fn decide(
         .map(|table| table.name.to_ascii_lowercase())
         .collect();
     for lineage in lineages {
-        let (ours, theirs) = (lineage.ours.as_ref(), lineage.theirs.as_ref());
-        let (here, there) = (
-            changed(lineage, ours, &edited.here),
-            changed(lineage, theirs, &edited.there),
-        );
+        let ours = lineage.ours.as_ref();
+        let theirs = lineage.theirs.as_ref();
+        let here = changed(lineage, ours, &edited.here);
+        let there = changed(lineage, theirs, &edited.there);
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(lineage)),
             (false, true) => Ok(taken_over(lineage)),
@@ -400,7 +399,8 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     if alike {
         return Ok(Decision::both(side_by_side(ours), false));
     }
-    let (here, there) = (&ours.table.sql, &theirs.table.sql);
+    let here = &ours.table.sql;
+    let there = &theirs.table.sql;
     if *there == base.sql
         || (same_statement(there, &base.sql) && *here != base.sql)
         || lineage.is_shadow()
@@ -496,9 +496,10 @@ fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
             let lost = |(n, base): (usize, &Option<usize>)| {
                 base.is_some() && merged.from_ours[n].is_none()
             };
-            match theirs.columns.iter().flatten().enumerate().any(lost) {
-                true => Decision::theirs_and_ours(lineage, merged),
-                false => Decision::both(merged, true),
+            if theirs.columns.iter().flatten().enumerate().any(lost) {
+                Decision::theirs_and_ours(lineage, merged)
+            } else {
+                Decision::both(merged, true)
             }
         }
         (Policy::Theirs, ..) => Decision::theirs(lineage, RowsFrom::Theirs),

@@ -35,7 +35,8 @@ impl WrittenColumns {
     fn add(&mut self, changeset: &[u8], schema: &Schema) -> Result<()> {
         let WrittenColumns { written, deleted } = self;
         // For each field of the current table but the rowid: its column and default.
-        let (mut writes, mut columns) = (None, Vec::new());
+        let mut writes = None;
+        let mut columns = Vec::new();
         let mut name = "";
         for item in Reader::new(changeset) {
             match item? {
@@ -68,7 +69,7 @@ impl WrittenColumns {
                         if let (Some((column, default)), Some(writes)) = (slot, &mut writes)
                             && field.is_defined()
                             && (change.op == Op::Update
-                                || !field.is_null() && field.bytes() != &default[..])
+                                || (!field.is_null() && field.bytes() != &default[..]))
                         {
                             *writes.entry(*column).or_default() +=
                                 u64::from(change.op == Op::Update);
@@ -103,10 +104,8 @@ impl WrittenColumns {
 
     /// Returns the quoted names of the columns that `writer` has written and `other` has dropped.
     pub fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
-        let (written, kept) = (
-            self.written.get(&writer.table.name)?,
-            other.columns.as_ref()?,
-        );
+        let written = self.written.get(&writer.table.name)?;
+        let kept = other.columns.as_ref()?;
         let origins = writer.columns.as_ref()?.iter().enumerate();
         let dropped = origins.filter(|(column, origin)| {
             origin.is_some() && written.contains_key(column) && !kept.contains(origin)

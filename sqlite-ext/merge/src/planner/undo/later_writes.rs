@@ -140,7 +140,9 @@ impl LaterWrites {
 
     /// Returns false if the log is pruned.
     fn add_log(&mut self, base: &Snapshot, ours: &Snapshot) -> Result<bool> {
-        let (store, branch, mut schema) = (ours.store(), ours.branch(), schema_of(base)?);
+        let store = ours.store();
+        let branch = ours.branch();
+        let mut schema = schema_of(base)?;
         let entries = match store.entries(branch, base.version()) {
             Err(StoreError::HistoryPruned { .. }) => return Ok(false),
             entries => entries?,
@@ -154,10 +156,8 @@ impl LaterWrites {
                 self.add(&entry.changeset, &schema, entry.version)?;
                 continue;
             }
-            let (before, after) = (
-                store.snapshot(branch, entry.base)?,
-                store.snapshot(branch, entry.version)?,
-            );
+            let before = store.snapshot(branch, entry.base)?;
+            let after = store.snapshot(branch, entry.version)?;
             let previous = std::mem::replace(&mut schema, schema_of(&after)?);
             self.follow_renames(&previous, &schema);
             difference_in_pieces(&before, &after)?
@@ -189,7 +189,8 @@ impl LaterWrites {
                 if !self.records_writes {
                     continue;
                 }
-                let (writes, names) = (self.rows.entry(id).or_default(), columns(schema, &header));
+                let writes = self.rows.entry(id).or_default();
+                let names = columns(schema, &header);
                 if let (Some(old), Some(new), true) = (change.old, change.new, self.records_amounts)
                 {
                     let amounts = old

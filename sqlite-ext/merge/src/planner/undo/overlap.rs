@@ -38,8 +38,10 @@ pub struct Overlap<'o> {
 impl Overlap<'_> {
     /// Removes the values that lose to later ones from `changes` and from the plan's increments.
     pub fn resolve(mut self, changes: &mut Spool) -> Result<()> {
-        let (later, mut has_rows) = (self.later, false);
-        let (mut repeated, increments) = (Vec::new(), self.plan.increments.rows());
+        let later = self.later;
+        let mut has_rows = false;
+        let mut repeated = Vec::new();
+        let increments = self.plan.increments.rows();
         if !later.rows.is_empty() || !later.reused.is_empty() {
             *changes = changes.rewritten(&mut |out, header, change| {
                 has_rows |= self.change(out, &header, &change)
@@ -119,10 +121,8 @@ impl Overlap<'_> {
         header: &TableHeader<'_>,
         change: &Change<'_>,
     ) -> bool {
-        let (id, reused) = (
-            (header.name.to_owned(), change.key(header)),
-            &self.later.reused,
-        );
+        let id = (header.name.to_owned(), change.key(header));
+        let reused = &self.later.reused;
         let has_ids = self
             .schemas
             .theirs
@@ -185,7 +185,8 @@ impl Overlap<'_> {
         header: &TableHeader<'_>,
         change: &Change<'_>,
     ) -> Option<Conflict> {
-        let (target, names) = (Target::of(header), columns(&self.schemas.theirs, header));
+        let target = Target::of(header);
+        let names = columns(&self.schemas.theirs, header);
         let table = self.schemas.base.table(target.table).or(self
             .schemas
             .theirs
@@ -232,11 +233,11 @@ impl Overlap<'_> {
         let (Some(writes), Some(old), Some(new)) = (writes, change.old, change.new) else {
             return false;
         };
-        let (table, names) = (
-            Target::of(header).table,
-            columns(&self.schemas.theirs, header),
-        );
-        let (mut undecided, mut superseded, mut rules) = (Vec::new(), Vec::new(), Vec::new());
+        let table = Target::of(header).table;
+        let names = columns(&self.schemas.theirs, header);
+        let mut undecided = Vec::new();
+        let mut superseded = Vec::new();
+        let mut rules = Vec::new();
         for (name, version, value) in &writes.updated {
             let Some((n, restored)) = defined(new).find(|(n, _)| names[*n] == *name) else {
                 continue;
@@ -254,7 +255,7 @@ impl Overlap<'_> {
                     let is_reset =
                         !self.has_inserts && old.values().nth(n) == Some(Some(Value::Integer(0)));
                     let is_counter =
-                        self.counters.has(table, name) || is_named_as_counter(name) && !is_reset;
+                        self.counters.has(table, name) || (is_named_as_counter(name) && !is_reset);
                     rules.extend(
                         Number::of(value)
                             .and(Number::of(&restored))
@@ -265,10 +266,11 @@ impl Overlap<'_> {
             }
         }
         let [conflict, by_rule] = [&undecided, &superseded].map(|fields| {
-            let (version, mut current) = (fields.last()?.1, JsonObject::default());
-            fields
-                .iter()
-                .for_each(|(n, _, value)| current.add(&names[*n], value));
+            let version = fields.last()?.1;
+            let mut current = JsonObject::default();
+            for (n, _, value) in fields.iter() {
+                current.add(&names[*n], value);
+            }
             let names = Vec::from_iter(
                 fields
                     .iter()

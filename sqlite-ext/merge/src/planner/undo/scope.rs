@@ -40,11 +40,13 @@ impl Scope {
     /// Removes their changes of other tables and rows. Returns true if a schema change remains.
     pub fn select(&self, name: &str, schemas: &mut Schemas, changes: &mut Spool) -> Result<bool> {
         let refuse = |reason: &str| Err(MergeError::BadArgument(format!("table {name}: {reason}")));
-        let (base, theirs) = (schemas.base.clone(), schemas.theirs.clone());
+        let base = schemas.base.clone();
+        let theirs = schemas.theirs.clone();
         let Some(table) = theirs.table(name).or(base.table(name)) else {
             return refuse("these versions have no such table; give the name that it had then");
         };
-        let (mut owned, mut indexes) = (vec![name.to_owned()], Vec::new());
+        let mut owned = vec![name.to_owned()];
+        let mut indexes = Vec::new();
         for (owner, module) in [&base, &theirs]
             .into_iter()
             .flat_map(|schema| virtual_tables(schema))
@@ -130,10 +132,8 @@ pub fn take_increments(
     rules: &Rules,
 ) -> Result<Spool> {
     // VACUUM changes rowids, and counts as a change of the schema.
-    let (mut increments, has_rowids) = (
-        changes.sibling(),
-        schema_cookie(base) == schema_cookie(ours),
-    );
+    let mut increments = changes.sibling();
+    let has_rowids = schema_cookie(base) == schema_cookie(ours);
     let sums = rules.iter().filter(|(.., rule)| **rule == Rule::Sum);
     let counters = Vec::from_iter(
         sums.filter_map(|(table, column, _)| find_counter(schemas, table, column, has_rowids)),
@@ -159,7 +159,9 @@ pub fn take_increments(
             });
             if let Some(amount) = amount {
                 push_value(&mut counted[1], &amount);
-                rest.iter_mut().for_each(|record| record.extend(undefined));
+                for record in rest.iter_mut() {
+                    record.extend(undefined);
+                }
             } else {
                 counted[1].extend(undefined);
                 rest[0].extend(old.bytes());
@@ -192,12 +194,11 @@ fn find_counter<'s>(
                 .map(|(_, column)| column.name.to_ascii_lowercase()),
         )
     };
-    let (base, ours, table) = (
-        schemas.base.table(table)?,
-        schemas.ours.table(table)?,
-        schemas.theirs.table(table)?,
-    );
-    let (columns, is_keyless) = (names(table), table.key.is_empty());
+    let base = schemas.base.table(table)?;
+    let ours = schemas.ours.table(table)?;
+    let table = schemas.theirs.table(table)?;
+    let columns = names(table);
+    let is_keyless = table.key.is_empty();
     let field = columns.iter().position(|name| name == column)? + usize::from(is_keyless);
     let is_stable =
         names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;

@@ -149,7 +149,7 @@ impl<'m> DocumentMerge<'m> {
             (false, true) => theirs,
             (true, true) if ours != theirs => {
                 let takes_theirs =
-                    there.1 < here.1 || there.1 == here.1 && self.policy == Policy::Theirs;
+                    there.1 < here.1 || (there.1 == here.1 && self.policy == Policy::Theirs);
                 self.winner = Some(if takes_theirs {
                     Policy::Theirs
                 } else {

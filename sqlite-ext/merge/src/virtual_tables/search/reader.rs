@@ -52,10 +52,8 @@ fn spelling(key: &Value<'_>) -> String {
 /// Returns the functions and modules that a trigger may be forbidden to use. Its expressions run
 /// here as ordinary queries, which SQLite does not restrict.
 fn restricted_names(db: &Connection) -> Result<Vec<String>> {
-    let (direct_only, innocuous) = (
-        rusqlite::ffi::SQLITE_DIRECTONLY,
-        rusqlite::ffi::SQLITE_INNOCUOUS,
-    );
+    let direct_only = rusqlite::ffi::SQLITE_DIRECTONLY;
+    let innocuous = rusqlite::ffi::SQLITE_INNOCUOUS;
     let mut names = db.prepare(&format!(
         "SELECT lower(name) FROM pragma_function_list, pragma_trusted_schema \
          WHERE flags & {direct_only} OR NOT (trusted_schema OR flags & {innocuous}) \
@@ -81,16 +79,14 @@ pub struct Reader<'c> {
 impl<'c> Reader<'c> {
     /// Fails if `table` lacks the key, or the connection lacks its collation.
     pub fn new(db: &'c Connection, table: &str, index: &'c SearchIndex) -> Result<Reader<'c>> {
-        let (link, from) = (
-            &index.link,
-            format!("FROM main.{} AS new", quote_identifier(table)),
-        );
+        let link = &index.link;
+        let from = format!("FROM main.{} AS new", quote_identifier(table));
         let field = |name: &String| format!("new.{}", quote_identifier(name));
         let restricted = restricted_names(db)?;
         let is_allowed = |sql: &String| {
             let is_restricted = |name: String| restricted.contains(&name.to_ascii_lowercase());
             tokens(sql).unwrap_or_default().windows(3).all(|three| {
-                three[0].is("new") && three[1].is_sign(".") || !is_restricted(three[2].unquoted())
+                (three[0].is("new") && three[1].is_sign(".")) || !is_restricted(three[2].unquoted())
             })
         };
         let condition = link.condition.as_deref().unwrap_or("1");
@@ -135,7 +131,8 @@ impl<'c> Reader<'c> {
         if let Some((column, kind)) = &link.kind {
             documents_sql += &format!(" WHERE {} = {kind}", stored(Some(*column))?);
         }
-        let (by_key, by_identity) = (by(std::slice::from_ref(&link.key))?, by(&index.identity)?);
+        let by_key = by(std::slice::from_ref(&link.key))?;
+        let by_identity = by(&index.identity)?;
         Ok(Reader {
             db,
             index,

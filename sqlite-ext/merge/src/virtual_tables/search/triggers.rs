@@ -46,7 +46,8 @@ pub fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert
                   }| {
         let targets =
             columns.map_or_else(|| all.clone(), |names| names.iter().map(target).collect());
-        let (is_on_insert, when) = (trigger.event == Some(Op::Insert), trigger.when.clone());
+        let is_on_insert = trigger.event == Some(Op::Insert);
+        let when = trigger.when.clone();
         // A value for the column that has the index's name is a command.
         let is_document = !targets.contains(&canonical(index)) && values.len() == targets.len();
         is_document.then_some(Insert {

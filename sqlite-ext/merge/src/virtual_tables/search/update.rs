@@ -53,9 +53,8 @@ pub fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
 pub fn finish(db: &Connection, indexes: &[SearchIndex], policy: Policy) -> Result<Vec<Conflict>> {
     let mut conflicts = Vec::new();
     for (n, index) in indexes.iter().enumerate() {
-        let (keys, failed) = (key_table(n), |error| {
-            HostError::from(error).context(format!("table {}", index.name))
-        });
+        let keys = key_table(n);
+        let failed = |error| HostError::from(error).context(format!("table {}", index.name));
         if index.examines_all
             || index.changed_documents.rows() > 0
             || db
@@ -103,10 +102,8 @@ impl<'c> Update<'c> {
         index: &'c SearchIndex,
         policy: Policy,
     ) -> rusqlite::Result<Update<'c>> {
-        let (name, marks) = (
-            quote_identifier(&index.name),
-            ", ?".repeat(index.columns.len()),
-        );
+        let name = quote_identifier(&index.name);
+        let marks = ", ?".repeat(index.columns.len());
         let columns = column_list(&index.columns);
         let delete = match index.storage {
             Storage::Own | Storage::Contentless { can_delete: true } => {
@@ -160,7 +157,8 @@ impl<'c> Update<'c> {
     }
 
     fn run(mut self, keys: &str) -> rusqlite::Result<Vec<Conflict>> {
-        let (db, index) = (self.db, self.index);
+        let db = self.db;
+        let index = self.index;
         let [name, table, key] =
             [&index.name, &index.link.table, &index.link.key].map(|name| quote_identifier(name));
         if index.examines_all {
@@ -185,7 +183,9 @@ impl<'c> Update<'c> {
             if index.link.column.is_some() {
                 self.locate(&batch)?;
             }
-            batch.iter().try_for_each(|key| self.correct(key))?;
+            for key in batch.iter() {
+                self.correct(key)?;
+            }
         }
         if self.is_incomplete && index.storage == Storage::External {
             db.execute_batch(&format!(
@@ -243,7 +243,8 @@ impl<'c> Update<'c> {
 
     /// Gives a key the documents that its merged row needs.
     fn correct(&mut self, key: &Value<'static>) -> rusqlite::Result<()> {
-        let (merged, mut entries) = (self.merged.row(key)?, <[Entry; 3]>::default());
+        let merged = self.merged.row(key)?;
+        let mut entries = <[Entry; 3]>::default();
         for (side, entry) in entries.iter_mut().enumerate() {
             if let (Some((key, row)), Some(version)) = (
                 self.find(side, key, merged.as_ref())?,
@@ -300,10 +301,9 @@ impl<'c> Update<'c> {
     fn conflict(&self, key: &Value<'_>, entries: &[Entry; 3], winner: Policy) -> Conflict {
         let json = |names: &[String], values: &[Value<'_>]| {
             let mut object = JsonObject::default();
-            names
-                .iter()
-                .zip(values)
-                .for_each(|(name, value)| object.add(name, value));
+            for (name, value) in names.iter().zip(values) {
+                object.add(name, value);
+            }
             object.finish()
         };
         let SearchIndex {

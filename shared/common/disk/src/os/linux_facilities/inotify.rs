@@ -61,7 +61,8 @@ impl ChangeQueue {
     /// Passes each queued change to `visit` with the file's name, without waiting. Returns false if
     /// later changes have been lost, as when the queue has overflowed.
     pub fn read(&self, mut visit: impl FnMut(WatchId, &OsStr, Change)) -> bool {
-        let (mut buffer, mut is_complete) = ([0; 4096], true);
+        let mut buffer = [0; 4096];
+        let mut is_complete = true;
         loop {
             let length = match rustix::io::read(&self.0, &mut buffer) {
                 Ok(length) => length,

@@ -37,7 +37,8 @@ impl Table {
     }
 
     fn start() -> Option<Table> {
-        let ((jobs, queue), (started, has_started)) = (mpsc::channel::<Job>(), mpsc::channel());
+        let (jobs, queue) = mpsc::channel::<Job>();
+        let (started, has_started) = mpsc::channel();
         let serve = move || {
             // SAFETY: the call takes no pointers. It gives this thread an empty table, and leaves
             // the table of the other threads, which is shared, as it is.
@@ -50,7 +51,9 @@ impl Table {
                 )
             } == 0;
             if started.send(is_isolated).is_ok() && is_isolated {
-                queue.into_iter().for_each(|job| job());
+                for job in queue {
+                    job();
+                }
             }
         };
         crate::threads::spawn("maniac-files", serve).ok()?;

@@ -18,9 +18,8 @@ impl SocketName {
     }
 
     pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
-        socket
-            .bind(&SocketName::address(name)?)
-            .map(|()| SocketName)
+        socket.bind(&SocketName::address(name)?)?;
+        Ok(SocketName)
     }
 
     /// Refuses further connections, and wakes a thread that polls the socket.
@@ -35,10 +34,8 @@ impl SocketName {
             uid: 0,
             gid: 0,
         };
-        let (buffer, mut size) = (
-            (&raw mut peer).cast(),
-            size_of::<libc::ucred>() as libc::socklen_t,
-        );
+        let buffer = (&raw mut peer).cast();
+        let mut size = size_of::<libc::ucred>() as libc::socklen_t;
         // SAFETY: the socket is open, and `peer` has `size` bytes.
         match unsafe {
             libc::getsockopt(

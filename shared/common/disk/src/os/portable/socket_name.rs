@@ -32,11 +32,10 @@ impl SocketName {
     }
 
     pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
-        let (directory, number) = (directory()?, number(name));
-        let (mutex, claim) = (
-            LockFile::open(&directory.join("LOCK"))?,
-            LockFile::open_read_only(&directory)?,
-        );
+        let directory = directory()?;
+        let number = number(name);
+        let mutex = LockFile::open(&directory.join("LOCK"))?;
+        let claim = LockFile::open_read_only(&directory)?;
         mutex.lock(0)?;
         if claim.is_held_elsewhere(number..number + 1)? {
             return Err(io::ErrorKind::AddrInUse.into());
