@@ -18,7 +18,7 @@ use maniac_model::sql::sql;
 /// # Safety
 /// Only DuckDB's extension loader may call this, with the arguments of its C extension API.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_init_c_api(
+pub(crate) unsafe extern "C" fn maniac_init_c_api(
     info: ffi::duckdb_extension_info,
     access: *const ffi::duckdb_extension_access,
 ) -> bool {

@@ -44,7 +44,7 @@ const KEEP_OPEN: Duration = Duration::from_secs(5);
 ///
 /// `mirrors` is keyed by lower-case name. Its lock and that of `last_read` are never held together,
 /// nor while waiting for a mirror or for DuckDB.
-pub struct Instance {
+pub(crate) struct Instance {
     pub sessions: Arc<Sessions>,
     mirrors: Mutex<BTreeMap<String, Arc<Mirror>>>,
     /// Keyed by lower-case name, and locked after `mirrors`. The tenants' mirrors are in `mirrors`.
@@ -72,7 +72,7 @@ impl Context for Instance {
 
 impl Instance {
     /// Takes ownership of the extension's connections, and starts the reaper thread.
-    pub fn start(
+    pub(crate) fn start(
         mut sessions: Vec<Session>,
         handles: Arc<HandleRegistry>,
     ) -> Result<Arc<Instance>> {
@@ -98,7 +98,7 @@ impl Instance {
     }
 
     /// Returns the attached mirror with this name, ignoring case.
-    pub fn mirror(&self, name: &str) -> Result<Arc<Mirror>> {
+    pub(crate) fn mirror(&self, name: &str) -> Result<Arc<Mirror>> {
         let mirrors = self.mirrors.lock();
         if let Some(mirror) = mirrors.get(&name.to_lowercase()) {
             return Ok(mirror.clone());
@@ -122,17 +122,17 @@ impl Instance {
         ))
     }
 
-    pub fn mirrors(&self) -> Vec<Arc<Mirror>> {
+    pub(crate) fn mirrors(&self) -> Vec<Arc<Mirror>> {
         self.mirrors.lock().values().cloned().collect()
     }
 
     /// Returns the mirror with this name, or all mirrors if no name is given.
-    pub fn select_mirrors(&self, name: Option<&str>) -> Result<Vec<Arc<Mirror>>> {
+    pub(crate) fn select_mirrors(&self, name: Option<&str>) -> Result<Vec<Arc<Mirror>>> {
         name.map_or_else(|| Ok(self.mirrors()), |name| Ok(vec![self.mirror(name)?]))
     }
 
     /// Lists the stored mirrors and sets of tenants, except the mirrors that this process runs.
-    pub fn list_detached(&self) -> Result<Listing> {
+    pub(crate) fn list_detached(&self) -> Result<Listing> {
         let key = |database: &str, schema: &str| (database.to_lowercase(), schema.to_lowercase());
         let mut running = HashSet::new();
         for mirror in self.mirrors() {
@@ -150,7 +150,7 @@ impl Instance {
     }
 
     /// Registers a mirror. Fails if its name is in use.
-    pub fn add(&self, mirror: &Arc<Mirror>) -> Result<()> {
+    pub(crate) fn add(&self, mirror: &Arc<Mirror>) -> Result<()> {
         let mut mirrors = self.mirrors.lock();
         check_name(&mirrors, &self.tenant_sets.lock(), &mirror.name)?;
         mirrors.insert(mirror.name.to_lowercase(), mirror.clone());
@@ -158,7 +158,7 @@ impl Instance {
         Ok(())
     }
 
-    pub fn remove(&self, mirror: &Arc<Mirror>) {
+    pub(crate) fn remove(&self, mirror: &Arc<Mirror>) {
         self.route_servers.stop(mirror);
         let mut mirrors = self.mirrors.lock();
         let key = mirror.name.to_lowercase();
@@ -171,21 +171,21 @@ impl Instance {
     }
 
     /// Returns the set of tenants with this name, ignoring case.
-    pub fn tenant_set(&self, name: &str) -> Option<Arc<TenantSet>> {
+    pub(crate) fn tenant_set(&self, name: &str) -> Option<Arc<TenantSet>> {
         self.tenant_sets.lock().get(&name.to_lowercase()).cloned()
     }
 
-    pub fn tenant_sets(&self) -> Vec<Arc<TenantSet>> {
+    pub(crate) fn tenant_sets(&self) -> Vec<Arc<TenantSet>> {
         self.tenant_sets.lock().values().cloned().collect()
     }
 
     /// Fails if a mirror or a set of tenants has this name.
-    pub fn check_name_is_free(&self, name: &str) -> Result<()> {
+    pub(crate) fn check_name_is_free(&self, name: &str) -> Result<()> {
         check_name(&self.mirrors.lock(), &self.tenant_sets.lock(), name)
     }
 
     /// Registers a set of tenants. Fails if its name is in use.
-    pub fn add_tenant_set(&self, set: &Arc<TenantSet>) -> Result<()> {
+    pub(crate) fn add_tenant_set(&self, set: &Arc<TenantSet>) -> Result<()> {
         let mirrors = self.mirrors.lock();
         let mut sets = self.tenant_sets.lock();
         check_name(&mirrors, &sets, set.name())?;
@@ -194,7 +194,7 @@ impl Instance {
     }
 
     /// Stops a set of tenants and its mirrors, and releases their names.
-    pub fn detach_tenant_set(&self, set: &Arc<TenantSet>) {
+    pub(crate) fn detach_tenant_set(&self, set: &Arc<TenantSet>) {
         set.stop();
         self.tenant_sets
             .lock()
@@ -203,12 +203,12 @@ impl Instance {
 
     /// Keeps a scanned store open for `KEEP_OPEN`, because reopening it must rebuild the page
     /// index.
-    pub fn keep_open(&self, source: &Arc<dyn Source>) {
+    pub(crate) fn keep_open(&self, source: &Arc<dyn Source>) {
         *self.last_read.lock() = Some((Instant::now(), source.clone()));
     }
 
     /// Closes the store that was kept open, if it has been idle for `min_idle`.
-    pub fn close_idle(&self, min_idle: Duration) {
+    pub(crate) fn close_idle(&self, min_idle: Duration) {
         let idle = self
             .last_read
             .lock()

@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 
 /// At most one HTTP server for each SQL function that starts one.
 #[derive(Default)]
-pub struct Servers {
+pub(crate) struct Servers {
     running: Mutex<BTreeMap<&'static str, (ListenOptions, Server)>>,
 }
 
 impl Servers {
     /// Starts the server of `function`, unless it runs with these options, and returns its URL.
-    pub fn start(
+    pub(crate) fn start(
         &self,
         function: &'static str,
         options: ListenOptions,
@@ -46,22 +46,22 @@ impl Servers {
     }
 
     /// Stops the server of `function`, if there is one.
-    pub fn stop(&self, function: &str) {
+    pub(crate) fn stop(&self, function: &str) {
         self.running.lock().remove(function);
     }
 
-    pub fn stop_all(&self) {
+    pub(crate) fn stop_all(&self) {
         self.running.lock().clear();
     }
 }
 
 /// The server of each mirror that answers routed queries.
 #[derive(Default)]
-pub struct RouteServers(Mutex<Vec<(Arc<Mirror>, RouteServer)>>);
+pub(crate) struct RouteServers(Mutex<Vec<(Arc<Mirror>, RouteServer)>>);
 
 impl RouteServers {
     /// Starts the server of a running mirror.
-    pub fn start(&self, mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<()> {
+    pub(crate) fn start(&self, mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<()> {
         let server = RouteServer::start(mirror, sessions)?;
         let mut servers = self.0.lock();
         // Another call may have detached the mirror meanwhile.
@@ -72,13 +72,13 @@ impl RouteServers {
     }
 
     /// Stops the mirror's server, if it has one, and cancels its queries.
-    pub fn stop(&self, mirror: &Arc<Mirror>) {
+    pub(crate) fn stop(&self, mirror: &Arc<Mirror>) {
         self.0
             .lock()
             .retain(|(served, _)| !Arc::ptr_eq(served, mirror));
     }
 
-    pub fn stop_all(&self) {
+    pub(crate) fn stop_all(&self) {
         self.0.lock().clear();
     }
 }

@@ -8,7 +8,7 @@ const DISABLE: &str = "PRAGMA disable_checkpoint_on_shutdown";
 
 /// Disables the checkpoint in DuckDB 2.0, where `lock_configuration` would forbid that later.
 /// Fails if the configuration is locked already.
-pub fn on_load(session: &Session) -> Result<()> {
+pub(crate) fn on_load(session: &Session) -> Result<()> {
     let Some(on_detach) =
         session.value("SELECT value FROM duckdb_settings() WHERE name = 'checkpoint_on_detach'")?
     else {
@@ -24,7 +24,7 @@ pub fn on_load(session: &Session) -> Result<()> {
 }
 
 /// Disables the checkpoint in DuckDB 1.5, where doing so earlier would also affect `DETACH`.
-pub fn before_close(session: &Session) {
+pub(crate) fn before_close(session: &Session) {
     // This fails only if `on_load` has done it, or in an invalidated database, which writes
     // nothing.
     let _ = session.run(DISABLE);

@@ -25,7 +25,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    pub fn new(tools: Tools, directory: PathBuf, stock: bool) -> Self {
+    pub(crate) fn new(tools: Tools, directory: PathBuf, stock: bool) -> Self {
         Self {
             tools,
             directory,
@@ -37,7 +37,7 @@ impl Sessions {
     }
 
     /// Runs a statement or a step on the session of that name, made when it is first named.
-    pub fn run(&mut self, name: &str, text: &str) -> Result<Vec<Vec<Value>>, Failure> {
+    pub(crate) fn run(&mut self, name: &str, text: &str) -> Result<Vec<Vec<Value>>, Failure> {
         let outcome = match text.trim().strip_prefix('\\') {
             Some(step) => self.step(name, step),
             None => self.named(name).and_then(|session| session.run(text)),
@@ -50,7 +50,7 @@ impl Sessions {
     }
 
     /// Ends every process as a user would.
-    pub fn exit_all(&mut self) -> Result<(), Failure> {
+    pub(crate) fn exit_all(&mut self) -> Result<(), Failure> {
         self.by_name.values_mut().try_for_each(Session::exit)
     }
 

@@ -13,7 +13,7 @@ use crate::host_mutexes;
 
 /// The state that a thread shares with its owner.
 #[derive(Default)]
-pub struct Control {
+pub(crate) struct Control {
     is_stopping: Mutex<bool>,
     stopped: Condvar,
     /// The error of the thread's last attempt, if that failed.
@@ -21,12 +21,12 @@ pub struct Control {
 }
 
 impl Control {
-    pub fn should_continue(&self) -> bool {
+    pub(crate) fn should_continue(&self) -> bool {
         !*self.is_stopping.lock()
     }
 
     /// Sleeps, unless the thread is stopped first.
-    pub fn sleep(&self, duration: Duration) {
+    pub(crate) fn sleep(&self, duration: Duration) {
         let mut is_stopping = self.is_stopping.lock();
         if !*is_stopping {
             self.stopped.wait_for(&mut is_stopping, duration);
@@ -35,13 +35,13 @@ impl Control {
 }
 
 /// Dropping it stops the thread, and waits for its end.
-pub struct BackgroundThread {
+pub(crate) struct BackgroundThread {
     pub control: Arc<Control>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl BackgroundThread {
-    pub fn spawn(
+    pub(crate) fn spawn(
         name: &str,
         run: impl FnOnce(&Control) + Send + 'static,
     ) -> VfsResult<BackgroundThread> {

@@ -20,7 +20,7 @@ use crate::vfs::{self, PROCESS, session_of};
 
 /// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
 /// one. `call` must run no statement on the connection.
-pub fn with_session<T>(
+pub(crate) fn with_session<T>(
     db: &Connection,
     call: impl FnOnce(&mut Session) -> VfsResult<T>,
 ) -> VfsResult<T> {
@@ -34,7 +34,7 @@ pub fn with_session<T>(
 }
 
 /// Returns the schema name of the database that [`with_session`] uses.
-pub fn schema_of(db: &Connection) -> VfsResult<String> {
+pub(crate) fn schema_of(db: &Connection) -> VfsResult<String> {
     // SAFETY: the file is null or open, and the reference ends at once.
     let is_store = |name: &str| unsafe { session_of(file_of(db, name)) }.is_some();
     if is_store("main") {
@@ -74,7 +74,7 @@ fn file_of(db: &Connection, schema: &str) -> *mut ffi::sqlite3_file {
 
 /// Returns the branch that a function works on. Fails unless the connection's `main` is a store,
 /// and has no open transaction.
-pub fn branch_of(db: &Connection, function: &str) -> VfsResult<Branch> {
+pub(crate) fn branch_of(db: &Connection, function: &str) -> VfsResult<Branch> {
     let refuse = |reason| Err(VfsError::input(format!("{function} {reason}")));
     if schema_of(db)? != "main" {
         return refuse("works on the connection's main database; open the branch itself");
@@ -92,7 +92,7 @@ pub fn branch_of(db: &Connection, function: &str) -> VfsResult<Branch> {
 }
 
 /// Describes the connection's current state to the router.
-pub fn router_of(db: &Connection) -> VfsResult<Router<'_>> {
+pub(crate) fn router_of(db: &Connection) -> VfsResult<Router<'_>> {
     let is_attached = schema_of(db)? != "main";
     with_session(db, |session| {
         let is_writing = session.database.has_write_transaction();
@@ -109,7 +109,7 @@ pub fn router_of(db: &Connection) -> VfsResult<Router<'_>> {
 }
 
 /// The `maniac` VFS, as the crates below the shell see it.
-pub struct StoreVfs;
+pub(crate) struct StoreVfs;
 
 impl Vfs for StoreVfs {
     fn process(&self) -> &Arc<Process> {

@@ -25,7 +25,7 @@ static HOST: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 /// # Safety
 /// Called by SQLite with a connection and its function table.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn sqlite3_maniac_init(
+pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
     db: *mut ffi::sqlite3,
     error: *mut *mut c_char,
     api: *mut ffi::sqlite3_api_routines,
@@ -98,7 +98,7 @@ fn too_old(version: c_int) -> Option<CString> {
 /// # Safety
 /// Called by SQLite with a connection and its function table.
 #[unsafe(export_name = "sqlite3_maniac_auto_init")]
-pub unsafe extern "C" fn auto_init(
+pub(crate) unsafe extern "C" fn auto_init(
     db: *mut ffi::sqlite3,
     error: *mut *mut c_char,
     api: *mut ffi::sqlite3_api_routines,

@@ -28,7 +28,7 @@ pub struct VfsError {
     pub message: String,
 }
 
-pub type VfsResult<T> = Result<T, VfsError>;
+pub(crate) type VfsResult<T> = Result<T, VfsError>;
 
 impl VfsError {
     /// Returns an error with the result code that `docs/reference/errors.md` lists for `kind`.
@@ -54,7 +54,7 @@ impl VfsError {
     }
 
     /// Adds the remedy if an undo has failed because this SQLite lacks an extension.
-    pub fn with_extension_advice(mut self) -> VfsError {
+    pub(crate) fn with_extension_advice(mut self) -> VfsError {
         if needs_extension(&self.message) {
             self.message += ". Load the extension (--load), or run the script (--sql) in the application's SQLite";
         }
@@ -62,7 +62,7 @@ impl VfsError {
     }
 
     /// Replaces the generic `SQLITE_ERROR` with `SQLITE_CANTOPEN`.
-    pub fn on_opening(self) -> VfsError {
+    pub(crate) fn on_opening(self) -> VfsError {
         let code = if self.code == ffi::SQLITE_ERROR {
             ffi::SQLITE_CANTOPEN
         } else {
@@ -83,7 +83,7 @@ impl VfsError {
 }
 
 /// Runs a call that SQLite has made, and converts a panic to an error instead of aborting the host.
-pub fn catch_panic<T>(call: impl FnOnce() -> VfsResult<T>) -> VfsResult<T> {
+pub(crate) fn catch_panic<T>(call: impl FnOnce() -> VfsResult<T>) -> VfsResult<T> {
     let panicked = |_| {
         Err(VfsError::new(
             Kind::Internal,
@@ -181,25 +181,25 @@ impl From<RemoteError> for VfsError {
 }
 
 /// Writes a line to standard error. `eprintln!` takes a lock, which a forked child could inherit.
-pub fn print(line: &str) {
+pub(crate) fn print(line: &str) {
     // Without a standard error, the line cannot be shown anywhere.
     let _ =
         duplicate_stderr().and_then(|mut stderr| stderr.write_all(format!("{line}\n").as_bytes()));
 }
 
 /// Writes a warning to SQLite's error log.
-pub fn warn(message: &str) {
+pub(crate) fn warn(message: &str) {
     log(ffi::SQLITE_WARNING, &format!("maniac: {message}"));
 }
 
 /// Prints and logs a warning for which a function's result has no place.
-pub fn print_warning(message: &str) {
+pub(crate) fn print_warning(message: &str) {
     print(&format!("maniac: warning: {message}"));
     warn(message);
 }
 
 /// Writes a message to SQLite's error log.
-pub fn log(code: c_int, message: &str) {
+pub(crate) fn log(code: c_int, message: &str) {
     if let Ok(text) = CString::new(message.replace('\0', " ")) {
         // SAFETY: both are C strings, and the format takes one.
         unsafe { ffi::sqlite3_log(code, c"%s".as_ptr(), text.as_ptr()) };

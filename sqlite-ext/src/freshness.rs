@@ -16,18 +16,18 @@ const MAX_STALENESS: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time at which a store was last known to have all commits of its file.
-pub struct Freshness(Instant);
+pub(crate) struct Freshness(Instant);
 
 impl Freshness {
     /// Starts a capture, and waits until the store has the file's content.
-    pub fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
+    pub(crate) fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
         let capture =
             FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
         Freshness::catch_up(store, &capture).map(|freshness| (capture, freshness))
     }
 
     /// Waits for the capture, unless that was done very recently.
-    pub fn renew(&mut self, store: &Store, capture: &FileCapture) -> VfsResult<()> {
+    pub(crate) fn renew(&mut self, store: &Store, capture: &FileCapture) -> VfsResult<()> {
         if self.0.elapsed() >= MAX_STALENESS {
             *self = Freshness::catch_up(store, capture)?;
         }

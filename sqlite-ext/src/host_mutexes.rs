@@ -27,7 +27,7 @@ thread_local! {
 }
 
 /// Makes each later fork of this process hold the mutexes.
-pub fn hold_during_forks() {
+pub(crate) fn hold_during_forks() {
     static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
     if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
         maniac_disk::os::at_fork(acquire, release, release);

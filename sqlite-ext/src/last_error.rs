@@ -20,7 +20,7 @@ use crate::errors::{VfsError, log};
 
 /// A slot for the most recent error. Clones share it.
 #[derive(Clone, Default)]
-pub struct ErrorSlot(Arc<Mutex<Failures>>);
+pub(crate) struct ErrorSlot(Arc<Mutex<Failures>>);
 
 #[derive(Default)]
 struct Failures {
@@ -46,7 +46,7 @@ thread_local! {
 
 impl ErrorSlot {
     /// Returns this thread's slot, or a throwaway slot while the thread exits.
-    pub fn of_thread() -> ErrorSlot {
+    pub(crate) fn of_thread() -> ErrorSlot {
         OF_THREAD.try_with(ErrorSlot::clone).unwrap_or_default()
     }
 
@@ -54,7 +54,7 @@ impl ErrorSlot {
     ///
     /// # Safety
     /// `connection` is null or points to a connection handle.
-    pub unsafe fn of(connection: *mut *mut ffi::sqlite3) -> ErrorSlot {
+    pub(crate) unsafe fn of(connection: *mut *mut ffi::sqlite3) -> ErrorSlot {
         let handle = if connection.is_null() {
             0
         } else {
@@ -67,7 +67,7 @@ impl ErrorSlot {
     }
 
     /// Records an error, and returns its message.
-    pub fn record(&self, error: VfsError) -> String {
+    pub(crate) fn record(&self, error: VfsError) -> String {
         let message = error.labelled();
         *self.0.lock() = Failures {
             last: Some(Failure {
@@ -80,7 +80,7 @@ impl ErrorSlot {
     }
 
     /// Discards the last `SQLITE_BUSY`, after the connection has obtained the lock.
-    pub fn clear_busy(&self) {
+    pub(crate) fn clear_busy(&self) {
         self.0.lock().busy = None;
     }
 
@@ -91,7 +91,7 @@ impl ErrorSlot {
 }
 
 /// Records an error and returns its code. Also logs it, unless it is `SQLITE_BUSY`.
-pub fn report(error: VfsError, error_slot: &ErrorSlot) -> c_int {
+pub(crate) fn report(error: VfsError, error_slot: &ErrorSlot) -> c_int {
     let code = error.code;
     if error.is_busy() {
         error_slot.0.lock().busy = Some(Failure {
@@ -110,13 +110,13 @@ pub fn report(error: VfsError, error_slot: &ErrorSlot) -> c_int {
 }
 
 /// Keeps a connection's slot registered until it is dropped.
-pub struct Registration {
+pub(crate) struct Registration {
     handle: usize,
     pub error_slot: ErrorSlot,
 }
 
 impl Registration {
-    pub fn new(connection: *mut ffi::sqlite3) -> Registration {
+    pub(crate) fn new(connection: *mut ffi::sqlite3) -> Registration {
         let registration = Registration {
             handle: connection.addr(),
             error_slot: ErrorSlot::default(),
@@ -129,7 +129,7 @@ impl Registration {
 }
 
 /// Returns the message of the last failure of the connection or of this thread.
-pub fn message(connection: ConnectionId) -> Option<String> {
+pub(crate) fn message(connection: ConnectionId) -> Option<String> {
     let own = CONNECTIONS.lock().get(&connection.0).cloned();
     let failures = own
         .and_then(|own| own.get())
@@ -140,14 +140,14 @@ pub fn message(connection: ConnectionId) -> Option<String> {
         .map(|failure| failure.message)
 }
 
-pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
+pub(crate) fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
     // SAFETY: only the handle's address is used.
     ConnectionId(unsafe { connection.handle() }.addr())
 }
 
 /// Runs the extension's own SQL, and replaces SQLite's I/O and read-only errors with the VFS's
 /// message. In a cluster, that message says whether the commit is in doubt and how to resolve it.
-pub fn with_vfs_message<T>(
+pub(crate) fn with_vfs_message<T>(
     connection: ConnectionId,
     run: impl FnOnce() -> rusqlite::Result<T>,
 ) -> rusqlite::Result<T> {
@@ -177,7 +177,7 @@ pub fn with_vfs_message<T>(
 
 /// Runs `call` while preventing the connection from being freed. Returns `None` if it is closed or
 /// unknown.
-pub fn while_open<T>(
+pub(crate) fn while_open<T>(
     connection: *mut ffi::sqlite3,
     call: impl FnOnce(*mut ffi::sqlite3) -> T,
 ) -> Option<T> {

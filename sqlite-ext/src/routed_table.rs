@@ -29,7 +29,7 @@ use crate::errors::{VfsError, VfsResult, catch_panic};
 const ARGUMENTS: usize = 3;
 
 /// Returns the name of the table whose columns `c0`, `c1` and so on have these declared types.
-pub fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String> {
+pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     if let Some(name) = with_session(db, |session| Ok(session.routed_tables.get(&types).cloned()))?
     {

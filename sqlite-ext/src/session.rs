@@ -18,7 +18,7 @@ use crate::freshness::Freshness;
 use crate::vfs::{Database, Request};
 
 /// One connection's use of one store. It ends when SQLite closes or detaches the database.
-pub struct Session {
+pub(crate) struct Session {
     pub database: Database,
     /// The conflicts of the last apply or merge.
     pub conflicts: Vec<Conflict>,
@@ -34,7 +34,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn open(request: &Request) -> VfsResult<Session> {
+    pub(crate) fn open(request: &Request) -> VfsResult<Session> {
         let store = Database::open_store(request)?;
         let following = request
             .follow
@@ -57,7 +57,7 @@ impl Session {
     }
 
     /// Raises the lock level. A new transaction first waits for the capture of `follow=`.
-    pub fn lock(
+    pub(crate) fn lock(
         &mut self,
         level: i32,
         connection: Option<usize>,
@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Returns the router's state. It is created at first use, and again if the store is replaced.
-    pub fn router(&mut self) -> VfsResult<Arc<Mutex<RouterState>>> {
+    pub(crate) fn router(&mut self) -> VfsResult<Arc<Mutex<RouterState>>> {
         let store = self.database.store();
         if let Some((_, state)) = self
             .router
@@ -92,7 +92,7 @@ impl Session {
     }
 
     /// Stops the threads first, so that the final upload includes their commits.
-    pub fn close(self) {
+    pub(crate) fn close(self) {
         drop((self.background_sync, self.capture));
         self.database.close();
     }

@@ -3,7 +3,7 @@
 use maniac_merge::{MergeError, Merged, Options};
 use maniac_migrate::{MigrateError, Migration, Observer};
 use maniac_sqlite_host::Branch;
-use maniac_sync::{Location, Origin};
+use maniac_sync::{Origin, OriginLocation};
 use maniac_system_sqlite::{database, load, rows};
 use rusqlite::Connection;
 use tempfile::TempDir;
@@ -20,7 +20,12 @@ const OBSERVER: Observer<'_> = Observer {
     report: &|_, _| (),
 };
 
-pub fn open(folder: &TempDir, store: &str, branch: &str, script: &str) -> (Connection, Branch) {
+pub(crate) fn open(
+    folder: &TempDir,
+    store: &str,
+    branch: &str,
+    script: &str,
+) -> (Connection, Branch) {
     load(auto_init);
     let db = Connection::open(format!(
         "file:{}/{store}?vfs=maniac&branch={branch}",
@@ -41,7 +46,7 @@ fn outcome(db: &Connection, merged: Result<Merged, MergeError>) -> String {
     })
 }
 
-pub fn options(words: &str) -> Options {
+pub(crate) fn options(words: &str) -> Options {
     Options::parse(Some(words)).unwrap()
 }
 
@@ -153,7 +158,7 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
             &format!("{BASE}; {clone}; {theirs}; SELECT maniac_push()"),
         );
         let (db, main) = open(&folder, "ours", "main", ours);
-        let location = Location::of(&main.store).unwrap();
+        let location = OriginLocation::of(&main.store).unwrap();
         let origin = Origin::open(
             main.vfs.process(),
             &main.store,

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 use maniac_base::Version;
 
-pub struct Cursor {
+pub(crate) struct Cursor {
     path: PathBuf,
     version: Version,
 }
 
 impl Cursor {
     /// Reads the file. A missing file means version 0.
-    pub fn open(path: &Path) -> io::Result<Cursor> {
+    pub(crate) fn open(path: &Path) -> io::Result<Cursor> {
         let version = match fs::read_to_string(path) {
             Ok(text) => text.trim().parse().map(Version).map_err(|_| {
                 io::Error::new(io::ErrorKind::InvalidData, "it holds no version number")
@@ -30,12 +30,12 @@ impl Cursor {
         })
     }
 
-    pub fn version(&self) -> Version {
+    pub(crate) fn version(&self) -> Version {
         self.version
     }
 
     /// Durably records a newer version. Older versions are ignored.
-    pub fn advance(&mut self, version: Version) -> io::Result<()> {
+    pub(crate) fn advance(&mut self, version: Version) -> io::Result<()> {
         if version <= self.version {
             return Ok(());
         }

@@ -19,7 +19,7 @@ use crate::consumer::{Consumer as Inner, ConsumerError};
 /// The result of a call.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum maniac_status {
+pub(crate) enum maniac_status {
     MANIAC_OK = 0,
     /// The transaction has no further change, or the branch has no further transaction yet.
     MANIAC_DONE = 1,
@@ -44,7 +44,7 @@ pub enum maniac_status {
 /// The kind of a row change.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum maniac_op {
+pub(crate) enum maniac_op {
     /// The changes of this table cannot be decoded, for example because `PRAGMA writable_schema`
     /// left its definition malformed. `new_values` holds the reason, and `key` is NULL. The
     /// transaction that makes the table readable again contains all changes in between.
@@ -56,7 +56,7 @@ pub enum maniac_op {
 
 /// One committed transaction.
 #[repr(C)]
-pub struct maniac_transaction {
+pub(crate) struct maniac_transaction {
     pub version: u64,
     /// Milliseconds since 1970-01-01 UTC.
     pub time_ms: i64,
@@ -74,7 +74,7 @@ pub struct maniac_transaction {
 
 /// One changed row. Keys and values are JSON objects by column name.
 #[repr(C)]
-pub struct maniac_change {
+pub(crate) struct maniac_change {
     pub op: maniac_op,
     pub table: *const c_char,
     /// The primary key's columns, or `_rowid_`; NULL for MANIAC_UNREADABLE.
@@ -88,7 +88,7 @@ pub struct maniac_change {
 }
 
 /// A position in a branch's stream of transactions.
-pub struct Consumer {
+pub(crate) struct Consumer {
     inner: Inner,
     entry: Option<Entry>,
     /// The number of the entry's unreadable tables that have been reported.
@@ -191,7 +191,7 @@ unsafe fn consumer<'a>(consumer: *mut Consumer) -> Result<&'a mut Consumer, Cons
 /// # Safety
 /// Strings are NUL-terminated, and `out` is valid for a write.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_open(
+pub(crate) unsafe extern "C" fn maniac_open(
     path: *const c_char,
     branch: *const c_char,
     cursor_file: *const c_char,
@@ -231,7 +231,7 @@ pub unsafe extern "C" fn maniac_open(
 /// # Safety
 /// The consumer came from maniac_open and is not used again.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_close(consumer: *mut Consumer) {
+pub(crate) unsafe extern "C" fn maniac_close(consumer: *mut Consumer) {
     enter(|| {
         if !consumer.is_null() {
             // SAFETY: guaranteed by the caller.
@@ -246,7 +246,7 @@ pub unsafe extern "C" fn maniac_close(consumer: *mut Consumer) {
 /// # Safety
 /// The consumer is open and used by this thread alone; `out` is valid for a write.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_next_transaction(
+pub(crate) unsafe extern "C" fn maniac_next_transaction(
     consumer: *mut Consumer,
     out: *mut *const maniac_transaction,
 ) -> maniac_status {
@@ -290,7 +290,7 @@ pub unsafe extern "C" fn maniac_next_transaction(
 /// # Safety
 /// As for maniac_next_transaction.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_next_change(
+pub(crate) unsafe extern "C" fn maniac_next_change(
     consumer: *mut Consumer,
     out: *mut *const maniac_change,
 ) -> maniac_status {
@@ -352,7 +352,10 @@ pub unsafe extern "C" fn maniac_next_change(
 /// # Safety
 /// The consumer is open and used by this thread alone.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_wait(consumer: *mut Consumer, timeout_ms: i64) -> maniac_status {
+pub(crate) unsafe extern "C" fn maniac_wait(
+    consumer: *mut Consumer,
+    timeout_ms: i64,
+) -> maniac_status {
     enter(|| {
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         // SAFETY: guaranteed by the caller.
@@ -372,7 +375,7 @@ pub unsafe extern "C" fn maniac_wait(consumer: *mut Consumer, timeout_ms: i64) -
 /// # Safety
 /// The consumer is open and used by this thread alone.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_acknowledge(
+pub(crate) unsafe extern "C" fn maniac_acknowledge(
     consumer: *mut Consumer,
     version: u64,
 ) -> maniac_status {
@@ -390,7 +393,10 @@ pub unsafe extern "C" fn maniac_acknowledge(
 /// # Safety
 /// The consumer is open and used by this thread alone; `out` is valid for a write.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn maniac_head(consumer: *mut Consumer, out: *mut u64) -> maniac_status {
+pub(crate) unsafe extern "C" fn maniac_head(
+    consumer: *mut Consumer,
+    out: *mut u64,
+) -> maniac_status {
     enter(|| {
         // SAFETY: guaranteed by the caller.
         let head = unsafe { self::consumer(consumer)? }.inner.head()?;
@@ -406,7 +412,7 @@ pub unsafe extern "C" fn maniac_head(consumer: *mut Consumer, out: *mut u64) -> 
 /// Returns the message of this thread's last failed call, or an empty string. The pointer is valid
 /// until another call fails on this thread.
 #[unsafe(no_mangle)]
-pub extern "C" fn maniac_error_message() -> *const c_char {
+pub(crate) extern "C" fn maniac_error_message() -> *const c_char {
     MESSAGE.with(|kept| kept.borrow().as_ptr())
 }
 

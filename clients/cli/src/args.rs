@@ -31,7 +31,7 @@ fn examples(lines: &[&str]) -> String {
 /// History, branches and backups for SQLite
 #[derive(Parser)]
 #[command(name = "maniac", version, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     /// Print results and errors as JSON
     #[arg(long, global = true)]
     pub json: bool,
@@ -43,7 +43,7 @@ pub struct Args {
 }
 
 #[derive(Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Record each commit to a plain SQLite file as a version, until interrupted
     #[command(after_help = examples(&["follow app.db", "follow app.db --remote s3://backups/app --retention \"30 days\""]))]
     Follow(Follow),
@@ -147,13 +147,13 @@ pub enum Command {
 }
 
 #[derive(clap::Args)]
-pub struct Store {
+pub(crate) struct Store {
     pub store: PathBuf,
 }
 
 /// Selects a branch and a version.
 #[derive(clap::Args, Default)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// The branch [default: main]
     #[arg(short, long)]
     pub branch: Option<String>,
@@ -163,7 +163,7 @@ pub struct Selection {
 }
 
 #[derive(clap::Args)]
-pub struct Follow {
+pub(crate) struct Follow {
     /// The application's database
     pub file: PathBuf,
     /// The store's directory [default: FILE.maniac]
@@ -194,7 +194,7 @@ pub struct Follow {
 }
 
 #[derive(clap::Args)]
-pub struct Run {
+pub(crate) struct Run {
     /// The application's database, or the configuration file of `serve` if the name ends in .toml
     pub file: PathBuf,
     /// The bucket of the database
@@ -226,7 +226,7 @@ pub struct Run {
 }
 
 #[derive(clap::Args)]
-pub struct Histories {
+pub(crate) struct Histories {
     /// The URL of a bucket
     pub url: String,
     /// Keep the diverged histories, but no longer report them as a problem
@@ -238,7 +238,7 @@ pub struct Histories {
 }
 
 #[derive(clap::Args)]
-pub struct Serve {
+pub(crate) struct Serve {
     /// The configuration file. Relative paths in it start at its directory
     pub config: PathBuf,
     /// Only check the file's syntax and settings
@@ -247,7 +247,7 @@ pub struct Serve {
 }
 
 #[derive(clap::Args)]
-pub struct Import {
+pub(crate) struct Import {
     pub file: PathBuf,
     pub store: PathBuf,
     /// The existing branch whose content is replaced [default: main]
@@ -256,7 +256,7 @@ pub struct Import {
 }
 
 #[derive(clap::Args)]
-pub struct Export {
+pub(crate) struct Export {
     pub store: PathBuf,
     pub file: PathBuf,
     #[command(flatten)]
@@ -264,7 +264,7 @@ pub struct Export {
 }
 
 #[derive(clap::Args)]
-pub struct Sql {
+pub(crate) struct Sql {
     pub store: PathBuf,
     /// The statements [default: standard input]
     pub sql: Option<String>,
@@ -279,7 +279,7 @@ pub struct Sql {
 }
 
 #[derive(clap::Args)]
-pub struct Query {
+pub(crate) struct Query {
     /// A store, the URL of a bucket or a cluster, or a plain SQLite file, which gets a store
     pub store: PathBuf,
     /// The query [default: standard input]
@@ -302,7 +302,7 @@ pub struct Query {
 }
 
 #[derive(clap::Args)]
-pub struct Log {
+pub(crate) struct Log {
     pub store: PathBuf,
     /// The number of versions
     #[arg(short = 'n', long, default_value_t = 20)]
@@ -326,7 +326,7 @@ pub struct Log {
 }
 
 #[derive(clap::Args)]
-pub struct Diff {
+pub(crate) struct Diff {
     pub store: PathBuf,
     /// A branch, a version, a range A..B, or A...B for the changes of B since it forked from A or
     /// last merged with it
@@ -338,7 +338,7 @@ pub struct Diff {
 }
 
 #[derive(clap::Args)]
-pub struct Show {
+pub(crate) struct Show {
     pub store: PathBuf,
     #[arg(value_parser = past_version)]
     pub version: String,
@@ -347,7 +347,7 @@ pub struct Show {
 }
 
 #[derive(clap::Args)]
-pub struct Blame {
+pub(crate) struct Blame {
     pub store: PathBuf,
     pub table: String,
     /// The primary key: a value, or a JSON array or object
@@ -358,7 +358,7 @@ pub struct Blame {
 }
 
 #[derive(clap::Args)]
-pub struct DiffOptions {
+pub(crate) struct DiffOptions {
     /// The branch that versions and times refer to [default: main]
     #[arg(short, long)]
     pub branch: Option<String>,
@@ -374,7 +374,7 @@ pub struct DiffOptions {
 
 /// Selects a table or one of its rows.
 #[derive(clap::Args)]
-pub struct RowFilter {
+pub(crate) struct RowFilter {
     /// Only the changes of this table
     #[arg(short, long)]
     pub table: Option<String>,
@@ -384,7 +384,7 @@ pub struct RowFilter {
 }
 
 #[derive(clap::Args)]
-pub struct Branch {
+pub(crate) struct Branch {
     pub store: PathBuf,
     /// The branch to create, rename or delete
     pub name: Option<String>,
@@ -403,7 +403,7 @@ pub struct Branch {
 }
 
 #[derive(clap::Args)]
-pub struct Tag {
+pub(crate) struct Tag {
     pub store: PathBuf,
     /// The tag to create or delete
     pub name: Option<String>,
@@ -419,7 +419,7 @@ pub struct Tag {
 }
 
 #[derive(clap::Args)]
-pub struct Merge {
+pub(crate) struct Merge {
     pub store: PathBuf,
     /// The branch whose changes are merged
     pub source: String,
@@ -434,7 +434,7 @@ pub struct Merge {
 
 /// The options of `merge` and `revert`.
 #[derive(clap::Args)]
-pub struct Undo {
+pub(crate) struct Undo {
     /// Only print the changes that would be made
     #[arg(long)]
     pub dry_run: bool,
@@ -467,7 +467,7 @@ pub struct Undo {
 }
 
 #[derive(Clone, PartialEq, clap::Args)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// What to do with a value that both sides have changed
     #[arg(long, default_value = "abort", value_parser = ["abort", "ours", "theirs"], overrides_with = "on_conflict")]
     pub on_conflict: String,
@@ -477,14 +477,14 @@ pub struct Policy {
 }
 
 #[derive(clap::Args)]
-pub struct Renames {
+pub(crate) struct Renames {
     /// Name a rename that a rebuild hides, such as users.city=town. The option can be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = assignment)]
     rename: Vec<(String, String)>,
 }
 
 impl Renames {
-    pub fn to_json(&self) -> serde_json::Value {
+    pub(crate) fn to_json(&self) -> serde_json::Value {
         self.rename.iter().cloned().collect()
     }
 }
@@ -497,7 +497,7 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 
 impl Policy {
     /// Returns the `on_conflict` argument of an SQL function, with the words whose flags are set.
-    pub fn with(&self, flags: &[(bool, &str)]) -> String {
+    pub(crate) fn with(&self, flags: &[(bool, &str)]) -> String {
         let text = self
             .rules
             .iter()
@@ -512,7 +512,7 @@ impl Policy {
 }
 
 #[derive(clap::Args)]
-pub struct Revert {
+pub(crate) struct Revert {
     pub store: PathBuf,
     /// A version's number, or A..B for the versions after A, up to and including B
     pub version: String,
@@ -531,7 +531,7 @@ pub struct Revert {
 }
 
 #[derive(clap::Args)]
-pub struct Reset {
+pub(crate) struct Reset {
     pub store: PathBuf,
     /// A branch, a tag, or a version or time of the branch that is reset
     pub version: String,
@@ -541,7 +541,7 @@ pub struct Reset {
 }
 
 #[derive(clap::Args)]
-pub struct Migrate {
+pub(crate) struct Migrate {
     pub store: PathBuf,
     /// The SQL script, or - for standard input. Running it again resumes an interrupted migration
     /// [default: list the migrations]
@@ -569,7 +569,7 @@ pub struct Migrate {
 }
 
 #[derive(clap::Args)]
-pub struct CloneArgs {
+pub(crate) struct CloneArgs {
     /// The origin: the URL of a bucket, or a folder
     pub url: String,
     pub store: PathBuf,
@@ -579,7 +579,7 @@ pub struct CloneArgs {
 }
 
 #[derive(clap::Args)]
-pub struct Pull {
+pub(crate) struct Pull {
     pub store: PathBuf,
     #[command(flatten)]
     pub policy: Policy,
@@ -597,7 +597,7 @@ pub struct Pull {
 }
 
 #[derive(clap::Args)]
-pub struct Push {
+pub(crate) struct Push {
     pub store: PathBuf,
     /// The URL of a bucket, or a folder, which becomes the origin [default: the store's origin]
     pub url: Option<String>,
@@ -607,7 +607,7 @@ pub struct Push {
 }
 
 #[derive(clap::Args)]
-pub struct SyncArgs {
+pub(crate) struct SyncArgs {
     pub store: PathBuf,
     /// Do not sync, but list the tables that will conflict between clones, each with its remedy
     #[arg(long)]
@@ -620,7 +620,7 @@ pub struct SyncArgs {
 }
 
 #[derive(clap::Args)]
-pub struct Backup {
+pub(crate) struct Backup {
     pub store: PathBuf,
     /// A new directory, or the URL of a bucket. The store keeps uploading to a bucket while it is open
     pub destination: String,
@@ -634,7 +634,7 @@ pub struct Backup {
 }
 
 #[derive(clap::Args)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// The URL of a bucket, or the directory of a backup
     pub source: String,
     /// A new store if the name ends in .maniac, and otherwise a new plain SQLite file
@@ -653,7 +653,7 @@ pub struct Restore {
 
 impl Restore {
     /// Returns the arguments that restore a bucket's newest version.
-    pub fn newest(source: String, target: PathBuf, options: Option<JsonObject>) -> Restore {
+    pub(crate) fn newest(source: String, target: PathBuf, options: Option<JsonObject>) -> Restore {
         Restore {
             source,
             target,
@@ -665,7 +665,7 @@ impl Restore {
 }
 
 #[derive(clap::Args)]
-pub struct Verify {
+pub(crate) struct Verify {
     /// A store, a followed file, or the .toml file of a service
     pub store: PathBuf,
     /// Where to write the temporary copy [default: inside the store]
@@ -674,7 +674,7 @@ pub struct Verify {
 }
 
 #[derive(clap::Args)]
-pub struct Gc {
+pub(crate) struct Gc {
     pub store: PathBuf,
     /// Only list what would be deleted
     #[arg(short = 'n', long)]
@@ -685,7 +685,7 @@ pub struct Gc {
 }
 
 #[derive(clap::Args)]
-pub struct Erase {
+pub(crate) struct Erase {
     pub store: PathBuf,
     /// The oldest version, time or tag to keep [default: the newest version]
     #[arg(long, value_name = "VERSION", value_parser = past_version)]
@@ -696,7 +696,7 @@ pub struct Erase {
 }
 
 #[derive(Subcommand)]
-pub enum Cluster {
+pub(crate) enum Cluster {
     /// List the nodes as this one sees them
     Status(Store),
     /// Create a cluster with this store as its only node, and run the node until interrupted
@@ -730,7 +730,7 @@ pub enum Cluster {
 }
 
 #[derive(clap::Args)]
-pub struct Node {
+pub(crate) struct Node {
     pub store: PathBuf,
     /// The node's number
     #[arg(long)]
@@ -744,28 +744,28 @@ pub struct Node {
 }
 
 #[derive(clap::Args)]
-pub struct Member {
+pub(crate) struct Member {
     pub store: PathBuf,
     /// The node's name in `members`, or its number
     pub node: String,
 }
 
-pub type JsonObject = serde_json::Map<String, serde_json::Value>;
+pub(crate) type JsonObject = serde_json::Map<String, serde_json::Value>;
 
 fn json_object(text: &str) -> serde_json::Result<JsonObject> {
     serde_json::from_str(text)
 }
 
-pub const EVENT_FORMATS: [&str; 3] = ["connect", "payload", "stored"];
-pub const MISMATCH_POLICIES: [&str; 3] = ["error", "text", "null"];
-pub const TIME_UNITS: [&str; 3] = ["auto", "seconds", "milliseconds"];
-pub const REPLACEMENTS: [&str; 2] = ["delete", "truncate"];
-pub const SNAPSHOT_MODES: [&str; 4] = ["initial", "when_needed", "always", "no_data"];
+pub(crate) const EVENT_FORMATS: [&str; 3] = ["connect", "payload", "stored"];
+pub(crate) const MISMATCH_POLICIES: [&str; 3] = ["error", "text", "null"];
+pub(crate) const TIME_UNITS: [&str; 3] = ["auto", "seconds", "milliseconds"];
+pub(crate) const REPLACEMENTS: [&str; 2] = ["delete", "truncate"];
+pub(crate) const SNAPSHOT_MODES: [&str; 4] = ["initial", "when_needed", "always", "no_data"];
 
 // A `[[publish]]` of the configuration file has the same settings.
 #[derive(Clone, Debug, clap::Args, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Publish {
+pub(crate) struct Publish {
     #[serde(alias = "file")]
     pub store: PathBuf,
     // The command has a global option for it.

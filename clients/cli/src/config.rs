@@ -20,7 +20,7 @@ use crate::serve::publisher::PublishConfig;
 /// Everything that one process serves.
 #[derive(Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Config {
+pub(crate) struct Config {
     /// The file that a reload reads.
     #[serde(skip)]
     pub path: Option<PathBuf>,
@@ -37,7 +37,7 @@ pub struct Config {
 /// The section `[verify]`. `docs/guides/verify.md` describes the settings.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct VerifySettings {
+pub(crate) struct VerifySettings {
     #[serde(deserialize_with = "interval")]
     pub interval: Duration,
     pub directory: Option<PathBuf>,
@@ -54,7 +54,7 @@ fn interval<'de, D: serde::Deserializer<'de>>(input: D) -> std::result::Result<D
 
 impl Config {
     /// Returns the configuration of a command that runs one database, and exits on a lasting error.
-    pub fn of(service: DatabaseSettings) -> Config {
+    pub(crate) fn of(service: DatabaseSettings) -> Config {
         Config {
             database: vec![DatabaseSettings {
                 is_alone: true,
@@ -64,12 +64,12 @@ impl Config {
         }
     }
 
-    pub fn read(path: &Path) -> Result<Config> {
+    pub(crate) fn read(path: &Path) -> Result<Config> {
         Config::parse(path, &fs::read_to_string(path).map_err(at_path(path))?)
     }
 
     /// Parses the text that the file at `path` has, or had.
-    pub fn parse(path: &Path, text: &str) -> Result<Config> {
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<Config> {
         let invalid =
             |reason: String| Failure::new(Kind::Input, format!("{}: {reason}", path.display()));
         let mut config: Config = toml::from_str(text).map_err(|error| {
@@ -97,7 +97,7 @@ impl Config {
     }
 
     /// Makes relative paths start at `directory`, and checks the settings.
-    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+    pub(crate) fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
         let mut stores = HashSet::new();
         for (number, service) in (1..).zip(&mut self.database) {
             resolve_database(service, directory, &mut stores)
@@ -149,7 +149,7 @@ impl Config {
 
     /// Checks the settings of buckets and nodes, without a request. At the start, a mistake in them
     /// fails only its own database.
-    pub fn check_settings(&self, context: &Context) -> Result {
+    pub(crate) fn check_settings(&self, context: &Context) -> Result {
         let session = Session::without_store(context)?;
         for service in self
             .database
@@ -173,7 +173,7 @@ impl Config {
     }
 
     /// Checks that the key files can be read.
-    pub fn check_keys(&self) -> Result {
+    pub(crate) fn check_keys(&self) -> Result {
         let of_databases = self.database.iter().map(|service| &service.keyfile);
         let of_mirrors = self.mirror.iter().map(|mirror| &mirror.keyfile);
         let mut paths = of_databases

@@ -26,22 +26,22 @@ const JSON_COLUMNS: [&str; 6] = ["tables", "rules", "key", "old", "new", "curren
 
 /// The options that all subcommands share.
 #[derive(Clone)]
-pub struct Context {
+pub(crate) struct Context {
     pub output: Output,
     pub keyfile: Option<PathBuf>,
 }
 
-pub fn is_url(text: &str) -> bool {
+pub(crate) fn is_url(text: &str) -> bool {
     scheme_of(text).is_some()
 }
 
-pub fn source_name(path: &Path) -> Result<SourceName<'_>> {
+pub(crate) fn source_name(path: &Path) -> Result<SourceName<'_>> {
     SourceName::parse(utf8(path)?).map_err(|reason| Failure::new(Kind::Input, reason))
 }
 
 /// Returns the file that a dangling link will name once it is created, and any other path
 /// unchanged.
-pub fn link_target(path: PathBuf) -> PathBuf {
+pub(crate) fn link_target(path: PathBuf) -> PathBuf {
     const MAX_LINKS: usize = 40;
     let next = |link: &PathBuf| {
         Some(
@@ -55,7 +55,7 @@ pub fn link_target(path: PathBuf) -> PathBuf {
         .expect("the path itself")
 }
 
-pub fn utf8(path: &Path) -> Result<&str> {
+pub(crate) fn utf8(path: &Path) -> Result<&str> {
     path.to_str().ok_or_else(|| {
         Failure::new(
             Kind::Input,
@@ -65,7 +65,7 @@ pub fn utf8(path: &Path) -> Result<&str> {
 }
 
 /// Returns true for an empty file with the name of a store, which a new store may replace.
-pub fn is_placeholder(path: &Path) -> bool {
+pub(crate) fn is_placeholder(path: &Path) -> bool {
     let is_empty_file = fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() == 0);
     is_empty_file
         && path
@@ -74,7 +74,7 @@ pub fn is_placeholder(path: &Path) -> bool {
 }
 
 /// Reads a key file. A missing one is not `NotFound`, which a restore reserves for an empty bucket.
-pub fn read_key(path: &Path) -> Result<Vec<u8>> {
+pub(crate) fn read_key(path: &Path) -> Result<Vec<u8>> {
     let reason = match fs::read(path) {
         Ok(key) if key.trim_ascii().is_empty() => "is empty".to_owned(),
         Ok(key) => return Ok(key),
@@ -90,12 +90,12 @@ pub fn read_key(path: &Path) -> Result<Vec<u8>> {
 }
 
 impl Context {
-    pub fn database(&self, directory: &Path) -> Database {
+    pub(crate) fn database(&self, directory: &Path) -> Database {
         Database::new(directory).with_keyfile(self.keyfile.clone())
     }
 
     /// Returns the context of a service, whose own key takes precedence.
-    pub fn with_key(&self, keyfile: Option<&PathBuf>) -> Context {
+    pub(crate) fn with_key(&self, keyfile: Option<&PathBuf>) -> Context {
         Context {
             keyfile: keyfile.or(self.keyfile.as_ref()).cloned(),
             ..*self
@@ -103,17 +103,17 @@ impl Context {
     }
 
     /// Opens `main` of the store in a directory for writing.
-    pub fn open_store(&self, directory: &Path) -> Result<Session> {
+    pub(crate) fn open_store(&self, directory: &Path) -> Result<Session> {
         Ok(Session::new(self.database(directory).branch("main")?))
     }
 
     /// Opens `main` of the store in a directory read-only.
-    pub fn read_store(&self, directory: &Path) -> Result<Session> {
+    pub(crate) fn read_store(&self, directory: &Path) -> Result<Session> {
         Ok(Session::new(self.database(directory).read(None, None)?))
     }
 
     /// Returns the store that `path` names. A followed file names its store even after it is lost.
-    pub fn locate(&self, path: &Path) -> Result<Database> {
+    pub(crate) fn locate(&self, path: &Path) -> Result<Database> {
         let shown = path.display();
         match store_of(path)? {
             Some(store) => Ok(self.database(&store)),
@@ -138,7 +138,7 @@ impl Context {
     }
 
     /// Like `locate`, but a plain file's store first gets the file's newest commits.
-    pub fn locate_current(&self, path: &Path) -> Result<Database> {
+    pub(crate) fn locate_current(&self, path: &Path) -> Result<Database> {
         let database = self.locate(path)?;
         if path.is_file() {
             let advice = |error: Failure| Failure {
@@ -165,7 +165,7 @@ impl Context {
     }
 
     /// Opens the store for following `file`. A new store is as private as the file.
-    pub fn create_for(&self, file: &Path, directory: &Path) -> Result<Session> {
+    pub(crate) fn create_for(&self, file: &Path, directory: &Path) -> Result<Session> {
         let access = access_for_copy(file, directory).map_err(at_path(file))?;
         Os.create_directory_for(directory, access)
             .map_err(at_path(directory))?;
@@ -173,7 +173,7 @@ impl Context {
     }
 
     /// Opens a branch for writing.
-    pub fn write(&self, path: &Path, branch: Option<&str>) -> Result<Session> {
+    pub(crate) fn write(&self, path: &Path, branch: Option<&str>) -> Result<Session> {
         let branch = self
             .locate_current(path)?
             .branch(branch.unwrap_or("main"))?;
@@ -181,12 +181,12 @@ impl Context {
     }
 
     /// Opens a branch. It is read-only at an earlier version, and at a URL.
-    pub fn open(&self, path: &Path, selection: &Selection) -> Result<Session> {
+    pub(crate) fn open(&self, path: &Path, selection: &Selection) -> Result<Session> {
         self.open_as_it_is(path, selection)?.with_bounded_reads()
     }
 
     /// Like `open`, but a node that may be behind its cluster is read without waiting.
-    pub fn open_as_it_is(
+    pub(crate) fn open_as_it_is(
         &self,
         path: &Path,
         Selection { branch, at }: &Selection,
@@ -206,18 +206,18 @@ impl Context {
 /// do not depend on them. It also reads a node as it is, because an operator must be able to
 /// examine and repair a cluster without a quorum. A caller that uses the application's tables needs
 /// `with_schema` and `with_bounded_reads`.
-pub struct Session {
+pub(crate) struct Session {
     connection: Connection,
     _interrupt: Option<Arc<InterruptHandle>>,
 }
 
 impl Session {
-    pub fn new(branch: Branch) -> Session {
+    pub(crate) fn new(branch: Branch) -> Session {
         Session::uninterruptible(branch).watched()
     }
 
     /// Wraps a connection whose main database is not a store.
-    pub fn of(connection: Connection) -> Session {
+    pub(crate) fn of(connection: Connection) -> Session {
         Session {
             connection,
             _interrupt: None,
@@ -234,7 +234,7 @@ impl Session {
     }
 
     /// Returns a connection for short statements. Nothing of it remains after it is closed.
-    pub fn uninterruptible(branch: Branch) -> Session {
+    pub(crate) fn uninterruptible(branch: Branch) -> Session {
         let session = Session::ignoring_schema(branch.into_connection());
         // If this fails, reads on a node merely wait for its quorum.
         let _ = session.replace_read_level("bounded", "local");
@@ -242,7 +242,7 @@ impl Session {
     }
 
     /// Makes reads on a node wait until it has caught up, as those of an application do.
-    pub fn with_bounded_reads(self) -> Result<Session> {
+    pub(crate) fn with_bounded_reads(self) -> Result<Session> {
         self.replace_read_level("local", "bounded")?;
         Ok(self)
     }
@@ -269,20 +269,20 @@ impl Session {
     }
 
     /// Makes statements fail if any part of the schema cannot be parsed.
-    pub fn with_schema(self) -> Result<Session> {
+    pub(crate) fn with_schema(self) -> Result<Session> {
         self.connection
             .pragma_update(None, "writable_schema", "reset")?;
         Ok(self)
     }
 
     /// Returns a connection for the functions that need neither an open store nor a key.
-    pub fn without_key() -> Result<Session> {
+    pub(crate) fn without_key() -> Result<Session> {
         sqlite_maniac::load()?;
         Ok(Session::of(Connection::open_in_memory()?))
     }
 
     /// Like `without_key`, but also makes the context's key that of the process.
-    pub fn without_store(context: &Context) -> Result<Session> {
+    pub(crate) fn without_store(context: &Context) -> Result<Session> {
         let session = Session::without_key()?;
         if let Some(path) = &context.keyfile {
             session.value("SELECT maniac_key(?)", [read_key(path)?])?;
@@ -291,7 +291,7 @@ impl Session {
     }
 
     /// Returns a connection from which a store can be copied, even if the store is read-only.
-    pub fn for_copying(
+    pub(crate) fn for_copying(
         database: &Database,
         Selection { branch, at }: &Selection,
     ) -> Result<Session> {
@@ -315,12 +315,12 @@ impl Session {
         Ok(session)
     }
 
-    pub fn connection(&self) -> &Connection {
+    pub(crate) fn connection(&self) -> &Connection {
         &self.connection
     }
 
     /// Converts an error. SQLite's own message does not say why a file operation has failed.
-    pub fn explain(&self, error: rusqlite::Error) -> Failure {
+    pub(crate) fn explain(&self, error: rusqlite::Error) -> Failure {
         use ErrorCode::{CannotOpen, DatabaseBusy, DiskFull, ReadOnly, SystemIoFailure};
         let is_of_store = matches!(
             error.sqlite_error_code(),
@@ -347,7 +347,7 @@ impl Session {
     }
 
     /// Returns the first value of a query.
-    pub fn value(&self, sql: &str, parameters: impl Params) -> Result<Value> {
+    pub(crate) fn value(&self, sql: &str, parameters: impl Params) -> Result<Value> {
         signals::check()?;
         self.connection
             .query_row(sql, parameters, |row| row.get_ref(0).map(to_json))
@@ -355,7 +355,7 @@ impl Session {
     }
 
     /// Returns the version that the connection sees.
-    pub fn head(&self) -> Result<i64> {
+    pub(crate) fn head(&self) -> Result<i64> {
         Ok(self
             .value("SELECT maniac_head()", [])?
             .as_i64()
@@ -363,18 +363,18 @@ impl Session {
     }
 
     /// Follows a file until the session ends. Returns the version that has its current content.
-    pub fn follow(&self, file: &Path) -> Result<Value> {
+    pub(crate) fn follow(&self, file: &Path) -> Result<Value> {
         self.value("SELECT maniac_follow(?)", [utf8(file)?])
     }
 
     /// Returns the result of a function that returns JSON text.
-    pub fn json(&self, sql: &str, parameters: impl Params) -> Result<Value> {
+    pub(crate) fn json(&self, sql: &str, parameters: impl Params) -> Result<Value> {
         self.value(sql, parameters).map(parsed)
     }
 
     /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep
     /// failing.
-    pub fn wait_for_upload(&self) -> Result<Value> {
+    pub(crate) fn wait_for_upload(&self) -> Result<Value> {
         const MAX_FAILED_WAITS: u32 = 3;
         const FAILURES: &str =
             "SELECT CASE WHEN last_error IS NOT NULL THEN failures END FROM maniac_remote";
@@ -401,7 +401,7 @@ impl Session {
 
     /// Closes the connection, and removes its store if that has no version. The caller has just
     /// created the store, and reports why it stayed empty.
-    pub fn discard_if_empty(self, directory: &Path) {
+    pub(crate) fn discard_if_empty(self, directory: &Path) {
         // After a signal, the statement may be interrupted.
         let head = (0..10).find_map(|_| {
             self.connection
@@ -415,7 +415,7 @@ impl Session {
     }
 
     /// Returns all rows of a query.
-    pub fn records(&self, sql: &str, parameters: impl Params) -> Result<Vec<JsonObject>> {
+    pub(crate) fn records(&self, sql: &str, parameters: impl Params) -> Result<Vec<JsonObject>> {
         let mut statement = self
             .connection
             .prepare(sql)
@@ -427,7 +427,7 @@ impl Session {
     }
 
     /// Prints the rows of one of Maniac's tables. In JSON, its JSON columns are nested.
-    pub fn print(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
+    pub(crate) fn print(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
         let mut statement = self
             .connection
             .prepare(sql)
@@ -450,7 +450,12 @@ impl Session {
     }
 
     /// Prints a query whose rows are the lines of an SQL script.
-    pub fn print_script(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
+    pub(crate) fn print_script(
+        &self,
+        output: Output,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result {
         if output.json {
             return self.print(output, sql, parameters);
         }
@@ -466,7 +471,7 @@ impl Session {
     }
 
     /// Runs a statement of the user, and prints its rows if it has columns.
-    pub fn run(&self, output: Output, mut statement: Statement<'_>) -> Result {
+    pub(crate) fn run(&self, output: Output, mut statement: Statement<'_>) -> Result {
         signals::check()?;
         let columns = names(&statement);
         let mut rows = statement
@@ -512,13 +517,13 @@ fn to_json(value: ValueRef<'_>) -> Value {
 }
 
 /// Returns options as the text that SQL functions take.
-pub fn options_text(options: Option<&JsonObject>) -> Option<String> {
+pub(crate) fn options_text(options: Option<&JsonObject>) -> Option<String> {
     options.map(|options| Value::from(options.clone()).to_string())
 }
 
 /// Returns the version that a session reads. Fails before the first transaction, because an empty
 /// file would pass for a copy of the database.
-pub fn committed_version(session: &Session, source: &str) -> Result<Value> {
+pub(crate) fn committed_version(session: &Session, source: &str) -> Result<Value> {
     let message = format!(
         "{source} has no transaction up to this version. The first copy of a large file is version 2: \
          choose a later version, or wait for the first backup to finish"

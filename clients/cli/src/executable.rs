@@ -9,14 +9,14 @@ use maniac_disk::os::end_with_parent;
 
 /// Prepares a child that runs this program, gets no signals from a terminal, and is killed if the
 /// thread that starts it ends.
-pub fn own_command() -> Command {
+pub(crate) fn own_command() -> Command {
     let mut command = Command::new(own_program());
     end_with_parent(command.process_group(0));
     command
 }
 
 /// An upgrade may have replaced the file. Without /proc, the name that has started it must do.
-pub fn own_program() -> OsString {
+pub(crate) fn own_program() -> OsString {
     let found = env::current_exe()
         .into_iter()
         .chain(["/proc/self/exe".into()])

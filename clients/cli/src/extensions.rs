@@ -11,7 +11,7 @@ use crate::context::Session;
 use crate::failure::{Failure, Result};
 
 #[allow(unsafe_code)]
-pub fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
+pub(crate) fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
     libraries.iter().try_for_each(|library| {
         if cfg!(feature = "static") {
             let reason = "this maniac is linked statically, and has no dynamic loader. Use the one in the tarball";
@@ -27,7 +27,7 @@ pub fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
 
 /// Also loads the libraries into each later connection, such as the private ones of a preview.
 #[allow(unsafe_code)]
-pub fn load_everywhere(db: &Connection, libraries: &[PathBuf]) -> Result {
+pub(crate) fn load_everywhere(db: &Connection, libraries: &[PathBuf]) -> Result {
     static LIBRARIES: OnceLock<Vec<PathBuf>> = OnceLock::new();
     unsafe extern "C" fn on_open(
         db: *mut ffi::sqlite3,
@@ -63,13 +63,13 @@ struct ForeignIndex {
 
 /// Refuses the statements that would read a [`ForeignIndex`].
 #[derive(Default)]
-pub struct IndexGuard {
+pub(crate) struct IndexGuard {
     /// True if the databases have no such index. This SQLite cannot create one.
     is_clear: bool,
 }
 
 impl IndexGuard {
-    pub fn check(&mut self, session: &Session, statement: &Statement<'_>) -> Result {
+    pub(crate) fn check(&mut self, session: &Session, statement: &Statement<'_>) -> Result {
         let db = session.connection();
         let sql = statement.expanded_sql().unwrap_or_default();
         let starts_with = |word: &str| first_word(&sql).eq_ignore_ascii_case(word);

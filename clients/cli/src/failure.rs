@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sqlite_maniac::rusqlite::{self, ErrorCode};
 
-pub const INTERRUPTED: u8 = 130;
+pub(crate) const INTERRUPTED: u8 = 130;
 
 /// A kind of `docs/reference/errors.md`, or one of the command's own.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
@@ -79,7 +79,7 @@ pub struct Failure {
     pub message: String,
 }
 
-pub type Result<T = ()> = std::result::Result<T, Failure>;
+pub(crate) type Result<T = ()> = std::result::Result<T, Failure>;
 
 impl Failure {
     pub fn new(kind: impl Into<FailureKind>, message: impl Display) -> Failure {
@@ -158,6 +158,6 @@ impl From<io::Error> for Failure {
 }
 
 /// Returns a function that adds the path to an I/O error.
-pub fn at_path(path: &std::path::Path) -> impl FnOnce(io::Error) -> Failure {
+pub(crate) fn at_path(path: &std::path::Path) -> impl FnOnce(io::Error) -> Failure {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
 }

@@ -22,11 +22,11 @@ use crate::signals;
 const STOP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The link to `maniac run`, if this process is its worker.
-pub static PARENT: OnceLock<Arc<Link>> = OnceLock::new();
+pub(crate) static PARENT: OnceLock<Arc<Link>> = OnceLock::new();
 
 /// A call that `maniac run` answers.
 #[derive(Deserialize, Serialize)]
-pub enum ToParent {
+pub(crate) enum ToParent {
     /// Returns the worker's assignment.
     Assignment,
     /// Returns the result of `_maniac_remote_lease`.
@@ -44,7 +44,7 @@ pub enum ToParent {
 
 /// A call that the worker answers.
 #[derive(Deserialize, Serialize)]
-pub enum ToWorker {
+pub(crate) enum ToWorker {
     /// Returns the status, the media type and the body of the dashboard's response.
     Http {
         target: String,
@@ -65,7 +65,7 @@ enum Message<Call> {
 type Callers = Option<HashMap<u64, Sender<Result<Value>>>>;
 
 /// One end of the connection. Any number of threads may call at once.
-pub struct Link {
+pub(crate) struct Link {
     output: Mutex<UnixStream>,
     /// The calls that await a reply, or `None` once the other process has ended.
     callers: Mutex<Callers>,
@@ -75,7 +75,7 @@ pub struct Link {
 impl Link {
     /// Answers each incoming call on a thread of its own, because a call may wait for a bucket.
     /// `on_close` runs when the other process has ended.
-    pub fn start<Call: DeserializeOwned + Send + 'static>(
+    pub(crate) fn start<Call: DeserializeOwned + Send + 'static>(
         stream: UnixStream,
         answer: impl Fn(Call) -> Result<Value> + Send + Sync + 'static,
         on_close: impl FnOnce() + Send + 'static,
@@ -122,7 +122,11 @@ impl Link {
     }
 
     /// Waits for the reply, the timeout or this thread's stop. A failed call may still take effect.
-    pub fn call<T: DeserializeOwned>(&self, call: impl Serialize, timeout: Duration) -> Result<T> {
+    pub(crate) fn call<T: DeserializeOwned>(
+        &self,
+        call: impl Serialize,
+        timeout: Duration,
+    ) -> Result<T> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, replies) = mpsc::channel();
         let start = Instant::now();
@@ -145,7 +149,7 @@ impl Link {
     }
 
     /// Makes a call, and ignores its reply.
-    pub fn notify(&self, call: impl Serialize) {
+    pub(crate) fn notify(&self, call: impl Serialize) {
         self.send(&Message::Call(
             self.next_id.fetch_add(1, Ordering::Relaxed),
             call,

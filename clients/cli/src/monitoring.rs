@@ -23,7 +23,7 @@ type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 /// The `[dashboard]` of the configuration file. `docs/guides/monitoring.md` describes the settings.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct DashboardConfig {
+pub(crate) struct DashboardConfig {
     address: Option<String>,
     port: Option<u16>,
     token_file: Option<PathBuf>,
@@ -33,7 +33,7 @@ pub struct DashboardConfig {
 
 impl DashboardConfig {
     /// Makes relative paths start at `directory`.
-    pub fn resolve(&mut self, directory: &Path) {
+    pub(crate) fn resolve(&mut self, directory: &Path) {
         for path in [&mut self.token_file, &mut self.tls_cert, &mut self.tls_key]
             .into_iter()
             .flatten()
@@ -43,7 +43,7 @@ impl DashboardConfig {
     }
 
     /// Answers requests with `respond` until the server is dropped.
-    pub fn listen(
+    pub(crate) fn listen(
         &self,
         context: &Context,
         respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
@@ -59,7 +59,7 @@ impl DashboardConfig {
         Ok(server)
     }
 
-    pub fn options(&self) -> ListenOptions {
+    pub(crate) fn options(&self) -> ListenOptions {
         let DashboardConfig {
             address,
             port,
@@ -78,13 +78,13 @@ impl DashboardConfig {
 }
 
 /// Returns true if a store belongs to a cluster or waits for one, whether or not its node runs.
-pub fn is_node(directory: &Path) -> bool {
+pub(crate) fn is_node(directory: &Path) -> bool {
     let has = |name| directory.join(name).exists();
     has("JOINING") || has("FENCED") || (has("RAFT") && has("NODE"))
 }
 
 /// The system tables as an open connection sees them.
-pub struct SessionTables<'a> {
+pub(crate) struct SessionTables<'a> {
     pub session: &'a Session,
     pub directory: &'a Path,
 }
@@ -141,7 +141,7 @@ impl StoreReader for SessionTables<'_> {
 
 /// The part of a database's service that a failure concerns.
 #[derive(Clone, Copy, PartialEq)]
-pub enum ServedPart {
+pub(crate) enum ServedPart {
     Store,
     /// The store works, but is not connected to its bucket.
     Backup,
@@ -149,14 +149,14 @@ pub enum ServedPart {
 
 /// A store of `maniac serve`, and the error that currently keeps its service from running.
 #[derive(Clone)]
-pub struct ServedStore {
+pub(crate) struct ServedStore {
     database: Database,
     is_node: bool,
     failure: Arc<Mutex<Option<(ServedPart, Failure)>>>,
 }
 
 impl ServedStore {
-    pub fn new(database: Database, is_node: bool) -> ServedStore {
+    pub(crate) fn new(database: Database, is_node: bool) -> ServedStore {
         let store = ServedStore {
             database,
             is_node,
@@ -169,11 +169,11 @@ impl ServedStore {
         store
     }
 
-    pub fn set_failure(&self, part: ServedPart, failure: Failure) {
+    pub(crate) fn set_failure(&self, part: ServedPart, failure: Failure) {
         *self.lock_failure() = Some((part, failure));
     }
 
-    pub fn clear_failure(&self) {
+    pub(crate) fn clear_failure(&self) {
         *self.lock_failure() = None;
     }
 
@@ -233,7 +233,7 @@ impl StoreReader for RequestReader {
 }
 
 /// Returns the absolute path by which the monitor identifies a store.
-pub fn location(directory: &Path) -> String {
+pub(crate) fn location(directory: &Path) -> String {
     // The result also names a service, so it must not change if the working directory is deleted.
     static START: LazyLock<PathBuf> = LazyLock::new(|| std::env::current_dir().unwrap_or_default());
     if let Some(url) = directory
@@ -260,10 +260,10 @@ impl Observer for ServedStore {
 
 /// Combines the observers of all services.
 #[derive(Clone, Default)]
-pub struct Observers(Arc<Mutex<Vec<Arc<dyn Observer>>>>);
+pub(crate) struct Observers(Arc<Mutex<Vec<Arc<dyn Observer>>>>);
 
 impl Observers {
-    pub fn replace(&self, observers: Vec<Arc<dyn Observer>>) {
+    pub(crate) fn replace(&self, observers: Vec<Arc<dyn Observer>>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = observers;
     }
 
@@ -320,7 +320,7 @@ impl From<Failure> for maniac_monitor::Failure {
 }
 
 /// Reads the tables that describe a store. Fails only if the store itself cannot be read.
-pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
+pub(crate) fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
     let status = StoreStatus::read(&SessionTables { session, directory });
     signals::check()?;
     match &status.failure {
@@ -332,7 +332,7 @@ pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
 }
 
 /// Returns the messages of a store's current errors.
-pub fn problems(status: &StoreStatus) -> Vec<String> {
+pub(crate) fn problems(status: &StoreStatus) -> Vec<String> {
     store_problems(status)
         .into_iter()
         .map(|problem| problem.summary)

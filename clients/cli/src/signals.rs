@@ -23,7 +23,7 @@ type Handler = Arc<dyn Fn(i32) + Send + Sync>;
 static RECEIVER: OnceLock<Handle> = OnceLock::new();
 static HANDLERS: Mutex<BTreeMap<i32, Handler>> = Mutex::new(BTreeMap::new());
 
-pub fn install() -> Result {
+pub(crate) fn install() -> Result {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     RECEIVER.get_or_init(|| signals.handle());
     threads::spawn("maniac-stop", stop::interrupt_connections)?;
@@ -50,7 +50,7 @@ fn stop_process() {
 }
 
 /// Replaces the action of these signals. All handlers run on one ordinary thread.
-pub fn handle(numbers: &[i32], handler: impl Fn(i32) + Send + Sync + 'static) -> Result {
+pub(crate) fn handle(numbers: &[i32], handler: impl Fn(i32) + Send + Sync + 'static) -> Result {
     let handler: Handler = Arc::new(handler);
     for &number in numbers {
         HANDLERS
@@ -66,7 +66,7 @@ pub fn handle(numbers: &[i32], handler: impl Fn(i32) + Send + Sync + 'static) ->
 }
 
 /// Fails once this thread's stop has been requested.
-pub fn check() -> Result {
+pub(crate) fn check() -> Result {
     if Stop::current().is_requested() {
         Err(Failure::new(Kind::Interrupted, "stopped by a signal"))
     } else {
@@ -75,7 +75,7 @@ pub fn check() -> Result {
 }
 
 /// Sleeps, and fails as soon as this thread's stop is requested.
-pub fn sleep(duration: Duration) -> Result {
+pub(crate) fn sleep(duration: Duration) -> Result {
     Stop::current().sleep(duration);
     check()
 }

@@ -28,19 +28,19 @@ fn connections() -> MutexGuard<'static, Connections> {
 
 /// A cancellation token. A default one is independent of signals.
 #[derive(Clone, Default)]
-pub struct Stop {
+pub(crate) struct Stop {
     is_requested: Arc<AtomicBool>,
     parent: Option<Arc<Stop>>,
 }
 
 impl Stop {
     /// Returns the token that this thread has entered, or else that of the process.
-    pub fn current() -> Stop {
+    pub(crate) fn current() -> Stop {
         CURRENT.with_borrow(Stop::clone)
     }
 
     /// Returns a token that is also requested whenever this one is.
-    pub fn child(&self) -> Stop {
+    pub(crate) fn child(&self) -> Stop {
         Stop {
             is_requested: Arc::default(),
             parent: Some(Arc::new(self.clone())),
@@ -48,7 +48,7 @@ impl Stop {
     }
 
     /// Runs `work` with this token as the thread's current one.
-    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         let outer = CURRENT.replace(self.clone());
         let result = work();
         CURRENT.set(outer);
@@ -56,7 +56,7 @@ impl Stop {
     }
 
     /// Runs `work` with a child of this token, which is requested after the timeout.
-    pub fn with_timeout<T>(
+    pub(crate) fn with_timeout<T>(
         &self,
         timeout: Duration,
         work: impl FnOnce() -> T,
@@ -72,13 +72,13 @@ impl Stop {
         Ok(result)
     }
 
-    pub fn request(&self) {
+    pub(crate) fn request(&self) {
         let _connections = connections();
         self.is_requested.store(true, Ordering::Release);
         REQUESTED.notify_all();
     }
 
-    pub fn is_requested(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         self.is_requested.load(Ordering::Acquire)
             || self
                 .parent
@@ -87,12 +87,12 @@ impl Stop {
     }
 
     /// Sleeps for `duration`, or until the stop is requested.
-    pub fn sleep(&self, duration: Duration) {
+    pub(crate) fn sleep(&self, duration: Duration) {
         drop(REQUESTED.wait_timeout_while(connections(), duration, |_| !self.is_requested()));
     }
 
     /// Makes a request interrupt the connection's statements, until the result is dropped.
-    pub fn watch(&self, connection: &Connection) -> Arc<InterruptHandle> {
+    pub(crate) fn watch(&self, connection: &Connection) -> Arc<InterruptHandle> {
         let handle = Arc::new(connection.get_interrupt_handle());
         let mut connections = connections();
         connections.retain(|(handle, _)| handle.strong_count() > 0);
@@ -105,12 +105,12 @@ impl Stop {
 }
 
 /// Returns true once any connection has been watched.
-pub fn has_watched() -> bool {
+pub(crate) fn has_watched() -> bool {
     !connections().is_empty()
 }
 
 /// Interrupts the connections whose stop is requested, for the rest of the process.
-pub fn interrupt_connections() {
+pub(crate) fn interrupt_connections() {
     let mut connections = connections();
     loop {
         let mut pause = Duration::MAX;

@@ -54,7 +54,7 @@ impl Time {
 }
 
 /// Accepts a version, a tag, or a time whose zone is certain.
-pub fn zoned_version(text: &str) -> std::result::Result<String, String> {
+pub(crate) fn zoned_version(text: &str) -> std::result::Result<String, String> {
     let Some(Time::WithoutZone(time)) = Time::parse(text) else {
         return Ok(text.to_owned());
     };
@@ -79,7 +79,7 @@ pub fn zoned_version(text: &str) -> std::result::Result<String, String> {
 
 /// Like [`zoned_version`], but also refuses a time in the future, which would select the newest
 /// version whatever that contains.
-pub fn past_version(text: &str) -> std::result::Result<String, String> {
+pub(crate) fn past_version(text: &str) -> std::result::Result<String, String> {
     let version = zoned_version(text)?;
     let time = Time::parse(text).and_then(|time| time.timestamp());
     let now = Timestamp::now();
@@ -93,7 +93,7 @@ pub fn past_version(text: &str) -> std::result::Result<String, String> {
 }
 
 /// Like [`past_version`], for an argument that may also be the name of a branch.
-pub fn check_unless_branch(session: &Session, text: &str) -> Result {
+pub(crate) fn check_unless_branch(session: &Session, text: &str) -> Result {
     let Err(reason) = past_version(text) else {
         return Ok(());
     };
@@ -104,7 +104,7 @@ pub fn check_unless_branch(session: &Session, text: &str) -> Result {
 }
 
 /// Returns true if a branch has this name, which takes precedence over a time.
-pub fn is_branch(session: &Session, text: &str) -> Result<bool> {
+pub(crate) fn is_branch(session: &Session, text: &str) -> Result<bool> {
     Ok(session.value(
         "SELECT count(*) FROM maniac_branches WHERE name = ?",
         [text],
@@ -124,7 +124,7 @@ fn local_offset(time: DateTime) -> std::result::Result<Offset, String> {
 }
 
 /// Logs the version of a store that a selection means, if it is a time.
-pub fn report_selection(context: &Context, store: &Path, selection: &Selection) {
+pub(crate) fn report_selection(context: &Context, store: &Path, selection: &Selection) {
     let Some(at) = selection
         .at
         .as_deref()
@@ -150,7 +150,13 @@ pub fn report_selection(context: &Context, store: &Path, selection: &Selection) 
 }
 
 /// Logs the newest version of a `store` that was restored from `source`, if `at` is a time.
-pub fn report_restore(context: &Context, source: &str, at: &str, store: &Path, version: i64) {
+pub(crate) fn report_restore(
+    context: &Context,
+    source: &str,
+    at: &str,
+    store: &Path,
+    version: i64,
+) {
     if Time::parse(at).is_some() {
         // A store can be restored without its key, but not read.
         let session = context.read_store(store).ok();

@@ -21,7 +21,7 @@ pub(crate) struct GuardSlot<S> {
 }
 
 impl<S> GuardSlot<S> {
-    pub fn new() -> GuardSlot<S> {
+    pub(crate) fn new() -> GuardSlot<S> {
         GuardSlot {
             guard: RefCell::new(None),
             is_aborted: Cell::new(false),
@@ -29,7 +29,7 @@ impl<S> GuardSlot<S> {
     }
 
     /// Replaces the guard. Fails if the previous one has aborted its transaction.
-    pub fn replace(&self, guard: Option<Box<dyn DdlGuard<S>>>) -> Result<()> {
+    pub(crate) fn replace(&self, guard: Option<Box<dyn DdlGuard<S>>>) -> Result<()> {
         let outcome = self.check("COMMIT");
         self.is_aborted.set(false);
         drop(self.guard.replace(guard));
@@ -37,7 +37,7 @@ impl<S> GuardSlot<S> {
     }
 
     /// Fails if the statement may not start.
-    pub fn check(&self, sql: &str) -> Result<()> {
+    pub(crate) fn check(&self, sql: &str) -> Result<()> {
         if !self.is_aborted.get() || sql == "ROLLBACK" {
             return Ok(());
         }
@@ -51,7 +51,12 @@ impl<S> GuardSlot<S> {
     }
 
     /// Calls `run`, which executes `sql`.
-    pub fn around<T>(&self, session: &S, sql: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub(crate) fn around<T>(
+        &self,
+        session: &S,
+        sql: &str,
+        run: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         self.check(sql)?;
         let Some(mut guard) = self.guard.borrow_mut().take_if(|_| is_ddl(sql)) else {
             return run();

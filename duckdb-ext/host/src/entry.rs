@@ -24,7 +24,7 @@ const API_VERSION: &CStr = c"v1.2.0";
 const OLDEST_HOST: (u32, u32) = (1, 5);
 
 /// Starts the extension in an instance, with its connections.
-pub type Start = fn(Vec<Session>, Arc<HandleRegistry>) -> Result<()>;
+pub(crate) type Start = fn(Vec<Session>, Arc<HandleRegistry>) -> Result<()>;
 
 /// Opens `connections` connections and passes them to `start`. On failure, reports the error to the
 /// loader and returns false.

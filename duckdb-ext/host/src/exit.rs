@@ -71,12 +71,12 @@ pub fn drop_unless_exiting<T>(value: T) {
 }
 
 /// Returns true if an exit is waiting for this thread.
-pub fn is_awaited() -> bool {
+pub(crate) fn is_awaited() -> bool {
     ENDING.load(Ordering::Acquire) && BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false)
 }
 
 /// Waits for the running calls into DuckDB, and refuses new ones.
-pub fn end() {
+pub(crate) fn end() {
     ENDING.store(true, Ordering::SeqCst);
     if HOLDER.load(Ordering::SeqCst) == std::process::id() {
         drop(GATE.try_write_for(TIMEOUT));
@@ -99,7 +99,7 @@ thread_local! {
 
 /// Installs the exit hook. Callbacks call this on every host thread, because only the main thread's
 /// hook is effective.
-pub fn watch() {
+pub(crate) fn watch() {
     // A thread that is being torn down has no thread-local values any more, and no need of this
     // one.
     let _ = HOOK.try_with(|_| ());

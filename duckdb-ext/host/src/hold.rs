@@ -15,7 +15,7 @@ use maniac_model::error::Result;
 use maniac_model::sql::sql;
 
 /// The barrier at which parked workers block.
-pub struct Barrier {
+pub(crate) struct Barrier {
     until: Instant,
     waiting: Mutex<Waiting>,
     changed: Condvar,
@@ -61,7 +61,7 @@ impl Barrier {
 }
 
 /// Keeps DuckDB's workers parked until it is dropped.
-pub struct Hold {
+pub(crate) struct Hold {
     barrier: Arc<Barrier>,
     pending: Option<Pending>,
     _handle: Handle,
@@ -74,7 +74,7 @@ impl Hold {
     ///
     /// # Errors
     /// Fails if DuckDB cannot start the parking query.
-    pub fn begin(
+    pub(crate) fn begin(
         session: Box<dyn Deref<Target = Session> + Send>,
         timeout: Duration,
         limit: Duration,
@@ -100,7 +100,7 @@ impl Hold {
     }
 
     /// Returns the time until the workers resume by themselves.
-    pub fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.barrier.until.saturating_duration_since(Instant::now())
     }
 }

@@ -48,7 +48,7 @@ impl Caller {
 
 /// The address of the reference count of a database instance.
 #[derive(Clone, Copy)]
-pub struct References(usize);
+pub(crate) struct References(usize);
 
 impl References {
     /// Locates the count by watching it while `connect` opens `connections` connections.

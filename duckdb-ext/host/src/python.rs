@@ -44,7 +44,7 @@ static METHOD: MethodDef = MethodDef {
 
 /// Registers the callback once, if the process embeds Python. On failure, the exit hooks still
 /// apply.
-pub fn watch() {
+pub(crate) fn watch() {
     static ONCE: Once = Once::new();
     // SAFETY: the functions have the signatures of Python's stable ABI; `Ensure` may be called with
     // or without the GIL, and is paired with `Release`. Owned references are released.

@@ -30,7 +30,7 @@ pub(super) struct Arguments {
 impl Arguments {
     /// # Safety
     /// The function has an argument `index`.
-    pub unsafe fn vector(&self, index: u64) -> ffi::duckdb_vector {
+    pub(crate) unsafe fn vector(&self, index: u64) -> ffi::duckdb_vector {
         // SAFETY: the chunk is alive during the call.
         unsafe { ffi::duckdb_data_chunk_get_vector(self.chunk, index) }
     }
@@ -39,7 +39,7 @@ impl Arguments {
     ///
     /// # Safety
     /// Argument `index` is a BIGINT or a timestamp.
-    pub unsafe fn integers(&self, index: u64) -> &[i64] {
+    pub(crate) unsafe fn integers(&self, index: u64) -> &[i64] {
         // SAFETY: a flat vector has a slot for each row.
         unsafe {
             std::slice::from_raw_parts(
@@ -53,7 +53,7 @@ impl Arguments {
     ///
     /// # Safety
     /// The function has an argument `index`, and `row < self.rows`.
-    pub unsafe fn is_valid(&self, index: u64, row: usize) -> bool {
+    pub(crate) unsafe fn is_valid(&self, index: u64, row: usize) -> bool {
         // SAFETY: a vector without NULLs may have no mask.
         unsafe {
             let mask = ffi::duckdb_vector_get_validity(self.vector(index));
@@ -65,7 +65,7 @@ impl Arguments {
     ///
     /// # Safety
     /// The function has an argument `index`.
-    pub unsafe fn strings(&self, index: u64) -> *mut ffi::duckdb_string_t {
+    pub(crate) unsafe fn strings(&self, index: u64) -> *mut ffi::duckdb_string_t {
         // SAFETY: the vector is alive during the call.
         unsafe { ffi::duckdb_vector_get_data(self.vector(index)).cast() }
     }

@@ -473,7 +473,7 @@ unsafe impl Send for Pending {}
 
 impl Pending {
     /// Runs the statement's tasks on this thread until it completes.
-    pub fn finish(self, sql: &str) -> Result<ResultGuard> {
+    pub(crate) fn finish(self, sql: &str) -> Result<ResultGuard> {
         let mut pause = MIN_TASK_PAUSE;
         // SAFETY: the query is `self`'s, and the result is destroyed by its guard even when the
         // statement failed.
@@ -521,7 +521,7 @@ pub(super) struct ResultGuard(ffi::duckdb_result);
 
 impl ResultGuard {
     /// The result, for calls in this crate; valid as long as the guard.
-    pub fn raw(&mut self) -> *mut ffi::duckdb_result {
+    pub(crate) fn raw(&mut self) -> *mut ffi::duckdb_result {
         &mut self.0
     }
 

@@ -138,7 +138,7 @@ fn encode(
 }
 
 /// Encodes a manifest of the snapshot `snapshot`, with its live entries and those that it removes.
-pub fn manifest(
+pub(crate) fn manifest(
     storage: &Storage,
     schema: &Schema,
     (content, snapshot): (Content, SnapshotKey),
@@ -219,7 +219,7 @@ pub fn manifest(
 }
 
 /// Encodes the manifest list of a snapshot.
-pub fn manifest_list(
+pub(crate) fn manifest_list(
     storage: &Storage,
     snapshot: SnapshotKey,
     manifests: &[&Manifest],

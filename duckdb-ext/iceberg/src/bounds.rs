@@ -8,7 +8,7 @@ const MAX_CHARACTERS: usize = 64;
 
 /// A minimum or maximum. Values of one column always have the same variant.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
-pub enum Bound {
+pub(crate) enum Bound {
     /// A boolean, an integer, an unscaled decimal, or days or microseconds since the epoch.
     Integer(i128),
     Float(f64),
@@ -18,7 +18,7 @@ pub enum Bound {
 impl Bound {
     /// Parses a statistic. Returns `None` if the type has no published bounds or the text is not
     /// reliable.
-    pub fn parse(kind: &Type, text: &str) -> Option<Bound> {
+    pub(crate) fn parse(kind: &Type, text: &str) -> Option<Bound> {
         match kind {
             Type::Boolean => text
                 .parse::<bool>()
@@ -46,7 +46,7 @@ impl Bound {
     }
 
     /// Serializes a minimum. Iceberg orders -0 before +0, and Parquet's statistics need not.
-    pub fn lower(&self, kind: &Type) -> Vec<u8> {
+    pub(crate) fn lower(&self, kind: &Type) -> Vec<u8> {
         match self {
             Bound::Float(value) if *value == 0.0 => Bound::Float(-0.0).bytes(kind),
             Bound::Text(text) => text
@@ -59,7 +59,7 @@ impl Bound {
     }
 
     /// Serializes a maximum. Returns `None` for a string that has no short successor.
-    pub fn upper(&self, kind: &Type) -> Option<Vec<u8>> {
+    pub(crate) fn upper(&self, kind: &Type) -> Option<Vec<u8>> {
         match self {
             Bound::Float(value) if *value == 0.0 => Some(Bound::Float(0.0).bytes(kind)),
             Bound::Text(text) if text.chars().count() > MAX_CHARACTERS => {

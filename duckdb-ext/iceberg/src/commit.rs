@@ -18,20 +18,20 @@ const MAX_ENTRIES: usize = 64;
 
 /// Everything that the publisher knows about one name.
 #[derive(Clone, Default)]
-pub struct TableState {
+pub(crate) struct TableState {
     pub history: History,
     /// The manifests of the current snapshot.
     pub manifests: Vec<Arc<Manifest>>,
 }
 
 impl TableState {
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.manifests.iter().flat_map(|manifest| &manifest.entries)
     }
 }
 
 /// A table's next state, while its files are written.
-pub struct Commit {
+pub(crate) struct Commit {
     pub state: TableState,
     /// The new files that only the table's newest snapshot needs.
     pub snapshot_files: Vec<Location>,
@@ -41,7 +41,7 @@ pub struct Commit {
 
 impl Commit {
     /// Begins a change of `state` that is published at `time_ms`.
-    pub fn new(state: &TableState, time_ms: i64) -> Commit {
+    pub(crate) fn new(state: &TableState, time_ms: i64) -> Commit {
         Commit {
             state: state.clone(),
             snapshot_files: Vec::new(),
@@ -51,7 +51,7 @@ impl Commit {
     }
 
     /// Removes the table from the catalog. Its snapshots remain until they expire.
-    pub fn drop_table(&mut self) {
+    pub(crate) fn drop_table(&mut self) {
         let history = &mut self.state.history;
         if history.table.take().is_some() {
             for last in history.snapshots.last_mut() {
@@ -64,7 +64,7 @@ impl Commit {
     }
 
     /// Adds the snapshot `key`, unless the current one has the same contents.
-    pub fn add_snapshot(
+    pub(crate) fn add_snapshot(
         &mut self,
         storage: &Storage,
         key: SnapshotKey,
@@ -207,7 +207,7 @@ impl Commit {
 
     /// Expires the snapshots that were superseded at or before `cutoff_ms`, and writes the metadata
     /// file. Returns `None` if nothing has changed.
-    pub fn finish(mut self, storage: &Storage, cutoff_ms: i64) -> Result<Option<Commit>> {
+    pub(crate) fn finish(mut self, storage: &Storage, cutoff_ms: i64) -> Result<Option<Commit>> {
         let history = &mut self.state.history;
         if !self.is_changed && history.count_expired(cutoff_ms) == 0 {
             return Ok(None);

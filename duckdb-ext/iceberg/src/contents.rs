@@ -11,7 +11,6 @@ use maniac_sink::{Connection, Target, state};
 use crate::footer::{self, Footer};
 use crate::lake::{LakeFile, LakeTable};
 use crate::manifest::{ColumnMetrics, Content, Entry, SnapshotKey};
-use crate::row::query;
 use crate::schema::{Field, Type};
 use crate::sql_type;
 use crate::storage::{Location, Storage};
@@ -37,7 +36,7 @@ pub enum Rows {
 }
 
 /// The columns and files of a table at one version.
-pub struct Contents {
+pub(crate) struct Contents {
     pub version: Version,
     /// The id of the lake's table, or `None` if the rows are a copy.
     pub lake_table: Option<i64>,
@@ -46,7 +45,7 @@ pub struct Contents {
 }
 
 /// Builds the contents of one table.
-pub struct Builder<'b> {
+pub(crate) struct Builder<'b> {
     pub storage: &'b Storage<'b>,
     /// The entries of the previous snapshot, by source.
     pub previous: HashMap<&'b str, &'b Entry>,
@@ -56,7 +55,7 @@ pub struct Builder<'b> {
 
 impl Builder<'_> {
     /// Describes a lake table by its own files. The table must have no inlined rows or deletions.
-    pub fn in_place(&self, table: &LakeTable, version: Version) -> Result<Contents> {
+    pub(crate) fn in_place(&self, table: &LakeTable, version: Version) -> Result<Contents> {
         let fields = table.fields()?;
         let known = |file: &LakeFile| {
             self.previous
@@ -166,7 +165,7 @@ impl Builder<'_> {
     }
 
     /// Describes a relation by a copy of its rows. The copy is reused while they are unchanged.
-    pub fn copied(&self, connection: &Connection, relation: &Relation) -> Result<Contents> {
+    pub(crate) fn copied(&self, connection: &Connection, relation: &Relation) -> Result<Contents> {
         connection.begin()?;
         let contents = self.copy_in_transaction(connection, relation);
         connection.end(false).and(contents)
@@ -185,7 +184,7 @@ impl Builder<'_> {
         };
         let mut fields = Vec::new();
         let mut last_id = 0;
-        for mut row in query(session, &sql!("DESCRIBE {name}"))? {
+        for mut row in session.rows(&sql!("DESCRIBE {name}"))? {
             fields.push(sql_type::field(
                 &row.get::<String>()?,
                 &row.get::<String>()?,

@@ -9,7 +9,6 @@ use maniac_model::sql::{Sql, literals, sql};
 
 use crate::bounds::Bound;
 use crate::manifest::ColumnMetrics;
-use crate::row::query;
 use crate::schema::Field;
 
 /// The encodings of Parquet version 1. Trino 434 and Sail 0.7.2 refuse some of the newer ones.
@@ -24,7 +23,7 @@ const CODECS: [&str; 4] = ["UNCOMPRESSED", "SNAPPY", "GZIP", "ZSTD"];
 
 /// The description of one file.
 #[derive(Default)]
-pub struct Footer {
+pub(crate) struct Footer {
     /// The columns and their parts, by field id.
     fields: HashMap<i32, StoredField>,
     /// True if a column has an encoding or a codec that some readers lack.
@@ -49,7 +48,7 @@ struct Chunk {
 }
 
 /// Reads the footers of the files. The result is keyed by path.
-pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>> {
+pub(crate) fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>> {
     let mut footers: HashMap<String, Footer> = HashMap::new();
     if paths.is_empty() {
         return Ok(footers);
@@ -75,7 +74,7 @@ pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>
         bound("stats_min_value"),
         bound("stats_max_value"),
     );
-    for mut row in query(session, &statement)? {
+    for mut row in session.rows(&statement)? {
         let footer = footers.entry(row.get()?).or_default();
         let field = footer.fields.entry(row.get()?).or_default();
         (field.name, field.data_type) = (row.get()?, row.optional()?);
@@ -103,14 +102,14 @@ pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>
 
 impl Footer {
     /// Returns the name that a column had when the file was written, or `None` if it is absent.
-    pub fn name_of(&self, column: &Field) -> Option<&str> {
+    pub(crate) fn name_of(&self, column: &Field) -> Option<&str> {
         self.fields
             .get(&column.id)
             .map(|stored| stored.name.as_str())
     }
 
     /// Returns the names of the file's columns by id, without the nested parts of `current`.
-    pub fn columns(&self, current: &[Field]) -> BTreeMap<i32, String> {
+    pub(crate) fn columns(&self, current: &[Field]) -> BTreeMap<i32, String> {
         fn is_part(id: i32, of: &Field) -> bool {
             of.kind
                 .children()
@@ -127,14 +126,14 @@ impl Footer {
     }
 
     /// Returns true if the file has the column in a form that Iceberg readers read correctly.
-    pub fn is_readable(&self, column: &Field) -> bool {
+    pub(crate) fn is_readable(&self, column: &Field) -> bool {
         let stored = |leaf: &Field| self.fields.get(&leaf.id)?.data_type.as_deref();
         !self.is_exotic
             && column.all_leaves(&|leaf| stored(leaf).is_some_and(|stored| leaf.kind.reads(stored)))
     }
 
     /// Returns the metrics of the primitive columns that the file has.
-    pub fn metrics(&self, columns: &[Field]) -> Vec<ColumnMetrics> {
+    pub(crate) fn metrics(&self, columns: &[Field]) -> Vec<ColumnMetrics> {
         let metrics = |column: &Field| {
             let chunks = &self
                 .fields

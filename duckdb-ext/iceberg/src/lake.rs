@@ -7,11 +7,10 @@ use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::{Connection, Target};
 
-use crate::row::query;
 use crate::schema::{Field, Type};
 
 /// A mirror's schema in a lake.
-pub struct Lake {
+pub(crate) struct Lake {
     /// The database that holds the catalog's tables.
     pub catalog: Sql,
     pub schema: String,
@@ -26,7 +25,7 @@ pub struct Lake {
 
 /// A table of the lake, at its newest snapshot.
 #[derive(Default)]
-pub struct LakeTable {
+pub(crate) struct LakeTable {
     pub id: i64,
     columns: Vec<LakeColumn>,
     pub files: Vec<LakeFile>,
@@ -43,7 +42,7 @@ struct LakeColumn {
 }
 
 /// A data file and its delete file. Their paths are absolute.
-pub struct LakeFile {
+pub(crate) struct LakeFile {
     pub path: String,
     pub rows: i64,
     pub bytes: i64,
@@ -75,7 +74,7 @@ pub fn prepare_lake(
 }
 
 impl Lake {
-    pub fn find(session: &Session, target: &Target) -> Result<Lake> {
+    pub(crate) fn find(session: &Session, target: &Target) -> Result<Lake> {
         let name = &target.catalog;
         let catalog = target.metadata();
         let statement = sql!(
@@ -86,7 +85,7 @@ impl Lake {
             literal(name),
             literal(&target.schema)
         );
-        let row = query(session, &statement)?.pop();
+        let row = session.rows(&statement)?.pop();
         let mut row = row
             .ok_or_else(|| Error::not_found(format!("{} does not exist", target.display_name())))?;
         let schema = row.get()?;
@@ -110,7 +109,7 @@ impl Lake {
     }
 
     /// Returns the schema's tables by name. Rows and deletions that are inlined are not listed.
-    pub fn tables(&self, session: &Session) -> Result<HashMap<String, LakeTable>> {
+    pub(crate) fn tables(&self, session: &Session) -> Result<HashMap<String, LakeTable>> {
         let Lake {
             catalog, schema_id, ..
         } = self;
@@ -127,7 +126,7 @@ impl Lake {
              FROM {own} JOIN {} USING (table_id) ORDER BY table_id, column_order",
             live("column")
         );
-        for mut row in query(session, &columns)? {
+        for mut row in session.rows(&columns)? {
             let table = tables.entry(row.get()?).or_default();
             table.id = row.get()?;
             let id = row.get()?;
@@ -150,7 +149,7 @@ impl Lake {
             live("data_file"),
             live("delete_file")
         );
-        for mut row in query(session, &files)? {
+        for mut row in session.rows(&files)? {
             let table = tables.entry(row.get()?).or_default();
             let directory = resolve(&self.schema_path, &row.get::<String>()?, row.get()?)?;
             let path = resolve(&directory, &row.get::<String>()?, row.get()?)?;
@@ -174,7 +173,7 @@ impl Lake {
 
 impl LakeTable {
     /// Returns the columns with their Iceberg types. Their ids are DuckLake's.
-    pub fn fields(&self) -> Result<Vec<Field>> {
+    pub(crate) fn fields(&self) -> Result<Vec<Field>> {
         self.children(None, None)
     }
 
@@ -204,7 +203,7 @@ impl LakeTable {
     }
 
     /// Returns the value that a column has in the rows that are older than it, unless that is NULL.
-    pub fn default_of(&self, field: &Field) -> Option<&str> {
+    pub(crate) fn default_of(&self, field: &Field) -> Option<&str> {
         self.columns
             .iter()
             .find(|column| column.id == field.id)?

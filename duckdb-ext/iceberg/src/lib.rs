@@ -28,7 +28,6 @@ mod manifest;
 mod publisher;
 mod records;
 pub mod rest;
-mod row;
 mod schema;
 mod sql_type;
 mod storage;

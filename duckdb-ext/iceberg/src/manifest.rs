@@ -8,14 +8,14 @@ use crate::storage::Location;
 
 /// Distinguishes data files from position delete files. The values are the specification's.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Content {
+pub(crate) enum Content {
     Data = 0,
     Deletes = 1,
 }
 
 /// A data file or a delete file of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub content: Content,
     pub file: Location,
     /// Identifies what the file was derived from. While that is unchanged, the entry is reused.
@@ -30,7 +30,7 @@ pub struct Entry {
 
 /// The statistics of a column in a file. Bounds are in Iceberg's binary form.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ColumnMetrics {
+pub(crate) struct ColumnMetrics {
     pub id: i32,
     pub bytes: Option<i64>,
     pub nulls: Option<i64>,
@@ -40,14 +40,14 @@ pub struct ColumnMetrics {
 
 /// The id and the sequence number of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SnapshotKey {
+pub(crate) struct SnapshotKey {
     pub id: i64,
     pub sequence: i64,
 }
 
 /// A manifest file. Snapshots share it until one of its entries is removed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     pub file: Location,
     pub bytes: i64,
     pub content: Content,

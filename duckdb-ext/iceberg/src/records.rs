@@ -15,7 +15,6 @@ use serde::de::DeserializeOwned;
 use crate::commit::{Commit, TableState};
 use crate::lake::Lake;
 use crate::manifest::Manifest;
-use crate::row::query;
 use crate::storage::Location;
 use crate::table::FORMAT;
 
@@ -24,7 +23,7 @@ const TABLES: &str = "maniac_iceberg_tables";
 
 /// The row of a published schema.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub struct Head {
+pub(crate) struct Head {
     /// The source's version at the last publication in which no table failed.
     pub version: Option<Version>,
     /// The time of the last publication, in Unix milliseconds. It grows with each one.
@@ -32,13 +31,13 @@ pub struct Head {
 }
 
 /// The rows of one schema. The methods that write need a transaction of the caller.
-pub struct Records<'r> {
+pub(crate) struct Records<'r> {
     pub session: &'r Session,
     pub lake: &'r Lake,
 }
 
 /// Returns true if the catalog records the named schema as published.
-pub fn is_published(session: &Session, catalog: &Sql, schema: &str) -> Result<bool> {
+pub(crate) fn is_published(session: &Session, catalog: &Sql, schema: &str) -> Result<bool> {
     let found = session.value(&sql!(
         "SELECT 'yes' FROM {catalog}.{SCHEMAS} JOIN {catalog}.ducklake_schema USING (schema_id) \
          WHERE end_snapshot IS NULL AND lower(schema_name) = lower({})",
@@ -60,7 +59,7 @@ impl Records<'_> {
     }
 
     /// Records the schema as published, and forgets the schemas that were dropped.
-    pub fn create(&self) -> Result<()> {
+    pub(crate) fn create(&self) -> Result<()> {
         let Lake {
             catalog, schema_id, ..
         } = self.lake;
@@ -88,7 +87,7 @@ impl Records<'_> {
     }
 
     /// Ends the publishing of the schema, and releases its files.
-    pub fn remove(&self) -> Result<()> {
+    pub(crate) fn remove(&self) -> Result<()> {
         let Lake {
             catalog, schema_id, ..
         } = self.lake;
@@ -100,7 +99,7 @@ impl Records<'_> {
         self.pins().release(&sql!("schema_id = {schema_id}"))
     }
 
-    pub fn read(&self) -> Result<(Head, BTreeMap<String, TableState>)> {
+    pub(crate) fn read(&self) -> Result<(Head, BTreeMap<String, TableState>)> {
         let Lake {
             catalog,
             schema_id,
@@ -108,12 +107,9 @@ impl Records<'_> {
             ..
         } = self.lake;
         let select = |columns: &'static str, table: &'static str, condition: &'static str| {
-            query(
-                self.session,
-                &sql!(
-                    "SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"
-                ),
-            )
+            self.session.rows(&sql!(
+                "SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"
+            ))
         };
         let mut row = select("format, version, published_ms", SCHEMAS, "")?
             .pop()
@@ -152,7 +148,7 @@ impl Records<'_> {
     }
 
     /// Replaces the schema's row. Fails if another process has published since `before` was read.
-    pub fn advance(&self, before: Head, after: Head) -> Result<()> {
+    pub(crate) fn advance(&self, before: Head, after: Head) -> Result<()> {
         let Lake {
             catalog,
             schema_id,
@@ -179,7 +175,7 @@ impl Records<'_> {
 
     /// Stores a table's new state, pins its new files, and releases those of expired snapshots.
     /// `hint` is the table's version hint.
-    pub fn write(
+    pub(crate) fn write(
         &self,
         name: &str,
         hint: &Location,
@@ -253,7 +249,7 @@ impl Records<'_> {
     }
 
     /// Schedules those of the own files for deletion that are neither pinned nor scheduled.
-    pub fn discard(&self, mut files: Vec<String>) -> Result<()> {
+    pub(crate) fn discard(&self, mut files: Vec<String>) -> Result<()> {
         if files.is_empty() {
             return Ok(());
         }

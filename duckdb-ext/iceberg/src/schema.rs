@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 
 /// A column, or a part of a nested column. Its id is the field id in Parquet files.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Field {
+pub(crate) struct Field {
     pub id: i32,
     pub name: String,
     pub kind: Type,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Type {
+pub(crate) enum Type {
     Boolean,
     Int,
     Long,
@@ -42,7 +42,7 @@ impl Type {
     ///
     /// # Errors
     /// Returns an input error that names `column` if there is none.
-    pub fn holding(name: &str, column: &str) -> Result<Type> {
+    pub(crate) fn holding(name: &str, column: &str) -> Result<Type> {
         let lower = name.to_ascii_lowercase();
         let decimal = || {
             let (precision, scale) = lower
@@ -84,11 +84,11 @@ impl Type {
 
     /// Returns true if Iceberg readers read a Parquet column of this DuckDB type as `self`. Trino
     /// reads unsigned integers as signed ones, and Spark cannot filter a column of JSON.
-    pub fn reads(&self, stored: &str) -> bool {
+    pub(crate) fn reads(&self, stored: &str) -> bool {
         matches!((self, stored), (Type::Int, "TINYINT" | "SMALLINT")) || self.sql() == stored
     }
 
-    pub fn children(&self) -> &[Field] {
+    pub(crate) fn children(&self) -> &[Field] {
         match self {
             Type::List(element) => std::slice::from_ref(element),
             Type::Map(fields) => &**fields,
@@ -98,7 +98,7 @@ impl Type {
     }
 
     /// Returns DuckDB's name of the type.
-    pub fn sql(&self) -> Sql {
+    pub(crate) fn sql(&self) -> Sql {
         Sql::new(match self {
             Type::Boolean => "BOOLEAN",
             Type::Int => "INTEGER",
@@ -148,7 +148,7 @@ impl Type {
 
 impl Field {
     /// Returns true if `test` holds for every primitive field within this one.
-    pub fn all_leaves(&self, test: &impl Fn(&Field) -> bool) -> bool {
+    pub(crate) fn all_leaves(&self, test: &impl Fn(&Field) -> bool) -> bool {
         match self.kind.children() {
             [] => test(self),
             children => children.iter().all(|child| child.all_leaves(test)),
@@ -162,7 +162,7 @@ fn struct_json(fields: &[Field]) -> Value {
 }
 
 /// Returns the largest id of the fields and their parts.
-pub fn last_id(fields: &[Field]) -> i32 {
+pub(crate) fn last_id(fields: &[Field]) -> i32 {
     fields
         .iter()
         .map(|field| field.id.max(last_id(field.kind.children())))
@@ -171,7 +171,7 @@ pub fn last_id(fields: &[Field]) -> i32 {
 }
 
 /// Returns the value of the option `FIELD_IDS` for a `COPY` of these fields.
-pub fn field_ids(fields: &[Field]) -> Sql {
+pub(crate) fn field_ids(fields: &[Field]) -> Sql {
     fn members(fields: &[Field]) -> Sql {
         let member = |Field { id, name, kind }: &Field| match kind.children() {
             [] => sql!("{}: {id}", ident(name)),
@@ -188,13 +188,13 @@ pub fn field_ids(fields: &[Field]) -> Sql {
 
 /// One version of a table's columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Schema {
+pub(crate) struct Schema {
     pub id: i32,
     pub fields: Vec<Field>,
 }
 
 impl Schema {
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let mut json = struct_json(&self.fields);
         json["schema-id"] = self.id.into();
         json
@@ -203,7 +203,7 @@ impl Schema {
     /// Returns true if Iceberg allows a table to change from this schema to `fields`: every id
     /// keeps its meaning, or is above `last_id`. Without `may_rename`, another name means that an
     /// id was reused.
-    pub fn evolves_to(&self, fields: &[Field], last_id: i32, may_rename: bool) -> bool {
+    pub(crate) fn evolves_to(&self, fields: &[Field], last_id: i32, may_rename: bool) -> bool {
         fields.iter().all(
             |new| match self.fields.iter().find(|old| old.id == new.id) {
                 Some(old) => old.kind == new.kind && (may_rename || old.name == new.name),

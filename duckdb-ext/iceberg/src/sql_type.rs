@@ -5,7 +5,7 @@ use maniac_model::error::Result;
 use crate::schema::{Field, Type};
 
 /// Returns the field for a column. It and its parts get the ids after `last_id`, which advances.
-pub fn field(column: &str, data_type: &str, last_id: &mut i32) -> Result<Field> {
+pub(crate) fn field(column: &str, data_type: &str, last_id: &mut i32) -> Result<Field> {
     Parser { column, last_id }.field(column, data_type)
 }
 

@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::lake::Lake;
-use crate::row::query;
 use crate::schema::{Field, field_ids};
 
 /// The longest part of a name that appears in a directory's name.
@@ -30,7 +29,7 @@ const NUMBERED_METADATA: &str = "metadata/v*.metadata.json";
 
 /// A file that published metadata refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Location {
+pub(crate) enum Location {
     /// One of the lake's data files, by its absolute path or URL.
     Lake(String),
     /// A file that the publisher wrote, relative to the lake's data path.
@@ -39,7 +38,7 @@ pub enum Location {
 
 impl Location {
     /// Returns the path under which the file is pinned, and whether it is an own file.
-    pub fn pin(&self) -> (&str, bool) {
+    pub(crate) fn pin(&self) -> (&str, bool) {
         match self {
             Location::Lake(path) => (path.rsplit('/').next().unwrap_or_default(), false),
             Location::Own(path) => (path, true),
@@ -48,7 +47,7 @@ impl Location {
 }
 
 /// The files of one table during one publication.
-pub struct Storage<'s> {
+pub(crate) struct Storage<'s> {
     pub session: &'s Session,
     lake: &'s Lake,
     /// The table's directory, relative to the lake's data path.
@@ -58,7 +57,7 @@ pub struct Storage<'s> {
 }
 
 impl<'s> Storage<'s> {
-    pub fn new(session: &'s Session, lake: &'s Lake, table: &str) -> Storage<'s> {
+    pub(crate) fn new(session: &'s Session, lake: &'s Lake, table: &str) -> Storage<'s> {
         let directory = format!("{}/{}", schema_directory(lake), directory_name(table));
         Storage {
             session,
@@ -69,7 +68,7 @@ impl<'s> Storage<'s> {
     }
 
     /// Returns the path by which DuckDB opens a file.
-    pub fn path(&self, file: &Location) -> String {
+    pub(crate) fn path(&self, file: &Location) -> String {
         match file {
             Location::Lake(path) => path.clone(),
             Location::Own(path) => format!("{}{path}", self.lake.data_path),
@@ -78,7 +77,7 @@ impl<'s> Storage<'s> {
 
     /// Returns the URI by which metadata refers to a file. Manifests and delete files must use the
     /// same text, or readers ignore the deletions.
-    pub fn uri(&self, file: &Location) -> String {
+    pub(crate) fn uri(&self, file: &Location) -> String {
         let path = self.path(file);
         if path.starts_with('/') {
             format!("file://{path}")
@@ -88,17 +87,17 @@ impl<'s> Storage<'s> {
     }
 
     /// Returns the URI of the table's directory.
-    pub fn location(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         self.uri(&Location::Own(self.directory.clone()))
     }
 
     /// Returns the file that names the current metadata, for readers without a catalog.
-    pub fn version_hint(&self) -> Location {
+    pub(crate) fn version_hint(&self) -> Location {
         Location::Own(format!("{}/metadata/version-hint.text", self.directory))
     }
 
     /// Returns the metadata file that a version hint of `number` names.
-    pub fn numbered_metadata(&self, number: i64) -> Location {
+    pub(crate) fn numbered_metadata(&self, number: i64) -> Location {
         Location::Own(format!(
             "{}/metadata/v{number}.metadata.json",
             self.directory
@@ -106,7 +105,7 @@ impl<'s> Storage<'s> {
     }
 
     /// Returns the highest number of such a file in the table's directory.
-    pub fn last_metadata_number(&self) -> Result<Option<i64>> {
+    pub(crate) fn last_metadata_number(&self) -> Result<Option<i64>> {
         let pattern = literal(&format!(
             "{}{}/{NUMBERED_METADATA}",
             self.lake.data_path, self.directory
@@ -141,14 +140,19 @@ impl<'s> Storage<'s> {
     }
 
     /// Writes a new metadata file.
-    pub fn write_metadata(&self, prefix: &str, suffix: &str, bytes: &[u8]) -> Result<Location> {
+    pub(crate) fn write_metadata(
+        &self,
+        prefix: &str,
+        suffix: &str,
+        bytes: &[u8],
+    ) -> Result<Location> {
         let file = self.new_file(&format!("metadata/{prefix}"), suffix);
         self.write(&file, bytes)?;
         Ok(file)
     }
 
     /// Creates or replaces a file. No reader sees a part of it.
-    pub fn write(&self, file: &Location, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn write(&self, file: &Location, bytes: &[u8]) -> Result<()> {
         let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
             write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
             hex
@@ -163,7 +167,7 @@ impl<'s> Storage<'s> {
     }
 
     /// Writes the rows of a query to a new Parquet file. Returns it with its rows and bytes.
-    pub fn write_rows(
+    pub(crate) fn write_rows(
         &self,
         prefix: &str,
         rows: &Sql,
@@ -176,7 +180,10 @@ impl<'s> Storage<'s> {
         let count = self
             .session
             .run(&sql!("COPY ({rows}) TO {path} ({options})"))?;
-        let size = query(self.session, &sql!("SELECT size FROM read_blob({path})"))?.pop();
+        let size = self
+            .session
+            .rows(&sql!("SELECT size FROM read_blob({path})"))?
+            .pop();
         let mut size = size.ok_or_else(|| {
             Error::with_kind(Kind::Unavailable, format!("{path} was not written"))
         })?;
@@ -201,14 +208,14 @@ impl<'s> Storage<'s> {
     }
 
     /// Returns the paths of the new files, relative to the lake's data path.
-    pub fn into_written(self) -> Vec<String> {
+    pub(crate) fn into_written(self) -> Vec<String> {
         self.written.into_inner()
     }
 }
 
 /// Lists the files that publishers of this schema have written, except the version hints. The paths
 /// are relative to the lake's data path.
-pub fn list_own_files(session: &Session, lake: &Lake) -> Result<Vec<String>> {
+pub(crate) fn list_own_files(session: &Session, lake: &Lake) -> Result<Vec<String>> {
     let directory = schema_directory(lake);
     let tables = format!("{}{directory}/*", lake.data_path);
     let patterns = literals([

@@ -12,13 +12,13 @@ use crate::schema::{Field, Schema, last_id};
 use crate::storage::Location;
 
 /// The version of the publisher's tables and of the JSON documents in them.
-pub const FORMAT: i64 = 2;
+pub(crate) const FORMAT: i64 = 2;
 /// The most snapshots of a table that are kept. Every reader parses the list.
 const MAX_SNAPSHOTS: usize = 100;
 
 /// What has been published under one name.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct History {
+pub(crate) struct History {
     /// The table, or `None` if it was dropped and its snapshots have yet to expire.
     pub table: Option<Table>,
     /// The unexpired snapshots, oldest first. They include those of earlier tables of this name.
@@ -32,7 +32,7 @@ pub struct History {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Table {
+pub(crate) struct Table {
     uuid: Uuid,
     /// The URI of the table's directory.
     location: String,
@@ -49,7 +49,7 @@ pub struct Table {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub key: SnapshotKey,
     pub parent: Option<i64>,
     /// The time of its publication, in Unix milliseconds.
@@ -63,7 +63,7 @@ pub struct Snapshot {
 }
 
 impl Table {
-    pub fn new(
+    pub(crate) fn new(
         location: String,
         lake_table: Option<i64>,
         fields: Vec<Field>,
@@ -87,13 +87,13 @@ impl Table {
 
     /// Returns true if the next snapshot, in the directory `location`, may reuse the table's files.
     /// After the lake has moved, they have other paths.
-    pub fn continues_at(&self, location: &str) -> bool {
+    pub(crate) fn continues_at(&self, location: &str) -> bool {
         self.location == location && self.format == Some(FORMAT)
     }
 
     /// Returns the table with these columns, or `None` if that would give a field id a new meaning.
     /// DuckLake numbers the columns of a reloaded table from 1 again.
-    pub fn evolved(mut self, lake_table: Option<i64>, fields: &[Field]) -> Option<Table> {
+    pub(crate) fn evolved(mut self, lake_table: Option<i64>, fields: &[Field]) -> Option<Table> {
         let may_rename = lake_table.is_some() && lake_table == self.lake_table;
         if !self.schema.evolves_to(fields, self.last_column, may_rename) {
             return None;
@@ -116,7 +116,7 @@ impl Table {
 
 impl History {
     /// Returns a key for the next snapshot. Its id is random and positive.
-    pub fn next_key(&self) -> SnapshotKey {
+    pub(crate) fn next_key(&self) -> SnapshotKey {
         let (high, low) = Uuid::new_v4().as_u64_pair();
         SnapshotKey {
             id: ((high ^ low) >> 1) as i64,
@@ -126,7 +126,7 @@ impl History {
 
     /// Returns the number of old snapshots that must expire: those that were superseded at or
     /// before `cutoff_ms`, and those beyond the limit.
-    pub fn count_expired(&self, cutoff_ms: i64) -> usize {
+    pub(crate) fn count_expired(&self, cutoff_ms: i64) -> usize {
         let is_old =
             |snapshot: &&Snapshot| snapshot.superseded_ms.is_some_and(|time| time <= cutoff_ms);
         self.snapshots
@@ -136,7 +136,7 @@ impl History {
             .max(self.snapshots.len().saturating_sub(MAX_SNAPSHOTS))
     }
 
-    pub fn expire(&mut self, cutoff_ms: i64) {
+    pub(crate) fn expire(&mut self, cutoff_ms: i64) {
         self.snapshots.drain(..self.count_expired(cutoff_ms));
         if let Some(table) = &mut self.table {
             let own = self
@@ -150,14 +150,14 @@ impl History {
     }
 
     /// Returns the sequence number below which all snapshots have expired.
-    pub fn oldest_sequence(&self) -> i64 {
+    pub(crate) fn oldest_sequence(&self) -> i64 {
         self.snapshots
             .first()
             .map_or(self.last_sequence + 1, |oldest| oldest.key.sequence)
     }
 
     /// Returns the text of the metadata file, or `None` if the table was dropped.
-    pub fn metadata_json(&self) -> Option<String> {
+    pub(crate) fn metadata_json(&self) -> Option<String> {
         let table = self.table.as_ref()?;
         let current = self.snapshots.last()?;
         let own = || {

@@ -5,7 +5,7 @@ use maniac_model::error::{Error, ErrorClass};
 use maniac_model::source::Commit;
 
 /// Returns one commit per letter, numbered from 1. An `s` changes the schema.
-pub fn commits(kinds: &str) -> Vec<Commit> {
+pub(crate) fn commits(kinds: &str) -> Vec<Commit> {
     let commit = |(kind, version)| Commit {
         schema: (kind == 's').then(Vec::new),
         ..Commit::empty(Version(version), 0)
@@ -13,15 +13,15 @@ pub fn commits(kinds: &str) -> Vec<Commit> {
     kinds.chars().zip(1..).map(commit).collect()
 }
 
-pub fn database_error() -> Error {
+pub(crate) fn database_error() -> Error {
     of_class(ErrorClass::Other)
 }
 
-pub fn interrupt_error() -> Error {
+pub(crate) fn interrupt_error() -> Error {
     of_class(ErrorClass::Interrupt)
 }
 
-pub fn mismatch_error() -> Error {
+pub(crate) fn mismatch_error() -> Error {
     let [table, column, key, value, wanted] = ["t", "c", "1", "'x'", "BIGINT"].map(String::from);
     Error::TypeMismatch {
         table,

@@ -17,7 +17,7 @@ use crate::predecessor::Definition;
 const MAX_RETENTION: Duration = Duration::from_secs(60 * 60);
 
 /// The publisher of a mirror, and how far it has got.
-pub struct IcebergExport {
+pub(crate) struct IcebergExport {
     publisher: Publisher,
     /// The hot tier, if the mirror is a lake tier. It has the materialized views.
     hot: Option<Target>,
@@ -27,7 +27,7 @@ pub struct IcebergExport {
 
 impl IcebergExport {
     /// Returns `None` unless the mirror is in a lake and publishes. `wanted` changes that.
-    pub fn open(
+    pub(crate) fn open(
         connection: &Connection,
         wanted: Option<bool>,
         hot: Option<&Target>,
@@ -48,18 +48,22 @@ impl IcebergExport {
     }
 
     /// Returns true if the mirror has changed since the last attempt to publish.
-    pub fn is_due(&self, applier: &Applier) -> bool {
+    pub(crate) fn is_due(&self, applier: &Applier) -> bool {
         self.attempted != Some(applier.generation())
     }
 
     /// Makes the next publication read the views again, which change in the hot tier on their own.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.published = None;
     }
 
     /// Publishes the lake. `retention` overrides how long snapshots are kept. The
     /// mirror's status shows the outcome.
-    pub fn publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
+    pub(crate) fn publish(
+        &mut self,
+        applier: &mut Applier,
+        retention: Option<Duration>,
+    ) -> Result<()> {
         let outcome = self.try_publish(applier, retention);
         self.attempted = Some(applier.generation());
         self.publisher.report(applier.connection(), outcome)

@@ -53,7 +53,7 @@ pub use migration::driver::{EvolutionStatus, Migration};
 pub use mirror::{DesiredState, Mirror, TierRole};
 pub use options::{BatchOptions, MirrorOptions};
 pub use pipeline::Pipeline;
-pub use report::{Report, State, report_tables};
+pub use report::{MirrorState, Report, report_tables};
 pub use routing::RouteServer;
 pub use tiers::lake_tier::InventoryTrigger;
 pub use time_travel::{PastQuery, PastTable};

@@ -9,7 +9,7 @@ use crate::apply::mapper::Evolution;
 use crate::tiers::backup;
 
 /// Maintains the mirrored tables, and the tables of views, histories, shadows and backups.
-pub fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
+pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
     applier.reconcile()?;
     applier.connection().verify()?;
     let Context {

@@ -21,7 +21,7 @@ use crate::apply::applier::Applier;
 use crate::load::copy::CopyProgress;
 use crate::options::BatchOptions;
 use crate::pipeline::Pipeline;
-use crate::report::{Report, State};
+use crate::report::{MirrorState, Report};
 use crate::worker::scheduler::Health;
 
 /// The state that the user has requested for the worker.
@@ -37,7 +37,7 @@ pub enum DesiredState {
 }
 
 /// Work that a caller asks the worker to run between two batches.
-pub type Command = Box<dyn FnOnce(&mut Pipeline) + Send>;
+pub(crate) type Command = Box<dyn FnOnce(&mut Pipeline) + Send>;
 
 /// The role of a mirror within a tiered mirror.
 pub enum TierRole {
@@ -300,11 +300,11 @@ impl Mirror {
     }
 
     /// Returns the state for a worker that starts or resumes at the version `complete`.
-    pub(crate) fn initial_state(&self, complete: Version) -> State {
+    pub(crate) fn initial_state(&self, complete: Version) -> MirrorState {
         match self.source.head() {
-            Ok(head) if head <= complete => State::Streaming,
+            Ok(head) if head <= complete => MirrorState::Streaming,
             // The worker will meet the source's error itself, and report it.
-            Ok(_) | Err(_) => State::CatchingUp,
+            Ok(_) | Err(_) => MirrorState::CatchingUp,
         }
     }
 
@@ -316,7 +316,9 @@ impl Mirror {
         let initial_state = self.initial_state(self.report().complete);
         {
             let mut inner = self.inner.lock();
-            if inner.report.state == State::Detached || inner.report.state == State::Copying {
+            if inner.report.state == MirrorState::Detached
+                || inner.report.state == MirrorState::Copying
+            {
                 return Err(Error::input(format!(
                     "mirror {} is not running: it is {}",
                     self.name, inner.report.state
@@ -338,7 +340,7 @@ impl Mirror {
         self.wake();
         let mut inner = self.inner.lock();
         let reached = |report: &Report| match desired_state {
-            DesiredState::Paused => report.is_suspended() || report.state == State::Detached,
+            DesiredState::Paused => report.is_suspended() || report.state == MirrorState::Detached,
             DesiredState::Running | DesiredState::Stopped => true,
         };
         while inner.desired_state == desired_state && !reached(&inner.report) {
@@ -374,7 +376,7 @@ impl Mirror {
     /// Returns `Busy` after the deadline. The request remains, and [`Mirror::stop`] completes it.
     pub fn stop_before(&self, deadline: Instant) -> Result<()> {
         self.request_stop();
-        let is_running = |inner: &mut Inner| inner.report.state != State::Detached;
+        let is_running = |inner: &mut Inner| inner.report.state != MirrorState::Detached;
         if !self
             .changed
             .wait_while_until(&mut self.inner.lock(), is_running, deadline)
@@ -404,7 +406,7 @@ impl Mirror {
             // The worker is in a pool or has not started, or another caller is joining it.
             None => {
                 let mut inner = self.inner.lock();
-                while inner.report.state != State::Detached {
+                while inner.report.state != MirrorState::Detached {
                     self.changed.wait(&mut inner);
                 }
             }
@@ -416,7 +418,7 @@ impl Mirror {
 
     /// Reports that a mirror whose worker never started has detached.
     pub fn mark_detached(&self) {
-        self.update(|report| report.state = State::Detached);
+        self.update(|report| report.state = MirrorState::Detached);
     }
 
     /// Asks the worker to reach `version` without delay. Returns the number of its latest attempt.
@@ -433,7 +435,10 @@ impl Mirror {
 
     /// Waits until the worker has compared its state with the catalog of its lake.
     fn confirm_report(&self, deadline: Instant) -> Result<()> {
-        let is_attached = !matches!(self.health().state, State::Copying | State::Detached);
+        let is_attached = !matches!(
+            self.health().state,
+            MirrorState::Copying | MirrorState::Detached
+        );
         if !self.target.is_in_postgres() || !is_attached {
             return Ok(());
         }
@@ -444,7 +449,7 @@ impl Mirror {
         let mut inner = self.inner.lock();
         // Even a call that does not want to wait for commits needs the catalog's answer.
         let deadline = deadline.max(Instant::now() + Duration::from_secs(1));
-        while inner.report.state != State::Detached {
+        while inner.report.state != MirrorState::Detached {
             if let Ok(error) = answer.try_recv() {
                 return error.map_or(Ok(()), Err);
             }
@@ -494,18 +499,18 @@ impl Mirror {
                 ))
             };
             match report.state {
-                State::Paused => {
+                MirrorState::Paused => {
                     return Err(refuse(&format!(
                         "it is paused; CALL maniac_resume('{}')",
                         self.name
                     )));
                 }
-                State::Detached => return Err(refuse("it was detached")),
+                MirrorState::Detached => return Err(refuse("it was detached")),
                 // The worker has yet to read a later commit, which may make the source readable.
-                State::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
+                MirrorState::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
-                State::Error if report.may_have_recovered(since) => {}
-                State::Error => {
+                MirrorState::Error if report.may_have_recovered(since) => {}
+                MirrorState::Error => {
                     return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
                 }
                 _ => {}
@@ -586,7 +591,7 @@ impl Mirror {
             if let Some(answer) = answer.lock().take() {
                 return answer;
             }
-            if inner.report.state == State::Detached {
+            if inner.report.state == MirrorState::Detached {
                 inner.commands.clear();
                 return Err(Error::input(format!("mirror {} was detached", self.name)));
             }
@@ -598,7 +603,7 @@ impl Mirror {
     pub(crate) fn submit(&self, command: Command) -> Result<()> {
         {
             let mut inner = self.inner.lock();
-            if inner.report.state == State::Copying {
+            if inner.report.state == MirrorState::Copying {
                 return Err(Error::input(format!(
                     "mirror {} is still being copied",
                     self.name
@@ -687,7 +692,7 @@ impl Mirror {
         // resumed and paused again, in the meantime.
         while inner.desired_state == DesiredState::Paused && inner.commands.is_empty() {
             if !inner.report.is_suspended() {
-                inner.report.state = State::Paused;
+                inner.report.state = MirrorState::Paused;
                 inner.report.retry = None;
                 self.changed.notify_all();
             }

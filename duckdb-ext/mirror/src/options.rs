@@ -11,7 +11,7 @@ use maniac_sink::tiered::TierLink;
 use crate::bootstrap::overlay::ForkTables;
 
 /// The longest interval between two batches, unless the user sets one.
-pub const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The options of one `maniac_attach` call. An option that is not set keeps its stored value.
 pub struct MirrorOptions {
@@ -51,11 +51,6 @@ impl BatchOptions {
             batch_size: options.batch_size() as usize,
             batch_interval: options.batch_interval(),
         }
-    }
-
-    /// Returns true if commits are applied without waiting for more.
-    pub fn is_streaming(&self) -> bool {
-        self.batch_interval == Some(Duration::ZERO)
     }
 
     /// Returns true if the user wants less lag than the default, which justifies a slower load.

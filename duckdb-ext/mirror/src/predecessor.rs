@@ -11,7 +11,7 @@ use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE
 use maniac_model::source::Identity;
 use maniac_model::sql::{literal, sql};
 use maniac_sink::Target;
-use maniac_sink::state::{self, State};
+use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::applied_version;
 use maniac_views::ViewDefinitions;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::apply::mapper::{HistoryGap, Mapper};
 
 /// The parts of a mirror that cannot be derived from its source.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct Definition {
+pub(crate) struct Definition {
     /// The version that the mappings were written for, and that the histories have reached.
     pub version: u64,
     pub mappings: Mappings,
@@ -34,7 +34,7 @@ pub struct Definition {
 
 impl Definition {
     /// Reads a mirror's definition at `version`, or the backup of its hot tier if it has one.
-    pub fn read(session: &Session, target: &Target, version: Version) -> Result<Definition> {
+    pub(crate) fn read(session: &Session, target: &Target, version: Version) -> Result<Definition> {
         if let Some(backup) = Definition::backup(session, target)? {
             return Ok(backup);
         }
@@ -50,12 +50,12 @@ impl Definition {
         })
     }
 
-    pub fn backup(session: &Session, lake: &Target) -> Result<Option<Definition>> {
+    pub(crate) fn backup(session: &Session, lake: &Target) -> Result<Option<Definition>> {
         state::read_document(session, lake, BACKUP_TABLE)
     }
 
     /// Returns the histories that exist in `target`, each with the name of its source table.
-    pub fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
+    pub(crate) fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
         let histories = self
             .mappings
             .iter()
@@ -66,16 +66,20 @@ impl Definition {
     }
 }
 
-pub struct Predecessor {
+pub(crate) struct Predecessor {
     pub target: Target,
-    pub state: State,
+    pub state: StateRow,
     pub definition: Definition,
 }
 
 impl Predecessor {
     /// Returns the most recent mirror of the same branch and name. Looks into all databases.
     /// The caller must not hold `Sessions::work`.
-    pub fn find(session: &Lease, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
+    pub(crate) fn find(
+        session: &Lease,
+        target: &Target,
+        of: &Identity,
+    ) -> Result<Option<Predecessor>> {
         // Listing the tables of a thousand mirrors takes a tenth of a second.
         let others = sql!(
             "SELECT database_name, readonly::VARCHAR FROM duckdb_databases() \

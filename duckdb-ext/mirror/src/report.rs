@@ -23,7 +23,7 @@ use crate::warnings::{self, Warning};
 
 /// The state of a mirror. The variant names are visible in SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
+pub enum MirrorState {
     /// The mirror is being attached, which may include its initial load.
     #[default]
     Copying,
@@ -39,7 +39,7 @@ pub enum State {
     Detached,
 }
 
-impl fmt::Display for State {
+impl fmt::Display for MirrorState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -51,7 +51,7 @@ pub(crate) const TOLERATED_FAILURES: u32 = 5;
 
 /// A scheduled retry.
 #[derive(Clone, Copy, Debug)]
-pub struct Retry {
+pub(crate) struct Retry {
     /// The number of consecutive failures.
     pub failures: u32,
     /// When the thread tries again, in ms since 1970.
@@ -62,7 +62,7 @@ pub struct Retry {
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The worker's state. Users see [`Report::visible_state`].
-    pub state: State,
+    pub state: MirrorState,
     /// The version of the last applied commit.
     pub applied: Version,
     /// The store version up to which all of the branch's commits are applied. Commits on other
@@ -158,7 +158,7 @@ impl Report {
         self.retry = retry;
         self.failed_attempt = self.attempts;
         self.stuck = None;
-        self.state = State::Error;
+        self.state = MirrorState::Error;
     }
 
     /// Records an error without changing the state.
@@ -176,7 +176,8 @@ impl Report {
     /// Returns the error if batches or maintenance are failing because of another writer of the
     /// lake.
     pub fn starvation(&self) -> Option<String> {
-        let is_starved = self.is_last_error_starvation && self.visible_state().0 == State::Error;
+        let is_starved =
+            self.is_last_error_starvation && self.visible_state().0 == MirrorState::Error;
         if is_starved {
             self.last_error.clone()
         } else {
@@ -195,12 +196,12 @@ impl Report {
     pub(crate) fn include_iceberg(&mut self, iceberg: maniac_iceberg::Status) {
         self.errors += iceberg.errors;
         self.is_iceberg_failing = iceberg.error.is_some();
-        if iceberg.error.is_some() && self.state != State::Error {
+        if iceberg.error.is_some() && self.state != MirrorState::Error {
             (self.last_error_kind, self.last_error) = iceberg.error.unzip();
         }
     }
 
-    pub(crate) fn record_success(&mut self, state: State) {
+    pub(crate) fn record_success(&mut self, state: MirrorState) {
         self.retry = None;
         self.stuck = None;
         self.state = state;
@@ -209,21 +210,25 @@ impl Report {
     /// Returns true if the mirror is paused, or has failed and has no retry scheduled.
     pub(crate) fn is_suspended(&self) -> bool {
         match self.state {
-            State::Error => self.retry.is_none(),
-            state => state == State::Paused,
+            MirrorState::Error => self.retry.is_none(),
+            state => state == MirrorState::Paused,
         }
     }
 
     /// Returns the state that users see, and the time of the next retry in ms since 1970. Failing
     /// maintenance or publishing counts as `Error`, although batches continue.
-    pub fn visible_state(&self) -> (State, Option<i64>) {
+    pub fn visible_state(&self) -> (MirrorState, Option<i64>) {
         match (self.state, self.maintenance_retry_ms) {
-            (State::Streaming | State::CatchingUp, Some(at_ms)) => (State::Error, Some(at_ms)),
-            (State::Streaming | State::CatchingUp, None) if self.is_iceberg_failing => {
-                (State::Error, None)
+            (MirrorState::Streaming | MirrorState::CatchingUp, Some(at_ms)) => {
+                (MirrorState::Error, Some(at_ms))
             }
-            (State::Streaming | State::CatchingUp | State::Paused, _) if self.is_stalled => {
-                (State::Error, Some(now_ms()))
+            (MirrorState::Streaming | MirrorState::CatchingUp, None) if self.is_iceberg_failing => {
+                (MirrorState::Error, None)
+            }
+            (MirrorState::Streaming | MirrorState::CatchingUp | MirrorState::Paused, _)
+                if self.is_stalled =>
+            {
+                (MirrorState::Error, Some(now_ms()))
             }
             (state, _) => (state, self.retry.map(|retry| retry.at_ms)),
         }
@@ -231,7 +236,7 @@ impl Report {
 
     /// Returns true if the mirror has stopped at an error that the user must resolve.
     pub fn has_given_up(&self) -> bool {
-        self.state == State::Error && self.retry.is_none() && self.stuck.is_none()
+        self.state == MirrorState::Error && self.retry.is_none() && self.stuck.is_none()
     }
 
     /// Returns the warnings about one table or about all, if there are any.

@@ -16,7 +16,7 @@ pub struct Warning {
     pub message: String,
 }
 
-pub fn collect(applier: &Applier) -> Vec<Warning> {
+pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for table in applier.state().tables.iter() {
         let warning = |subject: &str, message| Warning {

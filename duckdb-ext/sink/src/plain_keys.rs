@@ -9,7 +9,11 @@ use crate::netting::NetTable;
 
 /// Returns true if converting the SQLite keys to the mirror's column types keeps them distinct.
 /// For example, 1 and '1' would collide in a VARCHAR column.
-pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> Result<bool> {
+pub(crate) fn has_plain_keys(
+    source: &dyn Source,
+    table: &MirrorTable,
+    at: Version,
+) -> Result<bool> {
     if !table.keys_may_clash() {
         return Ok(true);
     }
@@ -27,7 +31,7 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
 
 /// Returns true if no changed key can collide with another key when it is converted from its SQLite
 /// value to the mirror's column type. See `has_plain_keys`.
-pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
+pub(crate) fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
     let keys = changes
         .changes
         .iter()

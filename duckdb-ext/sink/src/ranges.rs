@@ -139,7 +139,7 @@ impl Ranges {
 }
 
 /// Returns the rowid from the key of a rowid table.
-pub fn rowid(key: &[Value]) -> Option<i64> {
+pub(crate) fn rowid(key: &[Value]) -> Option<i64> {
     key.first()?.as_integer()
 }
 

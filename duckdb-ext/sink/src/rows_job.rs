@@ -43,7 +43,7 @@ impl RowsJob {
 }
 
 /// Registers rows as a FROM item that is valid while the handle lives. Fails on a type mismatch.
-pub fn register_rows(
+pub(crate) fn register_rows(
     session: &Session,
     table: MirrorTable,
     rows: Vec<Row>,
@@ -56,7 +56,7 @@ pub fn register_rows(
 }
 
 /// Converts values to the given column types. Fails on a type mismatch.
-pub fn fitted<'a>(
+pub(crate) fn fitted<'a>(
     table: &MirrorTable,
     values: impl Iterator<Item = Option<&'a Value>>,
     types: &[ColumnType],

@@ -26,7 +26,7 @@ const FROM_NUMBERS: &str = " FROM NUMBERS";
 
 /// The state row.
 #[derive(Clone, Debug, PartialEq)]
-pub struct State {
+pub struct StateRow {
     /// The id of the source store.
     pub store: String,
     /// The id of the mirrored branch.
@@ -54,10 +54,10 @@ pub struct State {
     attachment: Option<String>,
 }
 
-impl State {
+impl StateRow {
     /// Returns false if an earlier release has attached the mirror last, and so has stored neither
     /// an absolute source nor most options.
-    pub fn has_attachment(&self) -> bool {
+    pub(crate) fn has_attachment(&self) -> bool {
         self.attachment.is_some()
     }
 
@@ -141,7 +141,7 @@ pub struct VersionChange {
 ///
 /// # Errors
 /// Fails if a catalog or the state row cannot be read.
-pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)> {
+pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<StateRow>)> {
     // This is much cheaper than listing the tables of all mirrors.
     if !target.lake && target.columns(session, STATE_TABLE).is_some() {
         return Ok((true, Some(read(session, target)?)));
@@ -326,7 +326,7 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
 /// # Errors
 /// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
 /// unreadable or invalid.
-pub fn read(session: &Session, target: &Target) -> Result<State> {
+pub fn read(session: &Session, target: &Target) -> Result<StateRow> {
     // The table of an earlier release lacks `thin_after_s` and `attachment`.
     let rows = session.query(&sql!(
         "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
@@ -366,7 +366,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         return Err(invalid());
     };
     let seconds = |text: &Option<String>| Some(Duration::from_secs(text.as_ref()?.parse().ok()?));
-    Ok(State {
+    Ok(StateRow {
         store: store.clone(),
         branch_id: branch_id.parse().map_err(|_| invalid())?,
         branch: branch.clone(),
@@ -585,7 +585,7 @@ pub fn claim(
     session: &Session,
     target: &Target,
     owner: &Owner,
-    read: &State,
+    read: &StateRow,
     options: &StoredOptions,
 ) -> Result<()> {
     let table = target.table(STATE_TABLE);

@@ -73,7 +73,7 @@ pub(crate) enum Search {
 
 impl Search {
     /// Splits the keys into one chunk per statement.
-    pub fn parts<K>(self, keys: &[K]) -> impl Iterator<Item = &[K]> {
+    pub(crate) fn parts<K>(self, keys: &[K]) -> impl Iterator<Item = &[K]> {
         keys.chunks(if self == Search::Index {
             LISTED_KEYS
         } else {
@@ -83,7 +83,7 @@ impl Search {
 
     /// Adds a WHERE clause for the keys to a DELETE or UPDATE on alias `t`, and runs it. Returns
     /// the number of changed rows, or `None` if the keys require a join.
-    pub fn change(
+    pub(crate) fn change(
         self,
         session: &Session,
         (target, table): (&Target, &MirrorTable),

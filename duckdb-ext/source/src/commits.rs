@@ -23,7 +23,7 @@ use maniac_model::source::{
 /// read in pieces are not decoded. Counting takes a tenth of the time.
 const LARGE_CHANGESET_BYTES: usize = 1 << 20;
 
-pub struct LocalCommits {
+pub(crate) struct LocalCommits {
     source: LocalSource,
     reader: StreamReader,
     wanted: TableFilter,
@@ -34,7 +34,11 @@ pub struct LocalCommits {
 }
 
 impl LocalCommits {
-    pub fn new(source: LocalSource, reader: StreamReader, wanted: TableFilter) -> LocalCommits {
+    pub(crate) fn new(
+        source: LocalSource,
+        reader: StreamReader,
+        wanted: TableFilter,
+    ) -> LocalCommits {
         LocalCommits {
             source,
             reader,
@@ -122,7 +126,7 @@ impl Commits for LocalCommits {
     }
 }
 
-pub struct LocalBacklog {
+pub(crate) struct LocalBacklog {
     pub source: LocalSource,
     pub backlog: maniac_history::Backlog,
     pub wanted: TableFilter,
@@ -173,7 +177,7 @@ impl Backlog for LocalBacklog {
 }
 
 /// Returns the changes between two snapshots of any branches, with all stored columns.
-pub fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Result<Commit> {
+pub(crate) fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Result<Commit> {
     let (_, changeset) =
         sound_difference(from, to, Selection::Stored).map_err(|error| source.of_history(error))?;
     let mut commit = Commit::empty(to.version(), 0);
@@ -183,7 +187,7 @@ pub fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Resul
 
 /// Returns the changes of one table between two snapshots, with all stored columns. Returns `None`
 /// if malformed pages, which may be another table's, prevent the comparison.
-pub fn table_pieces(
+pub(crate) fn table_pieces(
     source: &LocalSource,
     from: &Snapshot,
     to: &Snapshot,

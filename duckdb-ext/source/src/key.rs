@@ -8,7 +8,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::source::Key;
 
 /// Returns the given values in the order of the table's key. Errors call the table `name`.
-pub fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Value<'static>>> {
+pub(crate) fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Value<'static>>> {
     let columns = table.key_columns();
     let names: Vec<&str> = match columns.as_slice() {
         [] => vec![ROWID_COLUMN],

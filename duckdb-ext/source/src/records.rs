@@ -15,7 +15,7 @@ use maniac_model::error::{Error, Result};
 
 /// Caches facts about the most recently read commits. The cache affects only speed.
 #[derive(Default)]
-pub struct Records {
+pub(crate) struct Records {
     cache: Mutex<Cache>,
 }
 
@@ -30,7 +30,7 @@ struct Cache {
 impl Records {
     /// Returns an entry's changeset with stored generated columns, or `None` if no table has any.
     /// `newer` is the new schema, if the entry has changed it.
-    pub fn changeset(
+    pub(crate) fn changeset(
         &self,
         entry: &Entry,
         newer: Option<&Schema>,

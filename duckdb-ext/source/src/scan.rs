@@ -23,13 +23,13 @@ const MIN_PAGES_PER_RUN: usize = 32;
 const MAX_PAGES_PER_RUN: usize = 2048;
 
 /// The scan releases the memory-mapped log each time it has read about this many bytes.
-pub const RELEASED_BYTES: usize = 64 << 20;
+pub(crate) const RELEASED_BYTES: usize = 64 << 20;
 
 /// A sample reads this many ranges of `SAMPLE_PAGES` pages.
 const SAMPLE_RANGES: usize = 8;
 const SAMPLE_PAGES: usize = 32;
 
-pub struct PageScan {
+pub(crate) struct PageScan {
     snapshot: Snapshot,
     /// One source per column of the table.
     layout: RowLayout,
@@ -42,7 +42,7 @@ pub struct PageScan {
 }
 
 impl PageScan {
-    pub fn open(
+    pub(crate) fn open(
         snapshot: Snapshot,
         database: &Database<'_>,
         table: &Table,
@@ -66,7 +66,7 @@ impl PageScan {
     }
 
     /// Returns a scan of the row at a page and a cell index, or an empty scan.
-    pub fn of_row(
+    pub(crate) fn of_row(
         snapshot: Snapshot,
         layout: RowLayout,
         row: Option<(PageNo, usize)>,
@@ -125,7 +125,7 @@ fn sample_ranges(pages: usize) -> impl Iterator<Item = Range<usize>> {
 }
 
 /// Returns the layout that yields the columns of the table's `SourceTable`.
-pub fn layout_of(database: &Database<'_>, table: &Table) -> RowLayout {
+pub(crate) fn layout_of(database: &Database<'_>, table: &Table) -> RowLayout {
     let mut layout = RowLayout::new(table, database.header().encoding, Selection::Stored);
     if matches!(table.key_form(), KeyForm::Rowid) {
         layout.sources.insert(0, FieldSource::Rowid);

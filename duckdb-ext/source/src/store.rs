@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
-use maniac_cluster::{Location, open_read_replica};
+use maniac_cluster::{ClusterUrl, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_follow::FileCapture;
@@ -320,7 +320,7 @@ pub(super) fn replaced(location: &str) -> Error {
 
 fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Result<Arc<Store>> {
     let key = KeyChoice::of_parameter(keyfile);
-    if let Some(cluster) = Location::parse(location).map_err(not_opened)? {
+    if let Some(cluster) = ClusterUrl::parse(location).map_err(not_opened)? {
         return open_read_replica(&cluster, &key, with_history).map_err(not_opened);
     }
     if SourceKind::of(location) == SourceKind::Bucket {

@@ -13,24 +13,24 @@ use maniac_model::schema::ColumnType;
 use maniac_model::source::{SourceColumn, SourceTable, TableChange, TableFilter, Value};
 
 /// Returns true for an ordinary table, as opposed to a virtual or an internal one.
-pub fn is_mirrored(table: &Table) -> bool {
+pub(crate) fn is_mirrored(table: &Table) -> bool {
     matches!(table.kind, TableKind::Ordinary)
 }
 
 /// Returns the definition of a virtual table whose rows can be read.
-pub fn virtual_table(schema: &Schema, table: &Table) -> Option<Arc<VirtualTable>> {
+pub(crate) fn virtual_table(schema: &Schema, table: &Table) -> Option<Arc<VirtualTable>> {
     matches!(table.kind, TableKind::Virtual { .. })
         .then(|| define(schema, table).ok().map(Arc::new))?
 }
 
 /// Returns true if the table is wanted, or stores a wanted virtual table.
-pub fn is_needed(schema: &Schema, name: &str, wanted: &TableFilter) -> bool {
+pub(crate) fn is_needed(schema: &Schema, name: &str, wanted: &TableFilter) -> bool {
     let kind = schema.table(name).map(|table| &table.kind);
     wanted(name, false) || matches!(kind, Some(TableKind::Shadow { of }) if wanted(of, true))
 }
 
 /// See `Source::refusal`.
-pub fn refusal(schema: &Schema, name: &str) -> Option<String> {
+pub(crate) fn refusal(schema: &Schema, name: &str) -> Option<String> {
     let Some(table) = schema.table(name) else {
         let is_view = schema
             .rows
@@ -55,7 +55,7 @@ pub fn refusal(schema: &Schema, name: &str) -> Option<String> {
 }
 
 /// Returns a table's stored columns, preceded by the rowid if it declares no key.
-pub fn source_table(table: &Table) -> SourceTable {
+pub(crate) fn source_table(table: &Table) -> SourceTable {
     let by_rowid = matches!(table.key_form(), KeyForm::Rowid);
     let rowid = by_rowid.then(|| SourceColumn {
         name: ROWID_COLUMN.to_string(),
@@ -112,7 +112,7 @@ pub fn source_table(table: &Table) -> SourceTable {
 }
 
 /// Returns the changed tables, paired in the same way as in the commit's changeset.
-pub fn table_changes(schema: &SchemaChange) -> Vec<TableChange> {
+pub(crate) fn table_changes(schema: &SchemaChange) -> Vec<TableChange> {
     let pairs = match_changed(&schema.before, &schema.after)
         .into_iter()
         .map(|pair| {

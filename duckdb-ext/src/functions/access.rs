@@ -8,7 +8,11 @@ use maniac_model::error::{Error, Result};
 use maniac_model::sql::{literal, sql};
 
 /// Fails unless DuckDB may read the store and its key file.
-pub fn check_store(instance: &Instance, location: &str, keyfile: Option<&str>) -> Result<()> {
+pub(crate) fn check_store(
+    instance: &Instance,
+    location: &str,
+    keyfile: Option<&str>,
+) -> Result<()> {
     check(instance, location)?;
     keyfile
         .filter(|path| !path.is_empty())
@@ -16,7 +20,7 @@ pub fn check_store(instance: &Instance, location: &str, keyfile: Option<&str>) -
 }
 
 /// Returns the value of `enable_external_access`.
-pub fn is_unrestricted(instance: &Instance) -> Result<bool> {
+pub(crate) fn is_unrestricted(instance: &Instance) -> Result<bool> {
     let setting = instance
         .sessions
         .lease()?
@@ -25,7 +29,7 @@ pub fn is_unrestricted(instance: &Instance) -> Result<bool> {
 }
 
 /// Fails unless `subject` may open a socket.
-pub fn check_listening(instance: &Instance, subject: &str) -> Result<()> {
+pub(crate) fn check_listening(instance: &Instance, subject: &str) -> Result<()> {
     let refused = || {
         Error::input(format!(
             "{subject} cannot listen, because enable_external_access is false"
@@ -35,7 +39,7 @@ pub fn check_listening(instance: &Instance, subject: &str) -> Result<()> {
 }
 
 /// Fails unless DuckDB itself may read the path.
-pub fn check(instance: &Instance, path: &str) -> Result<()> {
+pub(crate) fn check(instance: &Instance, path: &str) -> Result<()> {
     if is_unrestricted(instance)? {
         return Ok(());
     }

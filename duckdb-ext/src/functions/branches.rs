@@ -8,7 +8,7 @@ use maniac_mirror::{AllBranchesQuery, BranchDifference};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
 
-pub static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
+pub(crate) static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
     name: "maniac_branch_diff",
     description: "Compares a table in the mirrors of two branches.",
     parameters: &[
@@ -19,7 +19,7 @@ pub static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
     bind: branch_diff,
 };
 
-pub static ALL_BRANCHES: QueryFunction<Instance> = QueryFunction {
+pub(crate) static ALL_BRANCHES: QueryFunction<Instance> = QueryFunction {
     name: "maniac_all_branches",
     description: "Runs a query, or reads a table, in every attached mirror of a store.",
     parameters: &[

@@ -98,7 +98,7 @@ static QUERIES: &[&QueryFunction<Instance>] = &[
 static LOOKUPS: &[&LookupFunction<Instance>] = &[&time_travel::AT, &time_travel::AT_OR_BEFORE];
 
 /// Registers every function of the extension.
-pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
+pub(crate) fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     for function in TABLES.iter() {
         register(session, function, instance)?;
     }

@@ -38,7 +38,7 @@ const MAX_CONCURRENT_QUERIES: usize = 12;
 /// DuckDB's planner recurses.
 const STACK_BYTES: usize = 8 << 20;
 
-pub static LISTEN: Function<Instance> = Function {
+pub(crate) static LISTEN: Function<Instance> = Function {
     name: "_maniac_command_socket",
     description: "Answers the maniac command on a local socket.",
     parameters: &[Parameter::Positional(

@@ -9,7 +9,7 @@ use maniac_model::schema::Pairs;
 
 use crate::instance::Instance;
 
-pub static CONFIG: Function<Instance> = Function {
+pub(crate) static CONFIG: Function<Instance> = Function {
     name: "maniac_config",
     description: "Returns a mirror's current configuration as TOML.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],

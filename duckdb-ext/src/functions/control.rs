@@ -10,11 +10,11 @@ use super::tenants;
 use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::TenantSet;
-use maniac_mirror::{DesiredState, Mirror, State};
+use maniac_mirror::{DesiredState, Mirror, MirrorState};
 use maniac_model::error::{Error, Result};
 
 const NAME: &str = "the mirror's name";
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of all four functions.
 const COLUMNS: &[(&str, Kind)] = &[
@@ -23,7 +23,7 @@ const COLUMNS: &[(&str, Kind)] = &[
     ("version", Kind::Integer),
 ];
 
-pub static DETACH: Function<Instance> = Function {
+pub(crate) static DETACH: Function<Instance> = Function {
     name: "maniac_detach",
     description: "Stops a mirror. Its tables remain.",
     parameters: &[
@@ -51,7 +51,7 @@ pub static DETACH: Function<Instance> = Function {
     },
 };
 
-pub static PAUSE: Function<Instance> = Function {
+pub(crate) static PAUSE: Function<Instance> = Function {
     name: "maniac_pause",
     description: "Stops applying transactions until maniac_resume is called.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
@@ -60,7 +60,7 @@ pub static PAUSE: Function<Instance> = Function {
     start: |instance, args| ask(instance, args, DesiredState::Paused),
 };
 
-pub static RESUME: Function<Instance> = Function {
+pub(crate) static RESUME: Function<Instance> = Function {
     name: "maniac_resume",
     description: "Resumes a paused or failed mirror.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
@@ -69,7 +69,7 @@ pub static RESUME: Function<Instance> = Function {
     start: |instance, args| ask(instance, args, DesiredState::Running),
 };
 
-pub static WAIT: Function<Instance> = Function {
+pub(crate) static WAIT: Function<Instance> = Function {
     name: "maniac_wait",
     description: "Waits until a mirror has applied a version, by default the latest.",
     parameters: &[
@@ -126,7 +126,7 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
         .text_at(0, NAME)
         .and_then(|name| instance.mirror(&name));
     tenant_set(instance, args).is_some()
-        || mirror.is_ok_and(|mirror| mirror.report().state != State::Streaming)
+        || mirror.is_ok_and(|mirror| mirror.report().state != MirrorState::Streaming)
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {

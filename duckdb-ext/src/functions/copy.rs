@@ -11,7 +11,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, class, fit, reason};
 use maniac_model::source::{BorrowedValue, Reader, RowsView};
 
-pub static COPY: ScanFunction<Instance> = ScanFunction {
+pub(crate) static COPY: ScanFunction<Instance> = ScanFunction {
     name: "_maniac_copy",
     description: "Reads a source table, or its mismatched values, for a table load.",
     parameters: &[Parameter::Positional("handle", Kind::Integer)],

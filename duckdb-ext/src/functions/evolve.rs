@@ -7,7 +7,7 @@ use super::map::{PARAMETERS, mapping_of, mapping_request};
 use super::materialized_views::{functions, refresh_of};
 use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::{EvolutionStatus, Pipeline, Stage, State};
+use maniac_mirror::{EvolutionStatus, MirrorState, Pipeline, Stage};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;
 use maniac_views::ViewRequest;
@@ -21,7 +21,7 @@ const COLUMNS: &[(&str, Kind)] = &[
     ("error", Kind::Text),
 ];
 
-pub static EVOLVE: Function<Instance> = Function {
+pub(crate) static EVOLVE: Function<Instance> = Function {
     name: "maniac_evolve",
     description: "Changes a table's mapping or a view's query in the background.",
     parameters: PARAMETERS,
@@ -30,7 +30,7 @@ pub static EVOLVE: Function<Instance> = Function {
     start: evolve,
 };
 
-pub static ROLLBACK: Function<Instance> = Function {
+pub(crate) static ROLLBACK: Function<Instance> = Function {
     name: "maniac_evolve_rollback",
     description: "Cancels or reverts a change made by maniac_evolve.",
     parameters: &[
@@ -42,7 +42,7 @@ pub static ROLLBACK: Function<Instance> = Function {
     start: roll_back,
 };
 
-pub static STATUS: Function<Instance> = Function {
+pub(crate) static STATUS: Function<Instance> = Function {
     name: "maniac_evolve_status",
     description: "Reports the progress of maniac_evolve.",
     parameters: &[
@@ -132,7 +132,10 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                  applier, migration, ..
              }| Ok(migration.statuses(applier)),
         )?;
-        let is_running = matches!(mirror.report().state, State::Streaming | State::CatchingUp);
+        let is_running = matches!(
+            mirror.report().state,
+            MirrorState::Streaming | MirrorState::CatchingUp
+        );
         if !args.flag("wait")
             || !is_running
             || all.iter().all(|one| one.evolution.stage != Stage::Building)

@@ -12,7 +12,7 @@ use maniac_model::source::{BorrowedValue, RowsView, Value};
 
 /// Converts columns, and reuses its buffers between calls.
 #[derive(Default)]
-pub struct Filler {
+pub(crate) struct Filler {
     /// The indexes of the rows that the specialized loop skipped.
     skipped: Vec<usize>,
     /// The output row and length of each string that is too long to be inlined. `joined` has their
@@ -25,7 +25,7 @@ impl Filler {
     /// Converts column `from` of `rows` to the type `column`, and writes it to output column `to`,
     /// starting at row `first`. `on_mismatch` returns the replacement for each value that does not
     /// fit.
-    pub fn fill(
+    pub(crate) fn fill(
         &mut self,
         (rows, from): (&RowsView<'_>, usize),
         column: ColumnType,
@@ -85,7 +85,7 @@ impl Filler {
     }
 
     /// Returns the rows of the last call that took the general conversion.
-    pub fn skipped(&self) -> &[usize] {
+    pub(crate) fn skipped(&self) -> &[usize] {
         &self.skipped
     }
 

@@ -41,7 +41,7 @@ macro_rules! relation_function {
 }
 pub(super) use relation_function;
 
-pub static CHANGES: Function<Instance> = relation_function!(
+pub(crate) static CHANGES: Function<Instance> = relation_function!(
     relations::CHANGES,
     &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE],
     |instance, args| {
@@ -58,7 +58,7 @@ pub static CHANGES: Function<Instance> = relation_function!(
     }
 );
 
-pub static EVENTS: Function<Instance> = relation_function!(
+pub(crate) static EVENTS: Function<Instance> = relation_function!(
     relations::EVENTS,
     &[
         STORE,
@@ -100,7 +100,7 @@ pub static EVENTS: Function<Instance> = relation_function!(
     }
 );
 
-pub static DIFF: Function<Instance> = relation_function!(
+pub(crate) static DIFF: Function<Instance> = relation_function!(
     relations::DIFF,
     &[
         STORE,
@@ -134,7 +134,7 @@ pub static DIFF: Function<Instance> = relation_function!(
     }
 );
 
-pub static LOG: Function<Instance> =
+pub(crate) static LOG: Function<Instance> =
     relation_function!(relations::LOG, &[STORE, BRANCH, KEYFILE], log);
 
 /// Returns the log. That of a cluster's URL begins with a row for the versions that it lacks.
@@ -154,33 +154,33 @@ fn log(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(Box::new(omitted.into_iter().chain(rows(entries))))
 }
 
-pub static BRANCHES: Function<Instance> =
+pub(crate) static BRANCHES: Function<Instance> =
     relation_function!(relations::BRANCHES, &[STORE, KEYFILE], |instance, args| {
         read_relation(instance, args, relations::branches)
     });
 
-pub static TAGS: Function<Instance> =
+pub(crate) static TAGS: Function<Instance> =
     relation_function!(relations::TAGS, &[STORE, KEYFILE], |instance, args| {
         read_relation(instance, args, relations::tags)
     });
 
-pub static FSCK: Function<Instance> =
+pub(crate) static FSCK: Function<Instance> =
     relation_function!(relations::FSCK, &[STORE, KEYFILE], |instance, args| {
         read_store(instance, args, maniac_source::fsck)
     });
 
-pub static REMOTE: Function<Instance> =
+pub(crate) static REMOTE: Function<Instance> =
     relation_function!(relations::REMOTE, &[STORE, KEYFILE], |instance, args| {
         read_relation(instance, args, relations::remote)
     });
 
-pub static CAPTURE: Function<Instance> = relation_function!(
+pub(crate) static CAPTURE: Function<Instance> = relation_function!(
     maniac_follow::CAPTURE,
     &[STORE, KEYFILE],
     |instance, args| { read_store(instance, args, maniac_source::capture) }
 );
 
-pub static ABOUT: Function<Instance> = relation_function!(
+pub(crate) static ABOUT: Function<Instance> = relation_function!(
     relations::STORE,
     &[STORE, BRANCH, KEYFILE],
     |instance, args| {
@@ -204,7 +204,7 @@ const MIRRORED: [(&str, Kind); 4] = [
     ("reason", Kind::Text),
 ];
 
-pub static TABLES: Function<Instance> = Function {
+pub(crate) static TABLES: Function<Instance> = Function {
     name: relations::TABLES.name,
     description: relations::TABLES.description,
     parameters: &[STORE, BRANCH, KEYFILE],
@@ -217,7 +217,7 @@ pub static TABLES: Function<Instance> = Function {
 };
 
 /// Returns a relation's columns, followed by `more`.
-pub const fn columns<const N: usize>(
+pub(crate) const fn columns<const N: usize>(
     relation: &Relation,
     more: &[(&'static str, Kind)],
 ) -> [(&'static str, Kind); N] {
@@ -241,7 +241,7 @@ pub const fn columns<const N: usize>(
     columns
 }
 
-pub fn fields(row: relations::Row) -> Vec<Field> {
+pub(crate) fn fields(row: relations::Row) -> Vec<Field> {
     let field = |field| match field {
         relations::Field::Null => Field::Null,
         relations::Field::Integer(number) => Field::Integer(number),

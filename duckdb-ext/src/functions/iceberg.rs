@@ -12,7 +12,7 @@ use crate::instance::Instance;
 /// The port of Iceberg's own REST catalog.
 const DEFAULT_PORT: u16 = 8181;
 
-pub static PUBLISH: Function<Instance> = Function {
+pub(crate) static PUBLISH: Function<Instance> = Function {
     name: "maniac_iceberg",
     description: "Flushes a mirror's lake, and publishes its tables to Iceberg now.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
@@ -24,7 +24,7 @@ pub static PUBLISH: Function<Instance> = Function {
     start: publish,
 };
 
-pub static SERVE: Function<Instance> = Function {
+pub(crate) static SERVE: Function<Instance> = Function {
     name: "maniac_iceberg_serve",
     description: "Starts a read-only Iceberg REST catalog of the mirrors that publish.",
     parameters: listen::PARAMETERS,
@@ -58,7 +58,7 @@ fn publish(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 /// Publishes a mirror that has just been attached. A failure shows in its status, because the
 /// mirror itself is working.
-pub fn publish_first(mirror: &Mirror) {
+pub(crate) fn publish_first(mirror: &Mirror) {
     if let Some(lake) = mirror.in_lake().filter(|_| mirror.iceberg().is_some()) {
         drop(lake.with_pipeline(Pipeline::publish_to_iceberg));
     }

@@ -9,7 +9,7 @@ use maniac_model::error::{Error, Result};
 use super::access;
 use crate::instance::Instance;
 
-pub const PARAMETERS: &[Parameter] = &[
+pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter::Named("port", Kind::Integer),
     Parameter::Named("address", Kind::Text),
     Parameter::Named("token_file", Kind::Text),
@@ -19,11 +19,11 @@ pub const PARAMETERS: &[Parameter] = &[
 ];
 
 /// The URL is NULL after `stop`.
-pub const COLUMNS: &[(&str, Kind)] = &[("url", Kind::Text)];
+pub(crate) const COLUMNS: &[(&str, Kind)] = &[("url", Kind::Text)];
 
 /// Starts or stops the server of `function`. The instance owns `handler`, which must therefore
 /// refer to it weakly. A handler that calls DuckDB must hold `maniac_duckdb_host::busy()`.
-pub fn listen(
+pub(crate) fn listen(
     instance: &Instance,
     args: &Args,
     (function, default_port): (&'static str, u16),

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::instance::Instance;
 
-pub const COLUMNS: &[(&str, Kind)] = &[
+pub(crate) const COLUMNS: &[(&str, Kind)] = &[
     ("table_name", Kind::Text),
     ("rows", Kind::Integer),
     ("version", Kind::Integer),
@@ -16,7 +16,7 @@ pub const COLUMNS: &[(&str, Kind)] = &[
 ];
 
 /// Returns a row for each of these tables.
-pub fn rows(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
+pub(crate) fn rows(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
     let report = mirror.report();
     Box::new(tables.into_iter().map(move |table| {
         let warnings = Field::optional(report.warnings_of(Some(&table.table)));
@@ -30,7 +30,7 @@ pub fn rows(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows
 }
 
 /// Returns the result of an attach, which also names the stopped tables. Those have no version.
-pub fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
+pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
     let stopped = mirror
         .report()
         .stopped
@@ -50,14 +50,14 @@ pub fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version)
 }
 
 /// Reads the version, the options and the row counts of a running mirror.
-pub fn summary(instance: &Instance, mirror: &Mirror) -> Result<MirrorSummary> {
+pub(crate) fn summary(instance: &Instance, mirror: &Mirror) -> Result<MirrorSummary> {
     let session = instance.sessions.lease()?;
     let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
     MirrorSummary::read(&session, &mirror.target)
 }
 
 /// Returns the result of an attach, with the rows that a running mirror has now.
-pub fn current(instance: &Instance, mirror: &Mirror) -> Result<Rows> {
+pub(crate) fn current(instance: &Instance, mirror: &Mirror) -> Result<Rows> {
     let summary = summary(instance, mirror)?;
     Ok(with_stopped(mirror, summary.tables, summary.state.version))
 }

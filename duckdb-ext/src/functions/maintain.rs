@@ -10,7 +10,7 @@ use maniac_mirror::InventoryTrigger;
 use maniac_model::error::{Error, Result};
 use maniac_sink::{MaintenanceRequest, MaintenanceStep};
 
-pub static MAINTAIN: Function<Instance> = Function {
+pub(crate) static MAINTAIN: Function<Instance> = Function {
     name: "maniac_maintain",
     description: "Runs maintenance on a mirror in a DuckLake now.",
     parameters: &[

@@ -18,7 +18,7 @@ use maniac_model::schema::{Mapping, Pairs};
 use maniac_model::source::Value;
 
 /// The parameters of `maniac_evolve`. `maniac_map` has all except the last three.
-pub const PARAMETERS: &[Parameter] = &[
+pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter::Positional("mirror", Kind::Text),
     Parameter::Positional("table_name", Kind::Text),
     Parameter::Named("target", Kind::Text),
@@ -38,7 +38,7 @@ pub const PARAMETERS: &[Parameter] = &[
     Parameter::Named("refresh", Kind::Duration),
 ];
 
-pub static MAP: Function<Instance> = Function {
+pub(crate) static MAP: Function<Instance> = Function {
     name: "maniac_map",
     description: "Replaces a table's mapping, and reloads the table.",
     parameters: PARAMETERS.split_at(PARAMETERS.len() - 3).0,
@@ -49,7 +49,7 @@ pub static MAP: Function<Instance> = Function {
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn mapping_of(args: &Args) -> Result<Mapping> {
+pub(crate) fn mapping_of(args: &Args) -> Result<Mapping> {
     Ok(Mapping {
         target: args.text("target"),
         schema: args.text("schema"),
@@ -67,7 +67,7 @@ pub fn mapping_of(args: &Args) -> Result<Mapping> {
 }
 
 /// Validates a call, and returns its mirror, source table and mapping.
-pub fn mapping_request(
+pub(crate) fn mapping_request(
     instance: &Arc<Instance>,
     args: &Args,
 ) -> Result<(Arc<Mirror>, String, Mapping)> {
@@ -115,7 +115,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Reconfigures a mirror between two batches. Returns the reloaded tables and their version.
-pub fn configure(
+pub(crate) fn configure(
     mirror: &Arc<Mirror>,
     new_mappings: impl FnOnce(&mut Applier) -> Result<Mappings> + Send + 'static,
 ) -> Result<(Vec<LoadedTable>, Version)> {
@@ -143,7 +143,7 @@ pub fn configure(
 }
 
 /// Reads a struct argument whose fields are all text. `form` is an example for the error message.
-pub fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
+pub(crate) fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
     let given = args.values(name).unwrap_or_default().iter();
     let pairs = given.map(|(key, value)| match value {
         Value::Text(text) if !key.is_empty() => {

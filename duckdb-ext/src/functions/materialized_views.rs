@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
-use maniac_mirror::{Mirror, State};
+use maniac_mirror::{Mirror, MirrorState};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
 
-pub static VIEW: Function<Instance> = Function {
+pub(crate) static VIEW: Function<Instance> = Function {
     name: "maniac_view",
     description: "Creates or replaces a materialized view.",
     parameters: &[
@@ -32,7 +32,7 @@ pub static VIEW: Function<Instance> = Function {
     start: view,
 };
 
-pub static VIEW_PLAN: Function<Instance> = Function {
+pub(crate) static VIEW_PLAN: Function<Instance> = Function {
     name: "maniac_view_plan",
     description: "Explains how a query would be maintained as a materialized view.",
     parameters: &[
@@ -52,7 +52,7 @@ pub static VIEW_PLAN: Function<Instance> = Function {
     start: plan,
 };
 
-pub static VIEW_CHECK: Function<Instance> = Function {
+pub(crate) static VIEW_CHECK: Function<Instance> = Function {
     name: "maniac_view_check",
     description: "Recomputes materialized views and counts the rows that differ.",
     parameters: &[
@@ -69,7 +69,7 @@ pub static VIEW_CHECK: Function<Instance> = Function {
     start: check,
 };
 
-pub static VIEW_DROP: Function<Instance> = Function {
+pub(crate) static VIEW_DROP: Function<Instance> = Function {
     name: "maniac_view_drop",
     description: "Drops a materialized view.",
     parameters: &[
@@ -81,7 +81,7 @@ pub static VIEW_DROP: Function<Instance> = Function {
     start: drop_view,
 };
 
-pub static VIEW_REFRESH: Function<Instance> = Function {
+pub(crate) static VIEW_REFRESH: Function<Instance> = Function {
     name: "maniac_view_refresh",
     description: "Brings a refreshed or deferred view up to date, and waits for it.",
     parameters: &[
@@ -97,7 +97,7 @@ const MIRROR: &str = "the mirror's name";
 const VIEW_NAME: &str = "the view's name";
 const QUERY: &str = "the view's query";
 
-pub fn functions(instance: &Instance) -> Result<Arc<Functions>> {
+pub(crate) fn functions(instance: &Instance) -> Result<Arc<Functions>> {
     instance
         .sessions
         .lease()?
@@ -187,7 +187,11 @@ fn wait_while(
         // The report shows the effect of a command by the time that the next one runs.
         mirror.with_applier(|_| Ok(()))?;
     }
-    while is_pending(&view) && matches!(mirror.report().state, State::Streaming | State::CatchingUp)
+    while is_pending(&view)
+        && matches!(
+            mirror.report().state,
+            MirrorState::Streaming | MirrorState::CatchingUp
+        )
     {
         std::thread::sleep(POLL_INTERVAL);
         let current = mirror
@@ -202,7 +206,7 @@ fn wait_while(
 }
 
 /// Creates or replaces a view. Does nothing if its definition is unchanged.
-pub fn make_view(
+pub(crate) fn make_view(
     instance: &Instance,
     mirror: &Mirror,
     name: &str,
@@ -237,7 +241,7 @@ pub fn make_view(
 }
 
 /// Parses the `refresh` option: a duration, or `always`.
-pub fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
+pub(crate) fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
     let parse = |text| {
         if text == "always" {
             Ok(ALWAYS)

@@ -33,4 +33,4 @@ mod transaction;
 mod verify;
 mod views;
 
-pub use catalog::register_all;
+pub(crate) use catalog::register_all;

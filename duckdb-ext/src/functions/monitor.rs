@@ -24,7 +24,7 @@ const STORAGE_MAX_AGE: Duration = Duration::from_secs(10);
 /// How long a request waits for new sizes. A lake's catalog may never answer.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub static METRICS: Function<Instance> = Function {
+pub(crate) static METRICS: Function<Instance> = Function {
     name: maniac_inspect::METRICS.name,
     description: maniac_inspect::METRICS.description,
     parameters: &[],
@@ -41,7 +41,7 @@ pub static METRICS: Function<Instance> = Function {
     },
 };
 
-pub static DASHBOARD: Function<Instance> = Function {
+pub(crate) static DASHBOARD: Function<Instance> = Function {
     name: "maniac_dashboard",
     description: "Serves a read-only dashboard, /metrics and /healthz over HTTP.",
     parameters: listen::PARAMETERS,
@@ -60,7 +60,7 @@ pub static DASHBOARD: Function<Instance> = Function {
 
 /// Reports the mirrors of a database instance. Only `storage` calls DuckDB.
 #[derive(Clone)]
-pub struct InstanceObserver {
+pub(crate) struct InstanceObserver {
     instance: Weak<Instance>,
     /// The thread that measures the sizes holds a second reference.
     storage: Arc<Mutex<Sizes>>,
@@ -70,7 +70,7 @@ pub struct InstanceObserver {
 type Sizes = (Vec<Value>, Option<Instant>);
 
 impl InstanceObserver {
-    pub fn new(instance: &Arc<Instance>) -> InstanceObserver {
+    pub(crate) fn new(instance: &Arc<Instance>) -> InstanceObserver {
         InstanceObserver {
             instance: Arc::downgrade(instance),
             storage: Arc::default(),

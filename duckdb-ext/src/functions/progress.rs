@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use maniac_disk::threads;
-use maniac_mirror::{Mirror, State};
+use maniac_mirror::{Mirror, MirrorState};
 
 /// The time before the first update, and between updates.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -15,14 +15,14 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const CLEAR: &str = "\r\x1b[K";
 
 /// Updates the progress line until it is dropped.
-pub struct Progress {
+pub(crate) struct Progress {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Progress {
     /// Starts reporting. Returns `None` if standard error is not a terminal.
-    pub fn of(mirror: &Arc<Mirror>) -> Option<Progress> {
+    pub(crate) fn of(mirror: &Arc<Mirror>) -> Option<Progress> {
         if !std::io::stderr().is_terminal() {
             return None;
         }
@@ -63,7 +63,7 @@ fn describe(mirror: &Mirror) -> Option<String> {
         None => report.applied,
     };
     let head = mirror.source.known_heads()?.branch;
-    (report.state != State::Copying && applied < head)
+    (report.state != MirrorState::Copying && applied < head)
         .then(|| format!("at version {applied} of {head}"))
 }
 

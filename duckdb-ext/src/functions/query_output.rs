@@ -10,10 +10,10 @@ use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use maniac_route::protocol::Format;
 use serde_json::Value;
 
-pub type Output<'a> = &'a mut (dyn Write + Send);
+pub(crate) type Output<'a> = &'a mut (dyn Write + Send);
 
 /// Runs one SELECT, and writes its rows.
-pub fn write(
+pub(crate) fn write(
     session: &Session,
     query: &str,
     format: Format,

@@ -10,7 +10,7 @@ use maniac_translate::RANGE_CHECK;
 use maniac_translate::runtime::sum::{self, ExactSum};
 use maniac_translate::runtime::{LOWER, UPPER, json, number, time};
 
-pub fn register_all(session: &Session) -> Result<()> {
+pub(crate) fn register_all(session: &Session) -> Result<()> {
     register_range_check(session, RANGE_CHECK)?;
     register(session, LOWER, [Varchar], |row| {
         Ok(Some(row.text(0).to_ascii_lowercase()))

@@ -8,7 +8,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, fit};
 use maniac_sink::RowsJob;
 
-pub static ROWS: ScanFunction<Instance> = ScanFunction {
+pub(crate) static ROWS: ScanFunction<Instance> = ScanFunction {
     name: "_maniac_rows",
     description: "Reads the rows of a batch.",
     parameters: &[Parameter::Positional("handle", Kind::Integer)],

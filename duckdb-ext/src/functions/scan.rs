@@ -10,7 +10,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, ValueProfile, show};
 use maniac_model::source::{BorrowedValue, Reader};
 
-pub static SCAN: ScanFunction<Instance> = ScanFunction {
+pub(crate) static SCAN: ScanFunction<Instance> = ScanFunction {
     name: "maniac_scan",
     description: "Reads a table, or one row by its key, directly from a store.",
     parameters: &[

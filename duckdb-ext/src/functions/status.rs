@@ -6,10 +6,10 @@ use super::stored_status;
 use crate::instance::Instance;
 use maniac_disk::threads;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, State};
+use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, MirrorState};
 use maniac_model::error::Result;
 
-pub static STATUS: Function<Instance> = Function {
+pub(crate) static STATUS: Function<Instance> = Function {
     name: "maniac_status",
     description: "Reports the state, lag and errors of each mirror, also of those that are only stored.",
     parameters: &[Parameter::Named("mirror", Kind::Text)],
@@ -86,7 +86,7 @@ fn add_stored(instance: &Instance, name: Option<&str>, rows: &mut Vec<Vec<Field>
         // A failed lake or connection already shows in the status of the mirrors that it affects.
         if rows.is_empty() {
             let failure = vec![
-                ("state", Field::text(State::Error.to_string())),
+                ("state", Field::text(MirrorState::Error.to_string())),
                 ("last_error", Field::text(&reason)),
             ];
             rows.push(sparse_row(failure));
@@ -144,7 +144,7 @@ const MAX_OVERDUE: std::time::Duration = std::time::Duration::from_secs(30);
 /// The cap on `lag_transactions`, which bounds the cost of counting.
 const MAX_COUNTED_LAG: usize = 10_000;
 
-pub fn row(mirror: &Mirror) -> Vec<Field> {
+pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
     let report = mirror.report();
     let (mut state, mut retry_ms) = report.visible_state();
     let mut last_error = report.last_error_kind.zip(report.last_error.clone());
@@ -152,10 +152,10 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
     let lake = mirror.tiers().map(|(link, lake)| (link, lake.report()));
     if let Some((_, lake)) = &lake {
         last_error = last_error.or_else(|| lake.last_error_kind.zip(lake.last_error.clone()));
-        if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) =
+        if let ((MirrorState::Error, at_ms), MirrorState::Streaming | MirrorState::CatchingUp) =
             (lake.visible_state(), state)
         {
-            state = State::Error;
+            state = MirrorState::Error;
             retry_ms = at_ms;
             last_error = lake.last_error_kind.zip(lake.last_error.clone());
         }
@@ -168,9 +168,9 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
     let committed = mirror.source.head();
     let contact = mirror.source.check_contact();
     let failure = committed.as_ref().err().or(contact.as_ref().err());
-    if let (Some(error), State::Streaming | State::CatchingUp) = (failure, state) {
+    if let (Some(error), MirrorState::Streaming | MirrorState::CatchingUp) = (failure, state) {
         // The mirror's thread will notice at its next poll, or the source is already retrying.
-        state = State::Error;
+        state = MirrorState::Error;
         last_error = Some((error.kind(), error.to_string()));
         retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
@@ -181,7 +181,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         ))
     });
     let (pending, since) = match report.state {
-        State::Copying => (0, None),
+        MirrorState::Copying => (0, None),
         _ => mirror
             .source
             .pending(report.applied, MAX_COUNTED_LAG)
@@ -266,12 +266,17 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
 
 /// Describes the backlog, if there is one. Writers are never blocked, because the backlog stays in
 /// the store's log.
-fn back_pressure(mirror: &Mirror, state: State, pending: usize, lag_ms: i64) -> Option<String> {
-    if state != State::Paused && pending > 2 * mirror.settings().batch_size {
+fn back_pressure(
+    mirror: &Mirror,
+    state: MirrorState,
+    pending: usize,
+    lag_ms: i64,
+) -> Option<String> {
+    if state != MirrorState::Paused && pending > 2 * mirror.settings().batch_size {
         return Some("more than two batches wait for the mirror".to_string());
     }
     let due = mirror.batch_interval().unwrap_or_default() + MAX_OVERDUE;
-    if state != State::Paused && lag_ms as u128 > due.as_millis() {
+    if state != MirrorState::Paused && lag_ms as u128 > due.as_millis() {
         return Some(
             "a commit is overdue: the mirror is busy, or waits for its storage".to_string(),
         );

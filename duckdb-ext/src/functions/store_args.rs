@@ -10,7 +10,7 @@ use maniac_duckdb_host::Args;
 use maniac_model::error::{Error, Result};
 
 /// The store, branch and key file that a call refers to.
-pub struct StoreArgs {
+pub(crate) struct StoreArgs {
     pub location: String,
     pub branch: String,
     pub keyfile: Option<String>,
@@ -19,7 +19,7 @@ pub struct StoreArgs {
 impl StoreArgs {
     /// Resolves the first argument, which is a store, a followed file or the name of a mirror.
     /// A mirror also supplies the defaults for `branch` and `keyfile`.
-    pub fn resolve(instance: &Instance, args: &Args) -> Result<StoreArgs> {
+    pub(crate) fn resolve(instance: &Instance, args: &Args) -> Result<StoreArgs> {
         let mut location = args.text_at(0, "the store to read")?;
         let mut branch = args.text("branch");
         let mut keyfile = args.text("keyfile");
@@ -41,7 +41,7 @@ impl StoreArgs {
     }
 
     /// Like [`StoreArgs::resolve`], but first records the newest commits of a plain file.
-    pub fn resolve_current(instance: &Instance, args: &Args) -> Result<StoreArgs> {
+    pub(crate) fn resolve_current(instance: &Instance, args: &Args) -> Result<StoreArgs> {
         let file = args.text_at(0, "the store to read")?;
         let store = StoreArgs::resolve(instance, args)?;
         if file != store.location && maniac_source::store_of(file.clone()) == store.location {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use maniac_duckdb_host::Field;
 use maniac_mirror::stored::StoredMirror;
 use maniac_model::config::Attachment;
-use maniac_sink::state::State;
+use maniac_sink::state::StateRow;
 use maniac_sink::{Owner, new_owner};
 
 use crate::instance::Instance;
@@ -15,14 +15,14 @@ type SparseRow = Vec<(&'static str, Field)>;
 
 /// The part of `maniac_status` about mirrors that do not run in this process.
 #[derive(Default)]
-pub struct StoredStatus {
+pub(crate) struct StoredStatus {
     pub rows: Vec<SparseRow>,
     /// Says which mirrors could not be listed, if there may be any.
     pub omission: Option<String>,
 }
 
 /// Describes the stored mirrors with this name, or all of them.
-pub fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
+pub(crate) fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
     let listing = match instance.list_detached() {
         Ok(listing) => listing,
         Err(error) => {
@@ -150,7 +150,7 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
 }
 
 /// Only a lake can be written by another process. One on another machine cannot be checked.
-fn may_run_elsewhere(mirror: &StoredMirror, state: &State) -> bool {
+fn may_run_elsewhere(mirror: &StoredMirror, state: &StateRow) -> bool {
     let Some(owner) = Owner::parse(&state.owner) else {
         return false;
     };

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
-use maniac_mirror::{Mirror, State, check_tables};
+use maniac_mirror::{Mirror, MirrorState, check_tables};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 
 use super::status::STATUS;
 use crate::instance::Instance;
 
-pub const COLUMNS: &[(&str, Kind)] = &[
+pub(crate) const COLUMNS: &[(&str, Kind)] = &[
     ("tenant_set", Kind::Text),
     ("tenant", Kind::Text),
     ("mirror", Kind::Text),
@@ -25,7 +25,7 @@ pub const COLUMNS: &[(&str, Kind)] = &[
     ("warnings", Kind::Text),
 ];
 
-pub static TENANTS: Function<Instance> = Function {
+pub(crate) static TENANTS: Function<Instance> = Function {
     name: "maniac_tenants",
     description: "Lists the tenants of maniac_attach_all, including those that could not be attached.",
     parameters: &[Parameter::Named("tenant_set", Kind::Text)],
@@ -52,7 +52,7 @@ fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Returns a row for each tenant, and one without a tenant for a failure of a whole set.
-pub fn rows(sets: &[Arc<TenantSet>]) -> Rows {
+pub(crate) fn rows(sets: &[Arc<TenantSet>]) -> Rows {
     let mut rows = Vec::new();
     for set in sets {
         let mut push = |names: [Option<&String>; 3],
@@ -77,7 +77,7 @@ pub fn rows(sets: &[Arc<TenantSet>]) -> Rows {
             push(
                 [None; 3],
                 Status {
-                    state: State::Error,
+                    state: MirrorState::Error,
                     version: None,
                     error,
                 },
@@ -107,7 +107,7 @@ pub fn rows(sets: &[Arc<TenantSet>]) -> Rows {
 }
 
 struct Status {
-    state: State,
+    state: MirrorState,
     version: Option<Version>,
     /// The reason for the state `Error`.
     error: Option<(maniac_base::Kind, String)>,
@@ -119,14 +119,14 @@ impl Status {
             TenantMirror::Attached(mirror) => mirror,
             TenantMirror::Pending => {
                 return Status {
-                    state: State::Copying,
+                    state: MirrorState::Copying,
                     version: None,
                     error: None,
                 };
             }
             TenantMirror::Failed(kind, message) => {
                 return Status {
-                    state: State::Error,
+                    state: MirrorState::Error,
                     version: None,
                     error: Some((*kind, message.clone())),
                 };
@@ -136,8 +136,8 @@ impl Status {
         let state = report.visible_state().0;
         let version = Some(report.applied);
         let error = match state {
-            State::Error => report.last_error_kind.zip(report.last_error),
-            State::Streaming | State::CatchingUp => {
+            MirrorState::Error => report.last_error_kind.zip(report.last_error),
+            MirrorState::Streaming | MirrorState::CatchingUp => {
                 let outcome = mirror
                     .source
                     .head()
@@ -145,10 +145,14 @@ impl Status {
                 let outcome = outcome.and_then(|()| report.check_tables());
                 outcome.err().map(|error| (error.kind(), error.to_string()))
             }
-            State::Copying | State::Paused | State::Detached => None,
+            MirrorState::Copying | MirrorState::Paused | MirrorState::Detached => None,
         };
         Status {
-            state: if error.is_some() { State::Error } else { state },
+            state: if error.is_some() {
+                MirrorState::Error
+            } else {
+                state
+            },
             version,
             error,
         }
@@ -157,12 +161,12 @@ impl Status {
 
 /// Returns a row in the form of `maniac_status` for each failure that no mirror reports: that of a
 /// tenant which cannot be attached, and that of the set. It reads only memory.
-pub fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
+pub(crate) fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
     let row = |name: &str, source: Option<String>, kind: maniac_base::Kind, message: String| {
         let field = |(column, _): &(&str, Kind)| match *column {
             "mirror" => Field::text(name),
             "source" => Field::optional(source.clone()),
-            "state" => Field::text(State::Error.to_string()),
+            "state" => Field::text(MirrorState::Error.to_string()),
             "errors" => Field::Integer(1),
             "error_kind" => Field::text(kind.codes().name),
             "last_error" => Field::text(&message),
@@ -192,9 +196,11 @@ pub fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
 }
 
 /// Returns the mirrors of a set that have not been detached.
-pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
+pub(crate) fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
     let running = |tenant: Tenant| match tenant.mirror {
-        TenantMirror::Attached(mirror) if mirror.report().state != State::Detached => Some(mirror),
+        TenantMirror::Attached(mirror) if mirror.report().state != MirrorState::Detached => {
+            Some(mirror)
+        }
         _ => None,
     };
     set.tenants().into_iter().filter_map(running).collect()
@@ -202,7 +208,7 @@ pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
 
 /// Waits until the attached tenants have every commit that preceded the call. A tenant that has
 /// failed does not fail the call, because its row in the result has its error.
-pub fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()> {
+pub(crate) fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()> {
     for mirror in mirrors(set) {
         let wait = || {
             // Tenants with a URL are branches of one store, which the scan has brought up to date.
@@ -213,7 +219,10 @@ pub fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()> {
         };
         if let Err(error) = wait() {
             let status = Status::of(&TenantMirror::Attached(mirror.clone()));
-            if matches!(status.state, State::Streaming | State::CatchingUp) {
+            if matches!(
+                status.state,
+                MirrorState::Streaming | MirrorState::CatchingUp
+            ) {
                 return Err(error);
             }
         }
@@ -223,7 +232,7 @@ pub fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()> {
 
 /// Waits until every tenant that exists now shows its latest version, also in the combined views.
 /// A tenant's failure is returned only after the wait for the others.
-pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
+pub(crate) fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     set.scan(Scan::Until(deadline))?;
     let wait_for = |mirror: &Mirror| {
@@ -239,7 +248,7 @@ pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
         TenantMirror::Failed(kind, message) => {
             Some((*kind, format!("{}: {message}", tenant.address.name)))
         }
-        TenantMirror::Attached(mirror) if mirror.report().state != State::Detached => {
+        TenantMirror::Attached(mirror) if mirror.report().state != MirrorState::Detached => {
             wait_for(mirror)
                 .err()
                 .map(|error| (error.kind(), format!("{}: {error}", tenant.address.name)))

@@ -19,7 +19,7 @@ use maniac_sink::{PROBE, Target};
 /// This is long because a flush may have to load a large table.
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-pub static FLUSH: Function<Instance> = Function {
+pub(crate) static FLUSH: Function<Instance> = Function {
     name: "maniac_flush",
     description: "Writes a tiered mirror's pending changes to its lake.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
@@ -32,7 +32,7 @@ pub static FLUSH: Function<Instance> = Function {
     start: flush,
 };
 
-pub static TIERS: Function<Instance> = Function {
+pub(crate) static TIERS: Function<Instance> = Function {
     name: "maniac_tiers",
     description: "Reports the size of each table in each tier.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
@@ -53,7 +53,7 @@ pub static TIERS: Function<Instance> = Function {
     start: tiers,
 };
 
-pub static TEMPERATURE: Function<Instance> = Function {
+pub(crate) static TEMPERATURE: Function<Instance> = Function {
     name: "maniac_temperature",
     description: "Reports how often a tiered mirror's ranges and columns are used.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
@@ -74,7 +74,7 @@ pub static TEMPERATURE: Function<Instance> = Function {
     start: temperature,
 };
 
-pub static PROBING: ScanFunction<Instance> = ScanFunction {
+pub(crate) static PROBING: ScanFunction<Instance> = ScanFunction {
     name: PROBE,
     description: "Counts the columns that a query reads. Returns no rows.",
     parameters: &[
@@ -100,7 +100,7 @@ fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink
 }
 
 /// Waits until the mirror has its source's head. A tiered mirror then flushes it to its lake.
-pub fn catch_up(mirror: &Mirror) -> Result<()> {
+pub(crate) fn catch_up(mirror: &Mirror) -> Result<()> {
     mirror.source.catch_up(super::control::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
@@ -109,7 +109,7 @@ pub fn catch_up(mirror: &Mirror) -> Result<()> {
 
 /// Waits until a mirror's tables, and those of its lake tier, have every commit that preceded the
 /// call. Fails if a tier makes no progress for `timeout`.
-pub fn wait_for_both_tiers(mirror: &Mirror, timeout: Duration) -> Result<()> {
+pub(crate) fn wait_for_both_tiers(mirror: &Mirror, timeout: Duration) -> Result<()> {
     mirror.source.catch_up(timeout)?;
     let head = mirror.source.head()?;
     mirror.wait_while_advancing(head, timeout)?;
@@ -154,7 +154,7 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Runs the pending moves of rows into and out of the hot tier. Batches continue between moves.
-pub fn finish_moves(mirror: &Mirror) -> Result<()> {
+pub(crate) fn finish_moves(mirror: &Mirror) -> Result<()> {
     while mirror.with_pipeline(|pipeline| {
         pipeline
             .sync_tiers()
@@ -200,7 +200,7 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Divides a table's files into those under the mirror's `cold_path` and the others.
-pub fn cold_and_warm<'t>(
+pub(crate) fn cold_and_warm<'t>(
     link: &TierLink,
     table: &'t LakeTable,
 ) -> (Vec<&'t DataFile>, Vec<&'t DataFile>) {

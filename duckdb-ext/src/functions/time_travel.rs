@@ -11,7 +11,7 @@ use maniac_duckdb_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, Quer
 use maniac_mirror::{Mirror, PastQuery};
 use maniac_model::error::{Error, Result};
 
-pub static QUERY_AT: QueryFunction<Instance> = QueryFunction {
+pub(crate) static QUERY_AT: QueryFunction<Instance> = QueryFunction {
     name: "maniac_query_at",
     description: "Runs a query on a mirror's tables as they were at a version, time or tag.",
     parameters: &[
@@ -23,14 +23,14 @@ pub static QUERY_AT: QueryFunction<Instance> = QueryFunction {
 };
 
 /// Its result is meant for DuckLake's `AT (VERSION => ...)`.
-pub static AT: LookupFunction<Instance> = LookupFunction {
+pub(crate) static AT: LookupFunction<Instance> = LookupFunction {
     name: "maniac_at",
     description: "Returns the DuckLake snapshot that shows exactly a version, time or tag, or fails.",
     parameters: ["mirror", "at"],
     find: exact_snapshot,
 };
 
-pub static AT_OR_BEFORE: LookupFunction<Instance> = LookupFunction {
+pub(crate) static AT_OR_BEFORE: LookupFunction<Instance> = LookupFunction {
     name: "maniac_at_or_before",
     description: "Returns the newest DuckLake snapshot at or before a version, time or tag.",
     parameters: ["mirror", "at"],

@@ -6,7 +6,7 @@ use crate::instance::Instance;
 use maniac_duckdb_host::{Caller, Field, Function, Kind};
 use maniac_model::error::Result;
 
-pub static FLAGS: Function<Instance> = Function {
+pub(crate) static FLAGS: Function<Instance> = Function {
     name: "_maniac_flags",
     description: "Lists the bytes of the caller's connection that may be its auto-commit flag.",
     parameters: &[],
@@ -29,7 +29,7 @@ pub static FLAGS: Function<Instance> = Function {
 };
 
 /// Returns true if the caller is known to have run BEGIN.
-pub fn is_open(instance: &Instance, caller: Caller) -> Result<bool> {
+pub(crate) fn is_open(instance: &Instance, caller: Caller) -> Result<bool> {
     static AUTO_COMMIT: OnceLock<Option<usize>> = OnceLock::new();
     let offset = match AUTO_COMMIT.get() {
         Some(offset) => *offset,

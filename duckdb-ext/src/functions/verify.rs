@@ -8,7 +8,7 @@ use maniac_model::error::Result;
 
 use crate::instance::Instance;
 
-pub static VERIFY: Function<Instance> = Function {
+pub(crate) static VERIFY: Function<Instance> = Function {
     name: "maniac_verify",
     description: "Compares a mirror's tables with their source, and reloads those that differ.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],

@@ -7,7 +7,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_model::error::Result;
 
-pub static VIEWS: Function<Instance> = Function {
+pub(crate) static VIEWS: Function<Instance> = Function {
     name: "maniac_views",
     description: "Lists the source views and materialized views of the attached mirrors.",
     parameters: &[Parameter::Named("mirror", Kind::Text)],

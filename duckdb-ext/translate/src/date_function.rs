@@ -14,7 +14,7 @@ const DATE: &str = "%Y-%m-%d";
 /// The start of 1970 in milliseconds since Julian day 0, in which SQLite counts time.
 const UNIX_EPOCH: i64 = 210_866_760_000_000;
 
-pub const NAMES: [&str; 6] = [
+pub(crate) const NAMES: [&str; 6] = [
     "date",
     "time",
     "datetime",
@@ -24,7 +24,7 @@ pub const NAMES: [&str; 6] = [
 ];
 
 /// Translates a function in `NAMES`, if both systems compute it alike.
-pub fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<Value> {
+pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<Value> {
     let (format, arguments) = match name {
         "date" => (DATE, arguments),
         "time" => ("%H:%M:%S", arguments),
@@ -223,6 +223,6 @@ fn modified(time: &Sql, modifier: &Value) -> Option<Sql> {
 }
 
 /// Converts a DATE or a TIMESTAMP to a TIMESTAMP, and fails outside the years 1000 to 9999.
-pub fn within_years(time: &Sql) -> Sql {
+pub(crate) fn within_years(time: &Sql) -> Sql {
     sql!("make_timestamp({WITHIN_YEARS}(epoch_us({time})))")
 }

@@ -13,7 +13,7 @@ use crate::value::{Class, Storage, Value, ascii_lower, choice, common_class, lis
 use crate::{guard, json_function};
 
 impl Scope<'_> {
-    pub fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
+    pub(crate) fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
         match self.result(expression)? {
             Value {
                 class: Class::Incomplete,
@@ -26,7 +26,7 @@ impl Scope<'_> {
     }
 
     /// Translates an expression that a query returns unchanged.
-    pub fn result(&self, expression: &Expr<'_>) -> Outcome<Value> {
+    pub(crate) fn result(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let translate = || {
             self.grouping_key(expression)
                 .map_or_else(|| self.translate(expression), Ok)
@@ -57,7 +57,7 @@ impl Scope<'_> {
 
     /// Translates the operand of a function or operator that may return a text. SQLite would pass
     /// its COLLATE clause on to the result. Such an operand has no affinity.
-    pub fn operand(&self, expression: &Expr<'_>) -> Outcome<Value> {
+    pub(crate) fn operand(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let value = Value {
             affinity: None,
             ..self.value(expression)?
@@ -353,7 +353,7 @@ impl Scope<'_> {
 }
 
 /// Returns the value of an integer literal that is not negative.
-pub fn unsigned(expression: &Expr<'_>) -> Option<u32> {
+pub(crate) fn unsigned(expression: &Expr<'_>) -> Option<u32> {
     match expression {
         Expr::Literal(Literal::Numeric(token)) => token.parse().ok(),
         Expr::Unary(UnaryOperator::Positive, inner) => unsigned(inner),

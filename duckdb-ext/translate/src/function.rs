@@ -31,7 +31,7 @@ struct Window {
 }
 
 impl Scope<'_> {
-    pub fn call(
+    pub(crate) fn call(
         &self,
         name: &str,
         distinct: Option<Distinctness>,

@@ -10,7 +10,7 @@ use maniac_model::sql::{Sql, literal, sql};
 pub const RANGE_CHECK: &str = "_maniac_check_range";
 
 /// Returns `value`, but fails with `reason` where `violation` is true.
-pub fn unless(violation: &Sql, reason: &str, value: &Sql) -> Sql {
+pub(crate) fn unless(violation: &Sql, reason: &str, value: &Sql) -> Sql {
     sql!(
         "CASE WHEN {violation} THEN error({}) ELSE {value} END",
         literal(reason)
@@ -18,18 +18,18 @@ pub fn unless(violation: &Sql, reason: &str, value: &Sql) -> Sql {
 }
 
 /// Fails on infinity and NaN. SQLite has NULL in place of NaN.
-pub fn finite(double: &Sql) -> Sql {
+pub(crate) fn finite(double: &Sql) -> Sql {
     sql!("{RANGE_CHECK}({double}, CAST('inf' AS DOUBLE))")
 }
 
 /// Fails outside the range in which a double represents every integer.
-pub fn exact_in_double(double: &Sql) -> Sql {
+pub(crate) fn exact_in_double(double: &Sql) -> Sql {
     sql!("{RANGE_CHECK}({double}, {})", 1u64 << 53)
 }
 
 /// Returns the value of all rows of a group, or of those that tie for the first place in the clause
 /// `order`. SQLite would choose among several by its plan.
-pub fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
+pub(crate) fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
     let reason = format!("the column {column} has several values in one group");
     if order.is_empty() {
         let varies = sql!(

@@ -11,7 +11,7 @@ use crate::scope::{Column, Relation, Role, Scope, alias_of, unquote};
 use crate::value::{Class, Storage, Value};
 
 impl Scope<'_> {
-    pub fn joins(&self, from: &FromClause<'_>) -> Outcome<Relation> {
+    pub(crate) fn joins(&self, from: &FromClause<'_>) -> Outcome<Relation> {
         let first = self.table(from.select.ok_or("its FROM clause is empty")?)?;
         from.joins
             .iter()

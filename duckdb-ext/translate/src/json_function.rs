@@ -6,7 +6,7 @@ use crate::runtime::json::{EXTRACT, KEY, TYPE, is_plain_path};
 use crate::value::{Class, Value};
 
 /// Translates `json_extract`, `json_type` or `->>` with a constant path.
-pub fn call(name: &str, arguments: &[Value]) -> Option<Value> {
+pub(crate) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
     let [
         document @ Value {
             class: Class::Text, ..

@@ -8,11 +8,11 @@ use crate::error::Outcome;
 use crate::guard;
 use crate::value::Value;
 
-pub type OrderBy<'a> = Option<&'a [SortedColumn<'a>]>;
+pub(crate) type OrderBy<'a> = Option<&'a [SortedColumn<'a>]>;
 
 /// The order of a relation's rows.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Order {
+pub(crate) struct Order {
     /// Each sort key with its direction.
     pub keys: Vec<(Sql, Sql)>,
     /// The number of leading keys that SQLite is known to obey. The others make the order
@@ -26,7 +26,10 @@ pub struct Order {
 
 impl Order {
     /// Translates the terms. SQLite sorts NULL before all other values.
-    pub fn of(terms: OrderBy<'_>, value: impl Fn(&Expr<'_>) -> Outcome<Value>) -> Outcome<Order> {
+    pub(crate) fn of(
+        terms: OrderBy<'_>,
+        value: impl Fn(&Expr<'_>) -> Outcome<Value>,
+    ) -> Outcome<Order> {
         let key = |term: &SortedColumn<'_>| {
             Ok((
                 value(&term.expr)?.sort_key()?,
@@ -47,7 +50,7 @@ impl Order {
 
     /// Returns the order of a query that reads these rows and has no ORDER BY. Below the outermost
     /// query, SQLite may discard the order of a subquery.
-    pub fn inherited(&self, is_outermost: bool) -> Order {
+    pub(crate) fn inherited(&self, is_outermost: bool) -> Order {
         if is_outermost {
             self.clone()
         } else {
@@ -59,12 +62,12 @@ impl Order {
     }
 
     /// Adds a key that breaks the remaining ties.
-    pub fn then_by(&mut self, key: Sql, descends: bool) {
+    pub(crate) fn then_by(&mut self, key: Sql, descends: bool) {
         self.keys.push((key, direction(descends, None)));
     }
 
     /// Breaks ties by the keys of GROUP BY, in SQLite's directions if `input` has them.
-    pub fn then_by_groups(&mut self, keys: Vec<Sql>, input: &InputOrder) {
+    pub(crate) fn then_by_groups(&mut self, keys: Vec<Sql>, input: &InputOrder) {
         let directions = match input {
             InputOrder::Groups(directions) if directions.len() == keys.len() => {
                 directions.as_slice()
@@ -78,7 +81,7 @@ impl Order {
     }
 
     /// Breaks ties as a scan of the table does, if its rowid is mirrored.
-    pub fn then_by_rowid(&mut self, rowid: Option<&Sql>) {
+    pub(crate) fn then_by_rowid(&mut self, rowid: Option<&Sql>) {
         if let Some(rowid) = rowid {
             self.then_by(rowid.clone(), false);
             self.is_total = true;
@@ -86,12 +89,12 @@ impl Order {
     }
 
     /// Returns true if SQLite is known to sort by this expression.
-    pub fn has_key(&self, sql: &Sql) -> bool {
+    pub(crate) fn has_key(&self, sql: &Sql) -> bool {
         self.keys[..self.known].iter().any(|(key, _)| key == sql)
     }
 
     /// Returns the items that add the keys to a select list, and refers to them by those names.
-    pub fn project(&mut self) -> Sql {
+    pub(crate) fn project(&mut self) -> Sql {
         let item = |(index, (key, _)): (usize, &mut (Sql, Sql))| {
             sql!(", {} AS s{index}", std::mem::replace(key, sql!("s{index}")))
         };
@@ -99,12 +102,12 @@ impl Order {
     }
 
     /// Returns the ORDER BY clause with a leading space, or nothing.
-    pub fn clause(&self) -> Sql {
+    pub(crate) fn clause(&self) -> Sql {
         clause(&self.keys)
     }
 
     /// Applies a limit to a query. The result fails if the limit would separate rows that tie.
-    pub fn limit_exactly(&self, query: &Sql, rows: u64, offset: u64) -> Sql {
+    pub(crate) fn limit_exactly(&self, query: &Sql, rows: u64, offset: u64) -> Sql {
         let all = self.clause();
         let known = clause(&self.keys[..self.known]);
         let end = offset + rows;

@@ -11,11 +11,11 @@ use crate::runtime::time::TO_LOCAL;
 use crate::value::{Class, Value};
 
 /// A function that only Django's backend defines.
-pub const DJANGO_MARKER: &str = "django_format_dtdelta";
+pub(crate) const DJANGO_MARKER: &str = "django_format_dtdelta";
 const FIELDS: [&str; 6] = ["year", "month", "day", "hour", "minute", "second"];
 
 /// Translates `date_part` and `date_trunc`.
-pub fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
+pub(crate) fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
     let [unit, time] = arguments else { return None };
     let unit = literal(unit.constant_text().filter(|unit| FIELDS.contains(unit))?);
     let time = (is_timestamp(time) || time.class == Class::Time(TimeFormat::DATE))
@@ -34,7 +34,7 @@ pub fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
 }
 
 /// Translates a call, whose `name` lacks the prefix `django_`.
-pub fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<Option<Value>> {
+pub(crate) fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<Option<Value>> {
     let (unit, time, zones) = match (name, arguments) {
         ("timestamp_diff", [end, start]) if is_timestamp(end) && is_timestamp(start) => {
             return Ok(Some(Value::new(

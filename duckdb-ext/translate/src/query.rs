@@ -19,7 +19,7 @@ const NO_LIMIT: u64 = 1 << 60;
 
 impl Scope<'_> {
     /// Translates a query into a parenthesized one whose columns are `c0`, `c1` and so on.
-    pub fn query(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
+    pub(crate) fn query(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
         let tables = query.with.as_ref().map_or(&[][..], |with| with.ctes);
         self.budget.nested(
             || self.with(tables, query, role),
@@ -620,7 +620,7 @@ fn result_of(
 }
 
 /// SQLite names a result without an alias after its column, or else after its text as written.
-pub fn name_of(expression: &Expr<'_>, statement: &str) -> String {
+pub(crate) fn name_of(expression: &Expr<'_>, statement: &str) -> String {
     match expression {
         Expr::Id(name) => unquote(name.0),
         Expr::Qualified(_, name) | Expr::DoublyQualified(_, _, name) => unquote(name.0),

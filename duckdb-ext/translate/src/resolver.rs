@@ -10,7 +10,7 @@ use crate::statement;
 /// Describes a table of the schema with [`relation_of`](crate::relation_of).
 pub type Tables<'a> = &'a dyn Fn(&Table) -> Outcome<Relation>;
 
-pub struct Resolver<'a> {
+pub(crate) struct Resolver<'a> {
     routed: Option<&'a Query>,
     schema: &'a Schema,
     tables: Tables<'a>,
@@ -18,7 +18,11 @@ pub struct Resolver<'a> {
 }
 
 impl<'a> Resolver<'a> {
-    pub fn new(routed: Option<&'a Query>, schema: &'a Schema, tables: Tables<'a>) -> Resolver<'a> {
+    pub(crate) fn new(
+        routed: Option<&'a Query>,
+        schema: &'a Schema,
+        tables: Tables<'a>,
+    ) -> Resolver<'a> {
         Resolver {
             routed,
             schema,
@@ -28,7 +32,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Translates a SELECT or CREATE VIEW statement whose columns must all be readable.
-    pub fn translate(&self, sql: &str) -> Outcome<Relation> {
+    pub(crate) fn translate(&self, sql: &str) -> Outcome<Relation> {
         let relation = self.inline(sql)?;
         relation
             .columns
@@ -55,7 +59,7 @@ impl<'a> Resolver<'a> {
     }
 }
 
-pub fn view_statement<'s>(schema: &'s Schema, name: &str) -> Option<&'s str> {
+pub(crate) fn view_statement<'s>(schema: &'s Schema, name: &str) -> Option<&'s str> {
     schema
         .rows
         .iter()

@@ -17,10 +17,10 @@ const MAX_BYTES: usize = 16 << 20;
 const TOO_LARGE: &str = "it is too large to translate";
 
 /// Resolves the name of a table or view.
-pub type Catalog<'a> = &'a dyn Fn(&str) -> Outcome<Relation>;
+pub(crate) type Catalog<'a> = &'a dyn Fn(&str) -> Outcome<Relation>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     /// The alias of its table in a FROM clause.
     pub table: String,
     pub name: String,
@@ -32,7 +32,7 @@ pub struct Column {
 }
 
 impl Column {
-    pub fn new(name: &str, value: Value) -> Column {
+    pub(crate) fn new(name: &str, value: Value) -> Column {
         Column {
             table: String::new(),
             name: name.into(),
@@ -42,12 +42,12 @@ impl Column {
         }
     }
 
-    pub fn is_named(&self, name: &str) -> bool {
+    pub(crate) fn is_named(&self, name: &str) -> bool {
         self.name.eq_ignore_ascii_case(name)
     }
 
     /// Returns the value, unless the mirror lacks it.
-    pub fn readable(&self) -> Outcome<&Value> {
+    pub(crate) fn readable(&self) -> Outcome<&Value> {
         let name = &self.name;
         match self.value.class {
             Class::Missing => Err(Untranslatable(format!(
@@ -60,7 +60,7 @@ impl Column {
         }
     }
 
-    pub fn is_in(&self, table: Option<&str>) -> bool {
+    pub(crate) fn is_in(&self, table: Option<&str>) -> bool {
         table.map_or(!self.is_merged, |table| {
             self.table.eq_ignore_ascii_case(table)
         })
@@ -107,7 +107,7 @@ impl Relation {
 
 /// Counts the work spent on one statement.
 #[derive(Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     depth: Cell<usize>,
     bytes: Cell<usize>,
     aliases: Cell<usize>,
@@ -115,7 +115,7 @@ pub struct Budget {
 
 impl Budget {
     /// Runs one level of a recursive translation. `size` returns the bytes that it has produced.
-    pub fn nested<T>(
+    pub(crate) fn nested<T>(
         &self,
         work: impl FnOnce() -> Outcome<T>,
         size: fn(&T) -> usize,
@@ -136,7 +136,7 @@ impl Budget {
     }
 
     /// Returns an alias that is unique in the statement.
-    pub fn alias(&self) -> Sql {
+    pub(crate) fn alias(&self) -> Sql {
         self.aliases.update(|aliases| aliases + 1);
         sql!("_maniac_{}", self.aliases.get())
     }
@@ -144,7 +144,7 @@ impl Budget {
 
 /// The use of a query's rows.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Role {
+pub(crate) enum Role {
     /// They are the result of a routed query.
     Outermost,
     /// They are read as a table.
@@ -157,7 +157,7 @@ pub enum Role {
 
 /// The aggregates that one SELECT calls.
 #[derive(Default)]
-pub struct Aggregates {
+pub(crate) struct Aggregates {
     /// The rowid, if SQLite passes the rows of each group to them in its order.
     pub rowid: Option<Sql>,
     pub any: Cell<bool>,
@@ -172,7 +172,7 @@ pub struct Aggregates {
 }
 
 /// How an aggregate query reads a column outside of an aggregate.
-pub struct Grouping {
+pub(crate) struct Grouping {
     pub keys: Vec<Sql>,
     /// Other columns come from any row of the group, or from the first in this ORDER BY clause
     /// (<https://sqlite.org/lang_select.html#bareagg>).
@@ -181,7 +181,7 @@ pub struct Grouping {
 
 /// The names that are visible at one point of a statement.
 #[derive(Clone, Copy)]
-pub struct Scope<'a> {
+pub(crate) struct Scope<'a> {
     pub statement: &'a str,
     /// The routed query that is being translated. It is `None` for a view of the mirror.
     pub routed: Option<&'a Query>,
@@ -198,7 +198,7 @@ pub struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub fn new(statement: &'a str, catalog: Catalog<'a>, budget: &'a Budget) -> Scope<'a> {
+    pub(crate) fn new(statement: &'a str, catalog: Catalog<'a>, budget: &'a Budget) -> Scope<'a> {
         Scope {
             statement,
             routed: None,
@@ -215,7 +215,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the scope of a SELECT within this one.
-    pub fn inner(&'a self, columns: &'a [Column]) -> Scope<'a> {
+    pub(crate) fn inner(&'a self, columns: &'a [Column]) -> Scope<'a> {
         let empty = Scope::new(self.statement, self.stored, self.budget);
         Scope {
             outer: Some(self),
@@ -226,12 +226,12 @@ impl<'a> Scope<'a> {
         }
     }
 
-    pub fn is_routed(&self) -> bool {
+    pub(crate) fn is_routed(&self) -> bool {
         self.routed.is_some()
     }
 
     /// Refuses a routed query for `reason` if `condition` holds.
-    pub fn refuse_if(&self, condition: bool, reason: &str) -> Outcome<()> {
+    pub(crate) fn refuse_if(&self, condition: bool, reason: &str) -> Outcome<()> {
         if self.is_routed() && condition {
             Err(reason.into())
         } else {
@@ -240,13 +240,13 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns true if the connection has its own function with this lower-case name.
-    pub fn defines(&self, name: &str) -> bool {
+    pub(crate) fn defines(&self, name: &str) -> bool {
         self.routed
             .is_some_and(|query| query.custom_functions.iter().any(|custom| custom == name))
     }
 
     /// Fails if the connection has its own function with this lower-case name.
-    pub fn require_builtin(&self, name: &str) -> Outcome<()> {
+    pub(crate) fn require_builtin(&self, name: &str) -> Outcome<()> {
         self.refuse_if(
             self.defines(name),
             &format!("the connection has its own definition of {name}()"),
@@ -254,7 +254,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Resolves a column, or else a result's alias, from the innermost query outwards.
-    pub fn resolve(&self, table: Option<&str>, name: &str) -> Option<Outcome<Value>> {
+    pub(crate) fn resolve(&self, table: Option<&str>, name: &str) -> Option<Outcome<Value>> {
         let mut found = self
             .columns
             .iter()
@@ -279,7 +279,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    pub fn read(&self, column: &Column) -> Outcome<Value> {
+    pub(crate) fn read(&self, column: &Column) -> Outcome<Value> {
         let name = &column.name;
         let value = &Value {
             is_routed: self.is_routed(),
@@ -303,12 +303,12 @@ impl<'a> Scope<'a> {
     }
 }
 
-pub fn alias_of((As::As(name) | As::Elided(name)): &As<'_>) -> String {
+pub(crate) fn alias_of((As::As(name) | As::Elided(name)): &As<'_>) -> String {
     unquote(name.0)
 }
 
 /// Removes the quotes of an identifier or a string literal.
-pub fn unquote(token: &str) -> String {
+pub(crate) fn unquote(token: &str) -> String {
     match token.chars().next() {
         Some('[') => token[1..token.len() - 1].to_string(),
         Some('"' | '`' | '\'') => {

@@ -9,7 +9,7 @@ use crate::error::{Outcome, Untranslatable};
 use crate::scope::{Relation, Role, Scope};
 
 /// Translates the SELECT or CREATE VIEW statement of a new scope.
-pub fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
+pub(crate) fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
     let arena = Bump::new();
     let statement = &with_offsets(scope.statement)?;
     let scope = Scope {

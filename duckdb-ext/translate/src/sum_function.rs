@@ -8,7 +8,7 @@ use crate::runtime::sum::{COMPENSATED, FIXED_POINT, IN_ORDER, PLAIN, RANKED};
 use crate::value::{Class, Value};
 
 /// The rows that an aggregate reads, and how SQLite adds them.
-pub struct Aggregation {
+pub(crate) struct Aggregation {
     pub is_distinct: bool,
     /// The FILTER and OVER clauses.
     pub tail: Sql,
@@ -21,7 +21,7 @@ pub struct Aggregation {
 }
 
 impl Aggregation {
-    pub fn call(&self, name: &Sql, arguments: &Sql) -> Sql {
+    pub(crate) fn call(&self, name: &Sql, arguments: &Sql) -> Sql {
         sql!(
             "{name}({}{arguments}){}",
             if self.is_distinct { "DISTINCT " } else { "" },
@@ -30,7 +30,7 @@ impl Aggregation {
     }
 
     /// Translates the function `name` of a number. `sum` is an integer if all its inputs are.
-    pub fn sum(&self, name: &str, x: &Value) -> Outcome<Value> {
+    pub(crate) fn sum(&self, name: &str, x: &Value) -> Outcome<Value> {
         let x = x.number()?;
         let total = match x.class {
             _ if !x.is_routed => self.call(&"sum".into(), &x.real()?),

@@ -14,7 +14,7 @@ const LOWER: &str = "'abcdefghijklmnopqrstuvwxyz'";
 
 /// What is known about an expression's storage class in SQLite.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Class {
+pub(crate) enum Class {
     Null,
     /// 0 or 1 in SQLite, and a BOOLEAN in DuckDB.
     Boolean,
@@ -43,20 +43,20 @@ pub enum Class {
 }
 
 impl Class {
-    pub fn is_integer(self) -> bool {
+    pub(crate) fn is_integer(self) -> bool {
         matches!(self, Class::Null | Class::Boolean | Class::Integer)
     }
 
-    pub fn is_number(self) -> bool {
+    pub(crate) fn is_number(self) -> bool {
         self.is_integer() || matches!(self, Class::Real | Class::Numeric)
     }
 
-    pub fn is_text(self) -> bool {
+    pub(crate) fn is_text(self) -> bool {
         matches!(self, Class::Text | Class::Time(_))
     }
 
     /// Returns the class that holds the values of both.
-    pub fn union(self, other: Class) -> Outcome<Class> {
+    pub(crate) fn union(self, other: Class) -> Outcome<Class> {
         match (self, other) {
             (Class::Null, class) | (class, Class::Null) => Ok(class),
             _ if self == other => Ok(self),
@@ -74,7 +74,7 @@ impl Class {
         }
     }
 
-    pub fn describe(self) -> String {
+    pub(crate) fn describe(self) -> String {
         match self {
             Class::Null => "NULL".into(),
             Class::Boolean | Class::Integer => "an integer".into(),
@@ -94,7 +94,7 @@ impl Class {
 
 /// Distinguishes the integers from the reals in a value of the class `Numeric`.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Storage {
+pub(crate) enum Storage {
     /// A whole number may be either.
     Unknown,
     /// Every whole number is an integer.
@@ -105,7 +105,7 @@ pub enum Storage {
 
 /// An expression in DuckDB's SQL. Its text needs no further parentheses.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Value {
+pub(crate) struct Value {
     pub sql: Sql,
     pub class: Class,
     /// `None` unless the expression is a column or has a COLLATE clause.
@@ -120,7 +120,7 @@ pub struct Value {
 }
 
 impl Value {
-    pub fn new(class: Class, sql: impl Into<Sql>) -> Value {
+    pub(crate) fn new(class: Class, sql: impl Into<Sql>) -> Value {
         Value {
             sql: sql.into(),
             class,
@@ -133,7 +133,7 @@ impl Value {
         }
     }
 
-    pub fn of_constant(constant: Constant) -> Outcome<Value> {
+    pub(crate) fn of_constant(constant: Constant) -> Outcome<Value> {
         let (class, sql) = match &constant {
             Constant::Null => (Class::Null, "NULL".into()),
             Constant::Integer(number) => (Class::Integer, sql!("CAST({number} AS BIGINT)")),
@@ -156,12 +156,12 @@ impl Value {
         })
     }
 
-    pub fn constant_text(&self) -> Option<&str> {
+    pub(crate) fn constant_text(&self) -> Option<&str> {
         self.constant.as_ref()?.as_str()
     }
 
     /// Returns a constant that is a whole number. JavaScript binds such numbers as reals.
-    pub fn whole_constant(&self) -> Option<i64> {
+    pub(crate) fn whole_constant(&self) -> Option<i64> {
         match *self.constant.as_ref()? {
             Constant::Real(number) if number.trunc() == number && number.abs() < 1e15 => {
                 Some(number as i64)
@@ -181,7 +181,7 @@ impl Value {
     }
 
     /// Returns an expression that is an integer in the same rows as this one.
-    pub fn derived(&self, class: Class, sql: Sql) -> Value {
+    pub(crate) fn derived(&self, class: Class, sql: Sql) -> Value {
         Value {
             is_routed: self.is_routed,
             storage: self.storage.clone(),
@@ -190,7 +190,7 @@ impl Value {
     }
 
     /// Describes the value as read from another row or query, where its flag does not apply.
-    pub fn without_flag(self) -> Value {
+    pub(crate) fn without_flag(self) -> Value {
         Value {
             storage: if self.storage == Storage::ByValue {
                 Storage::ByValue
@@ -203,7 +203,7 @@ impl Value {
 
     /// Accounts for the affinity that SQLite applies if it stores a subquery's column, which turns
     /// whole reals into integers.
-    pub fn allow_materialization(&mut self) {
+    pub(crate) fn allow_materialization(&mut self) {
         match (self.class, &self.storage) {
             _ if self.affinity != Some(Affinity::Numeric) => {}
             (Class::Real, _) | (Class::Numeric, Storage::Flag(_)) => {
@@ -214,7 +214,7 @@ impl Value {
     }
 
     /// Sets the expression that is true for integers, if the value needs one.
-    pub fn with_flag(self, flag: impl FnOnce() -> Sql) -> Value {
+    pub(crate) fn with_flag(self, flag: impl FnOnce() -> Sql) -> Value {
         if self.class == Class::Numeric {
             Value {
                 storage: Storage::Flag(flag()),
@@ -226,7 +226,7 @@ impl Value {
     }
 
     /// Returns an expression that is true if a number is an integer, and NULL if that is unknown.
-    pub fn is_integer(&self) -> Sql {
+    pub(crate) fn is_integer(&self) -> Sql {
         let sql = &self.sql;
         match &self.storage {
             _ if self.class == Class::Json => sql!("suffix({}, 'i')", self.tagged()),
@@ -238,7 +238,7 @@ impl Value {
     }
 
     /// Returns the length of the value's SQL in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.sql.len()
             + if let Storage::Flag(flag) = &self.storage {
                 flag.len()
@@ -247,7 +247,7 @@ impl Value {
             }
     }
 
-    pub fn has_numeric_affinity(&self) -> bool {
+    pub(crate) fn has_numeric_affinity(&self) -> bool {
         matches!(
             self.affinity,
             Some(Affinity::Integer | Affinity::Real | Affinity::Numeric)
@@ -255,7 +255,7 @@ impl Value {
     }
 
     /// Converts the value to a class that `Class::union` has returned for it.
-    pub fn as_class(&self, class: Class) -> Sql {
+    pub(crate) fn as_class(&self, class: Class) -> Sql {
         let cast = |to: &'static str| sql!("CAST({} AS {to})", self.sql);
         match (self.class, class) {
             (Class::Json, Class::Real | Class::Numeric) => {
@@ -275,7 +275,7 @@ impl Value {
     }
 
     /// Returns the value as a BIGINT or a DOUBLE.
-    pub fn number(&self) -> Outcome<Value> {
+    pub(crate) fn number(&self) -> Outcome<Value> {
         if self.class == Class::Json {
             return Ok(self
                 .derived(Class::Numeric, self.as_class(Class::Numeric))
@@ -290,16 +290,16 @@ impl Value {
             .map(|()| self.derived(class, self.as_class(class)))
     }
 
-    pub fn integer(&self) -> Outcome<Sql> {
+    pub(crate) fn integer(&self) -> Outcome<Sql> {
         self.require(self.class.is_integer(), "an integer")
             .map(|()| self.as_class(Class::Integer))
     }
 
-    pub fn real(&self) -> Outcome<Sql> {
+    pub(crate) fn real(&self) -> Outcome<Sql> {
         self.number().map(|_| self.as_class(Class::Real))
     }
 
-    pub fn text(&self) -> Outcome<Sql> {
+    pub(crate) fn text(&self) -> Outcome<Sql> {
         match self.class {
             Class::Text | Class::Time(_) | Class::Json => Ok(self.as_class(Class::Text)),
             class => self
@@ -308,7 +308,7 @@ impl Value {
         }
     }
 
-    pub fn condition(&self) -> Outcome<Sql> {
+    pub(crate) fn condition(&self) -> Outcome<Sql> {
         match self.class {
             Class::Boolean => Ok(self.sql.clone()),
             _ => Ok(sql!("({} <> 0)", self.number()?.sql)),
@@ -316,12 +316,12 @@ impl Value {
     }
 
     /// Returns an expression that sorts and groups as the value does in SQLite.
-    pub fn sort_key(&self) -> Outcome<Sql> {
+    pub(crate) fn sort_key(&self) -> Outcome<Sql> {
         self.collated(self.class, self.collation.as_ref())
     }
 
     /// Converts the value to `class` for a comparison under `collation`.
-    pub fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
+    pub(crate) fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let sql = self.as_class(class);
         match (class, collation) {
             (
@@ -346,7 +346,7 @@ impl Value {
     }
 
     /// Converts a constant as SQLite does before it compares it with `other`.
-    pub fn with_affinity_of(&self, other: &Value) -> Outcome<Value> {
+    pub(crate) fn with_affinity_of(&self, other: &Value) -> Outcome<Value> {
         let converted = match &self.constant {
             Some(number @ Constant::Integer(_)) if other.affinity == Some(Affinity::Text) => {
                 Affinity::Text.apply(number.clone())
@@ -400,13 +400,13 @@ impl Value {
     }
 
     /// Returns the two operands of a test for equality.
-    pub fn compared_with(&self, right: &Value) -> Outcome<(Sql, Sql)> {
+    pub(crate) fn compared_with(&self, right: &Value) -> Outcome<(Sql, Sql)> {
         self.with_affinity_of(right)?
             .operands(&right.with_affinity_of(self)?)
     }
 
     /// Returns a comparison with one of DuckDB's operators.
-    pub fn compare(&self, sign: &'static str, right: &Value) -> Outcome<Sql> {
+    pub(crate) fn compare(&self, sign: &'static str, right: &Value) -> Outcome<Sql> {
         let left = self.with_affinity_of(right)?;
         let right = right.with_affinity_of(self)?;
         let may_become_number = |text: &Value, other: &Value| {
@@ -471,14 +471,14 @@ impl Value {
 }
 
 /// Returns the class that holds all the values.
-pub fn common_class<'v>(values: impl IntoIterator<Item = &'v Value>) -> Outcome<Class> {
+pub(crate) fn common_class<'v>(values: impl IntoIterator<Item = &'v Value>) -> Outcome<Class> {
     values
         .into_iter()
         .try_fold(Class::Null, |class, value| class.union(value.class))
 }
 
 /// SQLite folds the case of ASCII letters only. A view must also work without the extension.
-pub fn ascii_lower(sql: &Sql, is_routed: bool) -> Sql {
+pub(crate) fn ascii_lower(sql: &Sql, is_routed: bool) -> Sql {
     if is_routed {
         sql!("{}({sql})", runtime::LOWER)
     } else {
@@ -486,7 +486,7 @@ pub fn ascii_lower(sql: &Sql, is_routed: bool) -> Sql {
     }
 }
 
-pub fn ascii_upper(sql: &Sql, is_routed: bool) -> Sql {
+pub(crate) fn ascii_upper(sql: &Sql, is_routed: bool) -> Sql {
     if is_routed {
         sql!("{}({sql})", runtime::UPPER)
     } else {
@@ -502,7 +502,7 @@ fn fold_case(sql: &Sql, function: &'static str, from: &'static str, to: &'static
 }
 
 /// Returns the first result whose condition is true, or else the one without a condition.
-pub fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
+pub(crate) fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
     let class = common_class(results)?;
     let case = |each: &dyn Fn(&Value) -> Sql| {
         let branches =
@@ -520,7 +520,7 @@ pub fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
 }
 
 /// Translates each item, and joins the results with commas.
-pub fn list<T>(
+pub(crate) fn list<T>(
     items: impl IntoIterator<Item = T>,
     each: impl FnMut(T) -> Outcome<Sql>,
 ) -> Outcome<Sql> {

@@ -8,10 +8,10 @@ use crate::guard;
 const MAX_BYTES: usize = 64 << 10;
 
 /// The current TIMESTAMP in whole milliseconds.
-pub const NOW: &str = "make_timestamp(epoch_ms(now()) * 1000)";
+pub(crate) const NOW: &str = "make_timestamp(epoch_ms(now()) * 1000)";
 
 /// Applies the modifiers that `runtime::time::modify` knows.
-pub fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
+pub(crate) fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
     if time.len() > MAX_BYTES {
         return None;
     }
@@ -46,7 +46,7 @@ pub fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
     )))
 }
 
-pub fn within_years(time: &Sql) -> Sql {
+pub(crate) fn within_years(time: &Sql) -> Sql {
     let is_outside = sql!("{time} NOT BETWEEN TIMESTAMP '1000-01-01' AND TIMESTAMP '9999-12-31'");
     guard::unless(
         &is_outside,

@@ -33,7 +33,7 @@ const FUNCTIONS: [&str; 7] = [
     "sum",
 ];
 
-pub struct Fixture {
+pub(crate) struct Fixture {
     path: PathBuf,
     duckdb: Option<String>,
     /// Results by the hash of their query, which may contain a whole syntax tree.
@@ -41,7 +41,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub fn open(name: &str) -> Fixture {
+    pub(crate) fn open(name: &str) -> Fixture {
         let path = PathBuf::from(format!(
             "{}/fixtures/{name}.json",
             env!("CARGO_MANIFEST_DIR")
@@ -58,7 +58,7 @@ impl Fixture {
         }
     }
 
-    pub fn try_plan(&self, query: &str, mode: Mode) -> PlanResult<ViewPlan> {
+    pub(crate) fn try_plan(&self, query: &str, mode: Mode) -> PlanResult<ViewPlan> {
         let relations =
             [("orders", "id region weight"), ("items", "id amount")].map(|(name, columns)| {
                 Relation {
@@ -83,7 +83,7 @@ impl Fixture {
         ViewPlan::new(&planner, query, mode, "step_")
     }
 
-    pub fn plan(&self, query: &str) -> StepPlan {
+    pub(crate) fn plan(&self, query: &str) -> StepPlan {
         (*self.try_plan(query, Mode::Incremental).unwrap().definition).clone()
     }
 }
@@ -124,7 +124,7 @@ impl Executor for Fixture {
     }
 }
 
-pub fn target(lake: bool) -> Target {
+pub(crate) fn target(lake: bool) -> Target {
     Target {
         catalog: "db".into(),
         schema: "shop".into(),

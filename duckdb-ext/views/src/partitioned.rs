@@ -14,7 +14,7 @@ use maniac_model::sql::{Sql, ident, sql};
 
 /// Returns a plan whose last step stores the view's own columns under the view's own name. A view
 /// that stores the state of aggregates, or has hidden steps, gets one more step for that.
-pub fn partitioned(
+pub(crate) fn partitioned(
     planner: &Planner<'_>,
     mut plan: ViewPlan,
     terms: &[String],

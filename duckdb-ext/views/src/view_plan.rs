@@ -21,7 +21,7 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The delta of a composed view's last step, projected to the view's columns `r0`, `r1`, ...
-pub const PROJECTED: &Sql = &Sql::new("temp.main._maniac_projected");
+pub(crate) const PROJECTED: &Sql = &Sql::new("temp.main._maniac_projected");
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ViewPlan {
@@ -203,7 +203,7 @@ impl ViewPlan {
     }
 
     /// Returns the graph, if its projection is computed when the view is read.
-    pub fn projected_graph(&self) -> Option<&Graph> {
+    pub(crate) fn projected_graph(&self) -> Option<&Graph> {
         self.graph.as_ref().filter(|_| self.table.is_none())
     }
 
@@ -213,7 +213,7 @@ impl ViewPlan {
     }
 
     /// Returns the name of the table that stores the result of the view `name`.
-    pub fn backing_table(&self, name: &str, target: &Target) -> String {
+    pub(crate) fn backing_table(&self, name: &str, target: &Target) -> String {
         self.steps(name)
             .pop()
             .map(|(name, plan)| plan.backing_table(name, target))
@@ -256,7 +256,7 @@ impl ViewPlan {
     }
 
     /// Describes the view as an input of other views.
-    pub fn as_table(&self, name: &str) -> MirrorTable {
+    pub(crate) fn as_table(&self, name: &str) -> MirrorTable {
         let table = self.named().as_table(name);
         let key = self
             .projected_graph()
@@ -268,7 +268,7 @@ impl ViewPlan {
     }
 
     /// Describes the view to the planner of other views.
-    pub fn as_relation(&self, name: &str) -> Relation {
+    pub(crate) fn as_relation(&self, name: &str) -> Relation {
         let size = match &self.graph {
             Some(graph) => graph.size.max(Size::Groups),
             None if self.definition.is_aggregated() => Size::Groups,
@@ -278,7 +278,7 @@ impl ViewPlan {
     }
 
     /// Returns the statement that turns the last step's `DELTA` into `PROJECTED`.
-    pub fn project_delta(&self, projection: &Projection) -> Sql {
+    pub(crate) fn project_delta(&self, projection: &Projection) -> Sql {
         let columns = self.projected(projection, &|index, _| sql!("r{index}"));
         sql!(
             "CREATE OR REPLACE TEMP TABLE {PROJECTED} AS SELECT {columns}, {WEIGHT} AS w FROM {DELTA} AS _t0"
@@ -288,7 +288,7 @@ impl ViewPlan {
     /// Returns the statement that turns `PROJECTED` into the view's `DELTA`, which must have all
     /// old and all new rows of each changed key. `affected` is needed if the step's keys are
     /// hidden: the view may then have unchanged copies of a changed row.
-    pub fn complete_delta(&self, view: &Sql, affected: Option<&AffectedKeys>) -> Sql {
+    pub(crate) fn complete_delta(&self, view: &Sql, affected: Option<&AffectedKeys>) -> Sql {
         let names: Vec<Sql> = self
             .definition
             .columns

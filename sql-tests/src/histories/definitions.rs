@@ -5,7 +5,7 @@ use super::{names, quote};
 use crate::dice::Dice;
 
 /// A statement that makes a table of the name. As many of its defaults are type mismatches.
-pub fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> String {
+pub(crate) fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> String {
     let strict = dice.chance(12);
     let form = dice.below(8);
     let without_rowid = form >= 4 && dice.chance(35);
@@ -95,7 +95,7 @@ pub fn create_table(dice: &mut Dice, name: &str, mismatches: Mismatches) -> Stri
 }
 
 /// A DEFAULT clause, or none.
-pub fn default(dice: &mut Dice, mirror: &str, mismatches: Mismatches) -> String {
+pub(crate) fn default(dice: &mut Dice, mirror: &str, mismatches: Mismatches) -> String {
     match dice.below(10) {
         0..=5 => String::new(),
         6 => " DEFAULT NULL".to_string(),
@@ -114,7 +114,7 @@ pub fn default(dice: &mut Dice, mirror: &str, mismatches: Mismatches) -> String 
 /// Whether versions of SQLite differ in what older rows hold for a column that is added with this
 /// DEFAULT clause: a whole REAL without an affinity is an integer to 3.40, and stays a REAL in 3.54
 /// and in mirrors (`docs/reference/types.md`).
-pub fn is_read_by_version(declared: &str, default: &str) -> bool {
+pub(crate) fn is_read_by_version(declared: &str, default: &str) -> bool {
     let literal = default
         .trim_start_matches(" DEFAULT ")
         .trim_matches(['(', ')']);

@@ -54,12 +54,12 @@ const COLUMNS: &[&str] = &[
 ];
 
 /// A name for a table that is none of `taken`, to SQLite.
-pub fn table(dice: &mut Dice, taken: &[&str]) -> String {
+pub(crate) fn table(dice: &mut Dice, taken: &[&str]) -> String {
     fresh(dice, TABLES, taken)
 }
 
 /// A name for a column that is none of `taken`, to SQLite.
-pub fn column(dice: &mut Dice, taken: &[&str]) -> String {
+pub(crate) fn column(dice: &mut Dice, taken: &[&str]) -> String {
     fresh(dice, COLUMNS, taken)
 }
 

@@ -5,7 +5,7 @@ use crate::session::{Failure, Session};
 use crate::value::Value;
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub name: String,
     pub without_rowid: bool,
     pub strict: bool,
@@ -13,7 +13,7 @@ pub struct Shape {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     pub name: String,
     pub declared: String,
     /// Its place in the declared primary key, from 1 on.
@@ -24,12 +24,12 @@ pub struct Column {
 }
 
 impl Shape {
-    pub fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         self.columns.iter().any(|column| column.key.is_some())
     }
 
     /// A name under which SQLite gives the rowid, if a column doesn't hide all of them.
-    pub fn rowid(&self) -> Option<&'static str> {
+    pub(crate) fn rowid(&self) -> Option<&'static str> {
         let hidden = |alias: &str| {
             self.columns
                 .iter()
@@ -41,7 +41,7 @@ impl Shape {
     }
 
     /// The column that is the rowid by another name.
-    pub fn rowid_column(&self) -> Option<&Column> {
+    pub(crate) fn rowid_column(&self) -> Option<&Column> {
         let mut keys = self.columns.iter().filter(|column| column.key.is_some());
         let only = keys
             .next()
@@ -53,7 +53,7 @@ impl Shape {
 }
 
 /// The ordinary tables, by name.
-pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
+pub(crate) fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
     let rows = session.run(
         "SELECT t.name, t.wr, t.strict, c.name, c.type, c.pk, c.hidden FROM pragma_table_list AS t \
          JOIN pragma_table_xinfo(t.name) AS c WHERE t.schema = 'main' AND t.type = 'table' \
@@ -102,7 +102,7 @@ pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
 }
 
 /// The statement that made a table.
-pub fn definition(session: &mut Session, table: &str) -> Result<String, Failure> {
+pub(crate) fn definition(session: &mut Session, table: &str) -> Result<String, Failure> {
     let rows = session.run(&format!(
         "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = {}",
         literal(table)

@@ -6,7 +6,7 @@ use maniac_base::Kind;
 
 use crate::messages::kind_of;
 
-pub type Result<T> = std::result::Result<T, HostError>;
+pub(crate) type Result<T> = std::result::Result<T, HostError>;
 
 /// The failure of a statement, or of the store below it.
 #[derive(Debug, thiserror::Error)]

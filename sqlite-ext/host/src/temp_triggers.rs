@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use crate::messages::Cause;
 
 /// Recreates the triggers that [`hide`] has dropped, except those whose table was dropped.
-pub fn restore(db: &Connection, hidden: &[String]) -> rusqlite::Result<()> {
+pub(crate) fn restore(db: &Connection, hidden: &[String]) -> rusqlite::Result<()> {
     for sql in hidden {
         // SQLite stores the statement without the TEMP keyword.
         let rest = sql.get("CREATE TRIGGER ".len()..).unwrap_or_default();
@@ -22,7 +22,7 @@ pub fn restore(db: &Connection, hidden: &[String]) -> rusqlite::Result<()> {
 }
 
 /// Drops all TEMP triggers, and returns their SQL, oldest first.
-pub fn hide(db: &Connection) -> rusqlite::Result<Vec<String>> {
+pub(crate) fn hide(db: &Connection) -> rusqlite::Result<Vec<String>> {
     let sql = "SELECT name, sql FROM temp.sqlite_master WHERE type = 'trigger' ORDER BY rowid";
     let mut triggers = db.prepare(sql)?;
     let triggers = triggers.query_map((), |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;

@@ -62,11 +62,11 @@ fn entry(table: &Table) -> Option<Option<&'static str>> {
 }
 
 /// Returns true if the table belongs to a migration tool.
-pub fn is_bookkeeping(table: &Table) -> bool {
+pub(crate) fn is_bookkeeping(table: &Table) -> bool {
     entry(table).is_some()
 }
 
 /// Returns the column that names the applied migrations, if the table lists them.
-pub fn migration_column(table: &Table) -> Option<&'static str> {
+pub(crate) fn migration_column(table: &Table) -> Option<&'static str> {
     entry(table)?
 }

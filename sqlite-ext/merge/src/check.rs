@@ -24,7 +24,7 @@ use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
 
 /// Returns the conflicts of a plan, and whether they prevent it.
-pub fn planned(plan: &MergePlan, policy: Policy) -> Applied {
+pub(crate) fn planned(plan: &MergePlan, policy: Policy) -> Applied {
     let unresolved = plan.schema_conflicts.iter().any(Conflict::is_unresolved);
     let resolution = if unresolved {
         Resolution::Aborted
@@ -67,7 +67,7 @@ fn refuse_omitted_changes(plan: &MergePlan, applied: &mut Applied) {
 }
 
 /// A merge whose transaction is open.
-pub struct Check<'m> {
+pub(crate) struct Check<'m> {
     pub db: &'m Connection,
     pub guard: &'m SettingsGuard<'m>,
     pub atomic: Atomic<'m>,
@@ -76,7 +76,7 @@ pub struct Check<'m> {
 
 impl Check<'_> {
     /// Makes the changes, unless a conflict prevents them. Also returns true if they need a commit.
-    pub fn run(&mut self, policy: Policy) -> Result<(Merged, bool)> {
+    pub(crate) fn run(&mut self, policy: Policy) -> Result<(Merged, bool)> {
         let db = self.db;
         let mut merged = self.sides.summary();
         let header = || {
@@ -110,7 +110,7 @@ impl Check<'_> {
     }
 
     /// Runs the merge in the open transaction. Returns true if the source branch has changes.
-    pub fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
+    pub(crate) fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
         let mut prepared = self.sides.prepared.take();
         let db = self.db;
         let guard = self.guard;
@@ -196,7 +196,7 @@ impl Check<'_> {
 
     /// Tries both policies after a refusal, and returns those that succeed. The conflicts that only
     /// a trial reaches are added to `refused`, so that no policy resolves an unlisted conflict.
-    pub fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
+    pub(crate) fn viable_policies(&mut self, refused: &mut Applied) -> Result<Vec<&'static str>> {
         let identity = |conflict: &Conflict| {
             (
                 conflict.kind.name(),
@@ -254,7 +254,7 @@ impl Check<'_> {
 }
 
 /// Returns the rows that a policy would leave referring to another row than before.
-pub fn misplaced(
+pub(crate) fn misplaced(
     db: &Connection,
     [ours, theirs]: [&Snapshot; 2],
     plan: &MergePlan,

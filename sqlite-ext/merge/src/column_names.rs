@@ -8,7 +8,7 @@ use crate::bookkeeping::is_bookkeeping;
 
 /// Returns the table, the index among its stored columns and the parent table of each column that is
 /// named like a reference to an INTEGER PRIMARY KEY.
-pub fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
+pub(crate) fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
     let tables = Vec::from_iter(
         schema
             .tables
@@ -39,7 +39,7 @@ pub fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
 /// Returns the table and the index among its stored columns of each column that is named like a
 /// polymorphic reference, which holds the ids of several tables. Another column then names the
 /// table: Django has `object_id` with `content_type_id`, and Rails `owner_id` with `owner_type`.
-pub fn polymorphic_references(schema: &Schema) -> Vec<(&Table, usize)> {
+pub(crate) fn polymorphic_references(schema: &Schema) -> Vec<(&Table, usize)> {
     let mut references = Vec::new();
     for table in schema
         .tables
@@ -111,7 +111,7 @@ impl<'s> Parents<'s> {
     }
 }
 
-pub fn is_application_table(table: &Table) -> bool {
+pub(crate) fn is_application_table(table: &Table) -> bool {
     let is_internal = ["sqlite_", "maniac_"]
         .iter()
         .any(|prefix| table.name.starts_with(prefix));
@@ -119,7 +119,7 @@ pub fn is_application_table(table: &Table) -> bool {
 }
 
 /// Returns true if the name of a column suggests that the application increments it.
-pub fn is_named_as_counter(column: &str) -> bool {
+pub(crate) fn is_named_as_counter(column: &str) -> bool {
     const WORDS: &str = "balance count counter hits likes qty quantity stock sum total views votes";
     column.ends_with("Count")
         || column.starts_with("num_")

@@ -263,7 +263,7 @@ impl Resolution {
 }
 
 /// Returns the JSON key of a conflict about a schema object.
-pub fn object_key(kind: &str, name: &str) -> String {
+pub(crate) fn object_key(kind: &str, name: &str) -> String {
     let mut key = JsonObject::default();
     key.add("type", &Value::text(kind));
     key.add("name", &Value::text(name));
@@ -271,9 +271,9 @@ pub fn object_key(kind: &str, name: &str) -> String {
 }
 
 /// The name of the table in which a pull records the conflicts that it has resolved.
-pub const RESOLVED_CONFLICTS_TABLE: &str = "maniac_resolved_conflicts";
+pub(crate) const RESOLVED_CONFLICTS_TABLE: &str = "maniac_resolved_conflicts";
 
 /// The index of our side in a pair.
-pub const OURS: usize = 0;
+pub(crate) const OURS: usize = 0;
 /// The index of their side in a pair.
-pub const THEIRS: usize = 1;
+pub(crate) const THEIRS: usize = 1;

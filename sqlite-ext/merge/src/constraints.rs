@@ -17,7 +17,7 @@ const UNIQUE_KEYS: &str = "SELECT lower(s.name), \
      WHERE s.type = 'table' AND s.rootpage AND i.\"unique\" AND NOT i.partial";
 
 /// `db` has the content of `snapshot`.
-pub fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Result<Constraints> {
+pub(crate) fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Result<Constraints> {
     let references = |ForeignKey {
                           child,
                           parent,
@@ -56,7 +56,7 @@ pub fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Result<Const
 }
 
 /// One column of a foreign key. All names are in lower case.
-pub struct Reference {
+pub(crate) struct Reference {
     /// The referring table and column.
     pub child: (String, String),
     /// The referenced table and column.
@@ -65,7 +65,7 @@ pub struct Reference {
 
 /// The constraints of a branch that renumbering depends on.
 #[derive(Default)]
-pub struct Constraints {
+pub(crate) struct Constraints {
     /// The columns of all foreign keys.
     pub foreign_keys: Vec<Reference>,
     /// The table and the columns of each unique index.
@@ -76,7 +76,7 @@ pub struct Constraints {
 
 impl Constraints {
     /// Returns true if a table is renumbered, and its id does not refer to that of another table.
-    pub fn assigns_ids(&self, table: &Table) -> bool {
+    pub(crate) fn assigns_ids(&self, table: &Table) -> bool {
         id_column(table).is_some_and(|id| {
             self.renumbered.contains(&id.0) && self.foreign_keys.iter().all(|key| key.child != id)
         })
@@ -84,7 +84,7 @@ impl Constraints {
 }
 
 /// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
-pub fn id_column(table: &Table) -> Option<(String, String)> {
+pub(crate) fn id_column(table: &Table) -> Option<(String, String)> {
     Some((
         table.name.to_ascii_lowercase(),
         table.columns[table.rowid_alias?].name.to_ascii_lowercase(),
@@ -92,7 +92,7 @@ pub fn id_column(table: &Table) -> Option<(String, String)> {
 }
 
 /// Returns true if the table has a unique index, which an INTEGER PRIMARY KEY is not.
-pub fn has_unique_key(schema: &Schema, table: &str) -> bool {
+pub(crate) fn has_unique_key(schema: &Schema, table: &str) -> bool {
     schema
         .rows
         .iter()

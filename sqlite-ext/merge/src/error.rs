@@ -4,7 +4,7 @@ use maniac_base::Kind;
 use maniac_sqlite_host::HostError;
 use maniac_sync::SyncError;
 
-pub type Result<T> = std::result::Result<T, MergeError>;
+pub(crate) type Result<T> = std::result::Result<T, MergeError>;
 
 /// An error in a merge, a revert or a pull, or in applying a changeset.
 #[derive(Debug, thiserror::Error)]

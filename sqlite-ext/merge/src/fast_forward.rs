@@ -24,7 +24,7 @@ const MAX_SMALL_PAGES: usize = 64;
 const FREE_PAGES: usize = 36;
 
 /// Fast-forwards the connection's branch, or returns `None` if the merge must compare rows.
-pub fn fast_forward(
+pub(crate) fn fast_forward(
     db: &Connection,
     branch: &Branch,
     bases: &MergeBases,
@@ -52,7 +52,7 @@ pub fn fast_forward(
 }
 
 /// Returns true if taking the source's pages has the result of a merge by rows, and saves time.
-pub fn can_fast_forward(
+pub(crate) fn can_fast_forward(
     bases: &MergeBases,
     [ours, theirs]: [&Snapshot; 2],
     options: &Options,

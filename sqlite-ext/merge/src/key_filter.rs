@@ -3,22 +3,22 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// A blocked Bloom filter. It takes two bytes a key, and has about 0.5 % of false positives.
-pub struct KeyFilter(Vec<u64>);
+pub(crate) struct KeyFilter(Vec<u64>);
 
 impl KeyFilter {
-    pub fn with_capacity(keys: usize) -> KeyFilter {
+    pub(crate) fn with_capacity(keys: usize) -> KeyFilter {
         KeyFilter(vec![0; keys / 4 + 1])
     }
 
     /// Adds a key, and returns true if it may have been present.
-    pub fn insert(&mut self, key: &impl Hash) -> bool {
+    pub(crate) fn insert(&mut self, key: &impl Hash) -> bool {
         let (word, bits) = self.locate(key);
         let may_contain = self.0[word] & bits == bits;
         self.0[word] |= bits;
         may_contain
     }
 
-    pub fn may_contain(&self, key: &impl Hash) -> bool {
+    pub(crate) fn may_contain(&self, key: &impl Hash) -> bool {
         let (word, bits) = self.locate(key);
         self.0[word] & bits == bits
     }

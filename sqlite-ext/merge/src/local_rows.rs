@@ -49,13 +49,13 @@ pub fn divergence(tracking: &Tracking, main: &Snapshot) -> Result<Divergence> {
 }
 
 /// The local tables of a snapshot.
-pub struct LocalRows {
+pub(crate) struct LocalRows {
     snapshot: Snapshot,
     tables: Vec<Arc<Table>>,
 }
 
 impl LocalRows {
-    pub fn of(snapshot: &Snapshot) -> Result<LocalRows> {
+    pub(crate) fn of(snapshot: &Snapshot) -> Result<LocalRows> {
         let rules = Rules::known(snapshot)?;
         let tables = schema_of(snapshot)?
             .tables
@@ -98,7 +98,7 @@ impl LocalRows {
     }
 
     /// Returns the snapshot without the local rows.
-    pub fn remove(&self, main: &Branch) -> Result<Snapshot> {
+    pub(crate) fn remove(&self, main: &Branch) -> Result<Snapshot> {
         if self.tables.is_empty() {
             return Ok(self.snapshot.clone());
         }
@@ -116,7 +116,7 @@ impl LocalRows {
     }
 
     /// Returns `origin` with the local rows, or `None` if only a merge of rows can combine them.
-    pub fn add_to(&self, main: &Branch, origin: &Snapshot) -> Result<Option<Snapshot>> {
+    pub(crate) fn add_to(&self, main: &Branch, origin: &Snapshot) -> Result<Option<Snapshot>> {
         let theirs = LocalRows::of(origin)?.tables;
         if !self
             .tables

@@ -29,7 +29,7 @@ use crate::virtual_base::Base;
 use crate::virtual_base::disputes::Disputes;
 
 /// What a merge shares with the merges of its bases.
-pub struct Identities {
+pub(crate) struct Identities {
     ledger: Ledger,
     /// The rules of the merge, which a base or one side may lack.
     pub rules: Rules,
@@ -42,7 +42,7 @@ pub struct Identities {
 }
 
 impl Identities {
-    pub fn read(
+    pub(crate) fn read(
         [base, ours, theirs]: [&Snapshot; 3],
         constraints: Option<&Constraints>,
         rules: Rules,
@@ -78,7 +78,7 @@ impl Identities {
     }
 
     /// Returns the rules with the names that a version has.
-    pub fn rules_in(&self, snapshot: &Snapshot) -> Result<Rules> {
+    pub(crate) fn rules_in(&self, snapshot: &Snapshot) -> Result<Rules> {
         Ok(self.rules.named_as_in(&*schema_of(snapshot)?, &self.names))
     }
 
@@ -89,7 +89,7 @@ impl Identities {
 }
 
 /// The versions of a merge as they are stored, and how their rows must move.
-pub struct Matching {
+pub(crate) struct Matching {
     pub identities: Rc<Identities>,
     base: Base,
     pub sides: [Node; 2],
@@ -100,7 +100,7 @@ pub struct Matching {
 
 impl Matching {
     /// Also returns the base, our side and their side after the moves. No row of `keeper` moves.
-    pub fn new(
+    pub(crate) fn new(
         identities: &Rc<Identities>,
         base: &Base,
         sides: [&Node; 2],
@@ -169,7 +169,11 @@ impl Matching {
     }
 
     /// Moves further rows of their side, which `theirs` shows after the earlier moves.
-    pub fn renumber_theirs(&mut self, theirs: &Snapshot, rows: &[Renumbered]) -> Result<Snapshot> {
+    pub(crate) fn renumber_theirs(
+        &mut self,
+        theirs: &Snapshot,
+        rows: &[Renumbered],
+    ) -> Result<Snapshot> {
         let moves = NewIds::default().with(rows);
         self.alignment.sides[THEIRS] = self.alignment.sides[THEIRS].then(&moves);
         self.identities
@@ -186,7 +190,7 @@ impl Matching {
     }
 
     /// Returns the base to plan from, and the conflicts about the rows on which its parts disagree.
-    pub fn settled_base(
+    pub(crate) fn settled_base(
         &self,
         bases: &MergeBases,
         sides: [&Snapshot; 2],
@@ -199,7 +203,7 @@ impl Matching {
     }
 
     /// Plans the merge with `plan_from`, and adds the conflicts that only the history shows.
-    pub fn plan(
+    pub(crate) fn plan(
         &self,
         bases: &MergeBases,
         sides: [&Snapshot; 2],
@@ -273,7 +277,7 @@ impl Matching {
     }
 
     /// Returns the node for the result of a virtual merge, in which the planner has `renumbered` rows.
-    pub fn into_node(self, snapshot: Snapshot, renumbered: &[Renumbered]) -> Node {
+    pub(crate) fn into_node(self, snapshot: Snapshot, renumbered: &[Renumbered]) -> Node {
         let [ours, theirs] = self.sides;
         let [our_ids, their_ids] = self.alignment.sides;
         Node {

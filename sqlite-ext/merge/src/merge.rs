@@ -83,7 +83,7 @@ fn up_to_date(bases: &MergeBases, theirs: &Snapshot) -> Option<Merged> {
 }
 
 /// Merges changes row by row.
-pub fn merge_rows(
+pub(crate) fn merge_rows(
     db: &Connection,
     branch: &Branch,
     source: Incoming<'_>,
@@ -140,7 +140,7 @@ pub fn merge_rows(
 }
 
 /// Runs all stages on a private draft of `ours`, and also returns that draft.
-pub fn preview(
+pub(crate) fn preview(
     vfs: &dyn Vfs,
     ours: &Snapshot,
     source: Incoming<'_>,

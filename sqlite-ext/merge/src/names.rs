@@ -15,10 +15,10 @@ struct Definition {
 }
 
 /// For each table of the base, its definitions there and on the sides that still have it.
-pub struct Names(Vec<Vec<Definition>>);
+pub(crate) struct Names(Vec<Vec<Definition>>);
 
 impl Names {
-    pub fn read(base: &Schema, sides: [&Schema; 2]) -> Names {
+    pub(crate) fn read(base: &Schema, sides: [&Schema; 2]) -> Names {
         let mut tables = Vec::from_iter(base.tables.iter().map(|table| {
             vec![Definition {
                 table: table.clone(),
@@ -47,7 +47,7 @@ impl Names {
     }
 
     /// Returns the name of a table in `schema`, or the given name if that lacks the table.
-    pub fn table_in(&self, schema: &Schema, table: &str) -> String {
+    pub(crate) fn table_in(&self, schema: &Schema, table: &str) -> String {
         if schema.table(table).is_some() {
             return table.to_owned();
         }
@@ -62,7 +62,7 @@ impl Names {
     }
 
     /// Returns the lower-case name of a column in `schema`, or the given one if that lacks it.
-    pub fn column_in(&self, schema: &Schema, table: &str, column: &str) -> String {
+    pub(crate) fn column_in(&self, schema: &Schema, table: &str, column: &str) -> String {
         let renamed = self.renamed_column(schema, table, column);
         renamed.unwrap_or(column).to_ascii_lowercase()
     }

@@ -5,15 +5,15 @@ use std::ops::{Add, Sub};
 use maniac_base::Value;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Number {
+pub(crate) enum Number {
     Integer(i128),
     Real(f64),
 }
 
 impl Number {
-    pub const ZERO: Number = Number::Integer(0);
+    pub(crate) const ZERO: Number = Number::Integer(0);
 
-    pub fn of(value: &Value<'_>) -> Option<Number> {
+    pub(crate) fn of(value: &Value<'_>) -> Option<Number> {
         match value {
             Value::Integer(value) => Some(Number::Integer((*value).into())),
             Value::Real(value) => Some(Number::Real(*value)),
@@ -22,7 +22,7 @@ impl Number {
     }
 
     /// Like [`Number::of`], but NULL counts as 0.
-    pub fn or_zero(value: &Value<'_>) -> Option<Number> {
+    pub(crate) fn or_zero(value: &Value<'_>) -> Option<Number> {
         if value.is_null() {
             Some(Number::ZERO)
         } else {
@@ -31,14 +31,14 @@ impl Number {
     }
 
     /// Returns `None` if the number is out of range.
-    pub fn value(self) -> Option<Value<'static>> {
+    pub(crate) fn value(self) -> Option<Value<'static>> {
         match self {
             Number::Integer(value) => value.try_into().ok().map(Value::Integer),
             Number::Real(value) => value.is_finite().then_some(Value::Real(value)),
         }
     }
 
-    pub fn real(self) -> f64 {
+    pub(crate) fn real(self) -> f64 {
         match self {
             Number::Integer(value) => value as f64,
             Number::Real(value) => value,

@@ -9,7 +9,7 @@ use crate::rules::Rule;
 
 /// The tables in which a row gets a new id if both sides have inserted a row under one id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Renumbers {
+pub(crate) enum Renumbers {
     /// Those with the rule 'renumber'.
     #[default]
     Declared,

@@ -16,7 +16,7 @@ use crate::schema_cache::schema_of;
 
 /// Replaces the advice of each such conflict by a reason, and returns copies of these conflicts.
 /// `mover` is the side whose rows would get new ids.
-pub fn withhold_renumbering(
+pub(crate) fn withhold_renumbering(
     plan: &mut MergePlan,
     base: &Snapshot,
     mover: &Snapshot,

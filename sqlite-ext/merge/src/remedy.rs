@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::schema_version::SchemaVersion;
 
 /// Says in each such conflict which branch to migrate first. `source` is the name of their branch.
-pub fn add(
+pub(crate) fn add(
     [base, ours, theirs]: [&Snapshot; 3],
     source: &str,
     conflicts: &mut [Conflict],

@@ -19,11 +19,11 @@ use crate::names::Names;
 use crate::schema_cache::schema_of;
 
 /// The name of the table that holds the rules.
-pub const RULES_TABLE: &str = "maniac_merge_rules";
+pub(crate) const RULES_TABLE: &str = "maniac_merge_rules";
 
 /// A rule for a column or a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub(crate) enum Rule {
     /// The differences of both sides are added.
     Sum,
     /// The larger value wins.
@@ -52,7 +52,7 @@ pub enum Rule {
 
 impl Rule {
     /// Parses a rule, or returns the reason why the text is none.
-    pub fn parse(text: &str) -> std::result::Result<Rule, String> {
+    pub(crate) fn parse(text: &str) -> std::result::Result<Rule, String> {
         match &tokens(text).unwrap_or_default()[..] {
             [word] if word.is("sum") => Ok(Rule::Sum),
             [word] if word.is("max") => Ok(Rule::Max),
@@ -107,7 +107,7 @@ impl Rule {
     }
 
     /// Fails with the reason if the rule does not fit a column, or the table if `column` is empty.
-    pub fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
+    pub(crate) fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
         let find = |name: &str| match table.position(name) {
             None => Err(format!("{} has no column {name}", table.name)),
             Some(n) if table.key_position(n) != 0 && matches!(&*self.kind(), VALUES | DEFAULT) => {
@@ -147,7 +147,7 @@ impl Rule {
     }
 
     /// Returns what the rule decides. A column or a table has at most one rule of each kind.
-    pub fn kind(&self) -> String {
+    pub(crate) fn kind(&self) -> String {
         String::from(match self {
             Rule::Local => "rows",
             Rule::IdsNotReused => "reuse",
@@ -175,7 +175,7 @@ fn literal(sql: &str) -> Option<Value<'static>> {
 }
 
 /// Returns the ways to split a target into a table and a column. Both names may contain dots.
-pub fn splits(target: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn splits(target: &str) -> impl Iterator<Item = (&str, &str)> {
     std::iter::once((target, "")).chain(
         target
             .rmatch_indices('.')
@@ -224,7 +224,7 @@ fn spelled(name: &str) -> String {
 }
 
 /// Returns the id column of the table that a rule 'references' names, or the reason if it has none.
-pub fn referenced_id<'t>(
+pub(crate) fn referenced_id<'t>(
     name: &str,
     table: Option<&'t Table>,
 ) -> std::result::Result<&'t str, String> {
@@ -235,14 +235,14 @@ pub fn referenced_id<'t>(
 /// The rules of a database, by table, column and kind. Names are in lower case, and the column is
 /// empty in a rule for a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rules(BTreeMap<(String, String, String), Rule>);
+pub(crate) struct Rules(BTreeMap<(String, String, String), Rule>);
 
 impl Rules {
     /// Reads the rules that a snapshot declares.
     ///
     /// # Errors
     /// `BadRule` for a rule that this release does not know, or `Host`.
-    pub fn read(snapshot: &Snapshot) -> Result<Rules> {
+    pub(crate) fn read(snapshot: &Snapshot) -> Result<Rules> {
         let (rules, unknown) = Rules::parse(snapshot)?;
         unknown.map_or(Ok(rules), Err)
     }
@@ -274,12 +274,12 @@ impl Rules {
     }
 
     /// Like [`Rules::read`], but skips unknown rules, which a later version may have removed.
-    pub fn known(snapshot: &Snapshot) -> Result<Rules> {
+    pub(crate) fn known(snapshot: &Snapshot) -> Result<Rules> {
         Rules::parse(snapshot).map(|(rules, _)| rules)
     }
 
     /// Returns the rules that hold after a merge, which are also those that the merge follows.
-    pub fn merged(
+    pub(crate) fn merged(
         base: &Snapshot,
         ours: &Snapshot,
         theirs: &Snapshot,
@@ -300,7 +300,7 @@ impl Rules {
     }
 
     /// Adds the rules of one call, which replace declared ones. Each must fit one of the sides.
-    pub fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
+    pub(crate) fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
         for (target, rule) in given {
             let fit = |schema: &Schema| {
                 let found = splits(target).find(|(table, _)| schema.table(table).is_some());
@@ -328,13 +328,13 @@ impl Rules {
     }
 
     /// Removes the rules 'local', because an undo stays within one database.
-    pub fn without_local(mut self) -> Rules {
+    pub(crate) fn without_local(mut self) -> Rules {
         self.0.retain(|_, rule| *rule != Rule::Local);
         self
     }
 
     /// Returns the columns of the table's rule 'identified by'.
-    pub fn identity(&self, table: &str) -> Option<&[String]> {
+    pub(crate) fn identity(&self, table: &str) -> Option<&[String]> {
         if let Rule::IdentifiedBy(columns) = self.get(table, "", IDENTITY)? {
             Some(columns)
         } else {
@@ -343,7 +343,7 @@ impl Rules {
     }
 
     /// Returns the value of the column's rule 'default'.
-    pub fn default_of(&self, table: &str, column: &str) -> Option<Value<'static>> {
+    pub(crate) fn default_of(&self, table: &str, column: &str) -> Option<Value<'static>> {
         if let Rule::Default(value) = self.get(table, column, DEFAULT)? {
             literal(value)
         } else {
@@ -352,7 +352,7 @@ impl Rules {
     }
 
     /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the index.
-    pub fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
+    pub(crate) fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
         self.iter().find_map(|(table, key, rule)| match rule {
             Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => {
                 Some((table, key, column.as_deref()))
@@ -362,23 +362,23 @@ impl Rules {
     }
 
     /// Returns true if the table has the rule 'renumber'.
-    pub fn renumbers(&self, table: &str) -> bool {
+    pub(crate) fn renumbers(&self, table: &str) -> bool {
         self.get(table, "", &Rule::Renumber.kind()).is_some()
     }
 
     /// Returns true if the column has the rule 'references'.
-    pub fn is_reference(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn is_reference(&self, table: &str, column: &str) -> bool {
         let rule = self.get(table, column, &Rule::Renumber.kind());
         matches!(rule, Some(Rule::References(_)))
     }
 
     /// Returns false if the table has the rule 'ids not reused'.
-    pub fn may_reuse_ids(&self, table: &str) -> bool {
+    pub(crate) fn may_reuse_ids(&self, table: &str) -> bool {
         self.get(table, "", &Rule::IdsNotReused.kind()).is_none()
     }
 
     /// Returns the rules with the names that their tables and columns have in `schema`.
-    pub fn named_as_in(&self, schema: &Schema, names: &Names) -> Rules {
+    pub(crate) fn named_as_in(&self, schema: &Schema, names: &Names) -> Rules {
         let mut renamed = BTreeMap::new();
         for ((table, column, kind), rule) in &self.0 {
             let column_name = |column: &String| names.column_in(schema, table, column);
@@ -396,23 +396,23 @@ impl Rules {
     }
 
     /// Returns true if the table has the rule 'local'.
-    pub fn is_local(&self, table: &str) -> bool {
+    pub(crate) fn is_local(&self, table: &str) -> bool {
         self.get(table, "", &Rule::Local.kind()).is_some()
     }
 
     /// Returns the rule for the values of a column: its own, or else that of its table.
-    pub fn of_column(&self, table: &str, column: &str) -> Option<&Rule> {
+    pub(crate) fn of_column(&self, table: &str, column: &str) -> Option<&Rule> {
         self.get(table, column, VALUES)
             .or_else(|| self.get(table, "", VALUES))
     }
 
     /// Returns the rule that is declared for the column itself.
-    pub fn own(&self, table: &str, column: &str) -> Option<&Rule> {
+    pub(crate) fn own(&self, table: &str, column: &str) -> Option<&Rule> {
         self.get(table, column, VALUES)
     }
 
     /// Returns the rules 'references' that fit a schema, as foreign keys without actions.
-    pub fn references(&self, schema: &Schema) -> impl Iterator<Item = ForeignKey> {
+    pub(crate) fn references(&self, schema: &Schema) -> impl Iterator<Item = ForeignKey> {
         self.iter().filter_map(|(table, column, rule)| {
             let Rule::References(parent) = rule else {
                 return None;
@@ -432,7 +432,7 @@ impl Rules {
     }
 
     /// Returns the foreign keys of `db`, which has this schema, and those that the rules add.
-    pub fn foreign_keys(
+    pub(crate) fn foreign_keys(
         &self,
         db: &Connection,
         schema: &Schema,
@@ -444,7 +444,7 @@ impl Rules {
     }
 
     /// Returns the rules that do not fit a schema, as [`Rules::iter`] does, each with the reason.
-    pub fn mismatches(
+    pub(crate) fn mismatches(
         &self,
         schema: &Schema,
     ) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
@@ -498,7 +498,7 @@ impl Rules {
     }
 
     /// Returns each rule with its table and its column.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
         self.0
             .iter()
             .map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
@@ -525,7 +525,7 @@ fn depends_on(table: &Table, other: &str) -> bool {
 }
 
 /// Returns the error for a stored rule that cannot be followed.
-pub fn bad_rule(table: &str, column: &str, reason: String) -> MergeError {
+pub(crate) fn bad_rule(table: &str, column: &str, reason: String) -> MergeError {
     let target = if column.is_empty() {
         table.to_owned()
     } else {

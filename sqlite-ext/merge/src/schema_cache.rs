@@ -17,7 +17,7 @@ thread_local! {
 }
 
 /// Returns the same as [`maniac_history::schema_of`].
-pub fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
+pub(crate) fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
     let Ok(rows) = stored_rows(snapshot) else {
         return maniac_history::schema_of(snapshot);
     };

@@ -16,7 +16,7 @@ use crate::schema_cache::schema_of;
 
 /// What the application records about its schema version.
 #[derive(Clone, Default, PartialEq)]
-pub struct Stamp {
+pub(crate) struct Stamp {
     user_version: i32,
     pub migrations: BTreeSet<String>,
     /// True if a tool has begun a migration, and has not recorded its success.
@@ -24,7 +24,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    pub fn read(snapshot: &Snapshot, schema: &Schema) -> Result<Stamp> {
+    pub(crate) fn read(snapshot: &Snapshot, schema: &Schema) -> Result<Stamp> {
         let user_version = Settings::read(snapshot)?
             .header
             .get("user_version")
@@ -77,7 +77,7 @@ impl Stamp {
     }
 
     /// Describes a difference from the stamp of the other side, which is `there`.
-    pub fn difference(&self, other: &Stamp, there: &str) -> Option<String> {
+    pub(crate) fn difference(&self, other: &Stamp, there: &str) -> Option<String> {
         if self.user_version != other.user_version {
             return Some(format!(
                 "user_version is {} here and {} {there}",
@@ -98,21 +98,21 @@ impl Stamp {
     }
 
     /// Returns true if this stamp is known to precede the other one.
-    pub fn is_older_than(&self, other: &Stamp) -> bool {
+    pub(crate) fn is_older_than(&self, other: &Stamp) -> bool {
         self != other
             && self.user_version <= other.user_version
             && self.migrations.is_subset(&other.migrations)
     }
 }
 
-pub struct SchemaVersion {
+pub(crate) struct SchemaVersion {
     pub stamp: Stamp,
     pub schema: Arc<Schema>,
     rules: Rules,
 }
 
 impl SchemaVersion {
-    pub fn read(snapshot: &Snapshot) -> Result<SchemaVersion> {
+    pub(crate) fn read(snapshot: &Snapshot) -> Result<SchemaVersion> {
         let schema = schema_of(snapshot)?;
         Ok(SchemaVersion {
             stamp: Stamp::read(snapshot, &schema)?,
@@ -122,7 +122,7 @@ impl SchemaVersion {
     }
 
     /// Returns true if the table has rows of the application that are synced.
-    pub fn is_data(&self, table: &str) -> bool {
+    pub(crate) fn is_data(&self, table: &str) -> bool {
         !table.starts_with("maniac_")
             && !self.rules.is_local(table)
             && self
@@ -150,7 +150,7 @@ impl SchemaVersion {
     }
 
     /// Describes a difference from the schema version of the other side, which is `there`.
-    pub fn difference(&self, other: &SchemaVersion, there: &str) -> Option<String> {
+    pub(crate) fn difference(&self, other: &SchemaVersion, there: &str) -> Option<String> {
         let ours = self.objects(other);
         let theirs = other.objects(self);
         let describe = |id @ (kind, name): &(&str, &str)| match (ours.get(id), theirs.get(id)) {
@@ -197,6 +197,6 @@ impl PartialEq for SchemaVersion {
 }
 
 /// Returns true for a view or a plain index, which neither holds nor restricts rows.
-pub fn is_optional(row: &SchemaRow) -> bool {
+pub(crate) fn is_optional(row: &SchemaRow) -> bool {
     row.kind == "view" || (row.kind == "index" && !row.is_unique_index())
 }

@@ -36,7 +36,7 @@ use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 
 /// The changes that a merge brings into the branch.
 #[derive(Clone, Copy)]
-pub enum Incoming<'s> {
+pub(crate) enum Incoming<'s> {
     /// Those of the branch with this name.
     Branch(&'s str),
     /// Those of the origin. Its column order is kept, so that other clones see only appended
@@ -53,7 +53,7 @@ pub enum Incoming<'s> {
 
 impl Incoming<'_> {
     /// Returns the merge bases and the source's snapshot.
-    pub fn resolve(self, ours: &Snapshot) -> Result<(MergeBases, Snapshot)> {
+    pub(crate) fn resolve(self, ours: &Snapshot) -> Result<(MergeBases, Snapshot)> {
         let name = match self {
             Incoming::Branch(name) => name,
             Incoming::Origin => maniac_sync::TRACKING_BRANCH,
@@ -80,7 +80,7 @@ type MergeBasesWith<'m> =
     &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// The inputs of a merge.
-pub struct Sides<'m> {
+pub(crate) struct Sides<'m> {
     pub source: Incoming<'m>,
     bases: MergeBases,
     pub ours: Snapshot,
@@ -128,7 +128,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Returns the inputs of a merge or a pull. `db` has the content of `ours`.
-    pub fn of_merge(
+    pub(crate) fn of_merge(
         db: &Connection,
         source: Incoming<'m>,
         ours: &Snapshot,
@@ -145,7 +145,11 @@ impl<'m> Sides<'m> {
     }
 
     /// Returns the inputs of an undo with its plan. Its rows get new ids if a rule asks for that.
-    pub fn of_undo(source: Incoming<'m>, ours: &Snapshot, options: &Options) -> Result<Sides<'m>> {
+    pub(crate) fn of_undo(
+        source: Incoming<'m>,
+        ours: &Snapshot,
+        options: &Options,
+    ) -> Result<Sides<'m>> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         if let Incoming::Revert { before, after } = source {
             let rules = sides.rules(options.policy)?;
@@ -173,7 +177,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Returns the inputs for a merge of two merge bases. `db` has the content of the first.
-    pub fn of_bases(
+    pub(crate) fn of_bases(
         db: &Connection,
         options: &Options,
         identities: &Rc<Identities>,
@@ -323,7 +327,7 @@ impl<'m> Sides<'m> {
 
     /// Returns a refusal for each row whose conflict a policy has resolved although the undo
     /// replaces it by another row. A policy decides column by column, and would mix the two.
-    pub fn mixed_rows(&self, resolved: &[Conflict]) -> Result<Vec<Conflict>> {
+    pub(crate) fn mixed_rows(&self, resolved: &[Conflict]) -> Result<Vec<Conflict>> {
         let Incoming::Revert { before, after } = self.source else {
             return Ok(Vec::new());
         };
@@ -340,7 +344,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Says which branch to migrate first, in the conflicts that come from different schemas.
-    pub fn add_remedies(&self, conflicts: &mut [Conflict]) -> Result<()> {
+    pub(crate) fn add_remedies(&self, conflicts: &mut [Conflict]) -> Result<()> {
         match self.source {
             Incoming::Branch(source) => remedy::add(
                 [&self.bases.newest, &self.ours, &self.theirs],
@@ -352,7 +356,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Returns the result of a merge that has changed nothing yet.
-    pub fn summary(&self) -> Merged {
+    pub(crate) fn summary(&self) -> Merged {
         let ancestor = self
             .upgrade
             .upgraded_from
@@ -374,7 +378,7 @@ impl<'m> Sides<'m> {
         declared.with(&self.options.rules, [&self.ours, &self.theirs])
     }
 
-    pub fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
+    pub(crate) fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
         let no_rows = SameRows::default();
         let options = MergeOptions {
             policy,

@@ -18,7 +18,7 @@ const PIECE_BYTES: usize = 4 << 20;
 /// A changeset that is appended to, and read any number of times. All but its last piece are in a
 /// spill file. The default value has no store, and stays in memory.
 #[derive(Default)]
-pub struct Spool {
+pub(crate) struct Spool {
     store: Option<Arc<Store>>,
     file: Option<SpillFile>,
     /// The byte ranges of the pieces in the file. Each piece is a changeset.
@@ -31,7 +31,7 @@ pub struct Spool {
 }
 
 /// Consecutive changes of one table.
-pub struct Section {
+pub(crate) struct Section {
     name: String,
     key: Vec<u8>,
     pub rows: usize,
@@ -43,7 +43,7 @@ pub struct Section {
 }
 
 impl Section {
-    pub fn header(&self) -> TableHeader<'_> {
+    pub(crate) fn header(&self) -> TableHeader<'_> {
         TableHeader {
             name: &self.name,
             key: &self.key,
@@ -53,7 +53,7 @@ impl Section {
 
 impl Spool {
     /// Creates an empty spool that spills to the directory of `store`.
-    pub fn new(store: &Arc<Store>) -> Spool {
+    pub(crate) fn new(store: &Arc<Store>) -> Spool {
         Spool {
             store: Some(store.clone()),
             ..Spool::default()
@@ -61,7 +61,7 @@ impl Spool {
     }
 
     /// Creates an empty spool that spills where this one does.
-    pub fn sibling(&self) -> Spool {
+    pub(crate) fn sibling(&self) -> Spool {
         Spool {
             store: self.store.clone(),
             ..Spool::default()
@@ -69,23 +69,23 @@ impl Spool {
     }
 
     /// Copies a changeset that is in memory already.
-    pub fn in_memory(changeset: &[u8]) -> Result<Spool> {
+    pub(crate) fn in_memory(changeset: &[u8]) -> Result<Spool> {
         let mut spool = Spool::default();
         spool.extend(changeset)?;
         Ok(spool)
     }
 
-    pub fn sections(&self) -> &[Section] {
+    pub(crate) fn sections(&self) -> &[Section] {
         &self.sections
     }
 
     /// Returns the number of changes.
-    pub fn rows(&self) -> usize {
+    pub(crate) fn rows(&self) -> usize {
         self.sections.iter().map(|section| section.rows).sum()
     }
 
     /// Returns the lower-case names of the tables.
-    pub fn tables(&self) -> HashSet<String> {
+    pub(crate) fn tables(&self) -> HashSet<String> {
         self.sections
             .iter()
             .map(|section| Target::of(&section.header()).table.to_ascii_lowercase())
@@ -93,7 +93,7 @@ impl Spool {
     }
 
     /// Appends a change. If the disk is full, the next read reports that.
-    pub fn push(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
+    pub(crate) fn push(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
         self.begin(header);
         let section = self.sections.last_mut().expect("a section has begun");
         section.rows += 1;
@@ -164,7 +164,7 @@ impl Spool {
     }
 
     /// Appends a changeset.
-    pub fn extend(&mut self, changeset: &[u8]) -> Result<()> {
+    pub(crate) fn extend(&mut self, changeset: &[u8]) -> Result<()> {
         let mut reader = Reader::new(changeset);
         while let Some(item) = reader.next() {
             match (item?, reader.table()) {
@@ -177,7 +177,7 @@ impl Spool {
     }
 
     /// Returns the byte ranges of the pieces.
-    pub fn pieces(&self) -> impl Iterator<Item = Range<usize>> {
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = Range<usize>> {
         let start = self.spilled_bytes();
         self.spilled
             .iter()
@@ -186,7 +186,10 @@ impl Spool {
     }
 
     /// Reads a piece, or a part of one.
-    pub fn read(&self, range: Range<usize>) -> std::result::Result<Cow<'_, [u8]>, StoreError> {
+    pub(crate) fn read(
+        &self,
+        range: Range<usize>,
+    ) -> std::result::Result<Cow<'_, [u8]>, StoreError> {
         let Some(store) = &self.store else {
             return Ok(Cow::Borrowed(&self.tail[range]));
         };
@@ -207,13 +210,13 @@ impl Spool {
     }
 
     /// Passes `call` each change, with the header of its table.
-    pub fn for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>)) -> Result<()> {
+    pub(crate) fn for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>)) -> Result<()> {
         self.pieces()
             .try_for_each(|piece| each(&self.read(piece)?, &mut *call))
     }
 
     /// Like [`Spool::for_each`], but makes no call after the first one that fails.
-    pub fn try_for_each(
+    pub(crate) fn try_for_each(
         &self,
         call: &mut dyn FnMut(TableHeader<'_>, Change<'_>) -> Result<()>,
     ) -> Result<()> {
@@ -227,7 +230,7 @@ impl Spool {
     }
 
     /// Returns the changes that `is_wanted` accepts, as a changeset in memory.
-    pub fn select(
+    pub(crate) fn select(
         &self,
         is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool,
     ) -> Result<Vec<u8>> {
@@ -241,7 +244,7 @@ impl Spool {
     }
 
     /// Returns a new spool, with what `rewrite` appends to it for each change.
-    pub fn rewritten(
+    pub(crate) fn rewritten(
         &self,
         rewrite: &mut dyn FnMut(&mut Spool, TableHeader<'_>, Change<'_>),
     ) -> Result<Spool> {
@@ -252,7 +255,7 @@ impl Spool {
 }
 
 /// Passes `call` each change of a changeset in memory, with the header of its table.
-pub fn each<'c>(
+pub(crate) fn each<'c>(
     changeset: &'c [u8],
     mut call: impl FnMut(TableHeader<'c>, Change<'c>),
 ) -> Result<()> {
@@ -268,7 +271,7 @@ pub fn each<'c>(
 }
 
 /// Returns the defined values of a record, with their column indexes.
-pub fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
+pub(crate) fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
     record
         .values()
         .enumerate()

@@ -27,7 +27,7 @@ thread_local! {
 }
 
 #[derive(Default)]
-pub struct Trigger {
+pub(crate) struct Trigger {
     /// The operation that fires the trigger. It is `None` if the trigger cannot be parsed, and
     /// `writes` then has an entry without details for every name in its text.
     pub event: Option<Op>,
@@ -39,7 +39,7 @@ pub struct Trigger {
 
 /// An INSERT, UPDATE or DELETE in a trigger.
 #[derive(Default)]
-pub struct Write {
+pub(crate) struct Write {
     pub table: String,
     pub sql: String,
     /// The VALUES or the SELECT of an INSERT.
@@ -55,7 +55,7 @@ pub struct Write {
 }
 
 #[derive(Clone)]
-pub struct InsertedRow {
+pub(crate) struct InsertedRow {
     /// The columns, if the statement lists them.
     pub columns: Option<Vec<String>>,
     pub values: Vec<InsertedValue>,
@@ -64,7 +64,7 @@ pub struct InsertedRow {
 }
 
 #[derive(Clone)]
-pub struct InsertedValue {
+pub(crate) struct InsertedValue {
     pub sql: String,
     /// The column `a`, if the value is `new.a`.
     pub copied_column: Option<String>,
@@ -74,19 +74,22 @@ pub struct InsertedValue {
 
 impl Trigger {
     /// Returns the triggers of a schema, each with its row.
-    pub fn all(schema: &Schema) -> impl Iterator<Item = (&SchemaRow, Rc<Trigger>)> {
+    pub(crate) fn all(schema: &Schema) -> impl Iterator<Item = (&SchemaRow, Rc<Trigger>)> {
         let rows = schema.rows.iter().filter(|row| row.kind == "trigger");
         rows.filter_map(|row| Some((&**row, Trigger::read(row.sql.as_ref()?))))
     }
 
     /// Returns the triggers of a schema that may write to a table.
-    pub fn writers<'s>(schema: &'s Schema, table: &str) -> Vec<(&'s SchemaRow, Rc<Trigger>)> {
+    pub(crate) fn writers<'s>(
+        schema: &'s Schema,
+        table: &str,
+    ) -> Vec<(&'s SchemaRow, Rc<Trigger>)> {
         Trigger::all(schema)
             .filter(|(_, trigger)| trigger.writes_to(table))
             .collect()
     }
 
-    pub fn read(sql: &str) -> Rc<Trigger> {
+    pub(crate) fn read(sql: &str) -> Rc<Trigger> {
         TRIGGERS.with_borrow_mut(|cache| {
             if let Some(known) = cache.get(sql) {
                 return known.clone();
@@ -101,7 +104,7 @@ impl Trigger {
         })
     }
 
-    pub fn writes_to(&self, table: &str) -> bool {
+    pub(crate) fn writes_to(&self, table: &str) -> bool {
         self.writes
             .iter()
             .any(|write| write.table.eq_ignore_ascii_case(table))

@@ -13,22 +13,22 @@ use crate::layout::Key;
 
 /// The keys of one table's changed rows. An updated row is in both lists.
 #[derive(Default)]
-pub struct ChangedKeys {
+pub(crate) struct ChangedKeys {
     pub old: Vec<Key>,
     pub new: Vec<Key>,
 }
 
 /// By table name.
-pub type Changes = BTreeMap<String, ChangedKeys>;
+pub(crate) type Changes = BTreeMap<String, ChangedKeys>;
 
 /// Follows a branch from snapshot to snapshot. Each step costs as much as was written in between.
-pub struct ChangeFinder {
+pub(crate) struct ChangeFinder {
     pub snapshot: Snapshot,
     tracker: Tracker,
 }
 
 impl ChangeFinder {
-    pub fn new(snapshot: Snapshot) -> Result<ChangeFinder> {
+    pub(crate) fn new(snapshot: Snapshot) -> Result<ChangeFinder> {
         let tracker = Tracker::with_selection(&snapshot, Selection::ByRowid).map_err(|source| {
             HistoryError::Diff {
                 version: snapshot.version(),
@@ -38,12 +38,12 @@ impl ChangeFinder {
         Ok(ChangeFinder { snapshot, tracker })
     }
 
-    pub fn schema(&self) -> &Schema {
+    pub(crate) fn schema(&self) -> &Schema {
         self.tracker.schema()
     }
 
     /// Moves to `newer`, and returns the changes. Returns `None` if the schema differs.
-    pub fn advance(&mut self, newer: &Snapshot) -> Result<Option<Changes>> {
+    pub(crate) fn advance(&mut self, newer: &Snapshot) -> Result<Option<Changes>> {
         let pages = self.snapshot.differing_pages(newer)?;
         let objects = objects_of(self.schema());
         let captured = self.tracker.capture(&self.snapshot, newer, &pages);
@@ -79,7 +79,7 @@ impl ChangeFinder {
 }
 
 /// Returns the definitions of the application's objects, which VACUUM and ANALYZE do not change.
-pub fn objects_of(schema: &Schema) -> BTreeSet<String> {
+pub(crate) fn objects_of(schema: &Schema) -> BTreeSet<String> {
     schema
         .rows
         .iter()

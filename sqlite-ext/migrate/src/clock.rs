@@ -13,10 +13,10 @@ pub fn script_time_ms() -> Option<i64> {
 }
 
 /// Keeps the clock of this thread stopped until it is dropped.
-pub struct StoppedClock(Option<i64>);
+pub(crate) struct StoppedClock(Option<i64>);
 
 impl StoppedClock {
-    pub fn at(time_ms: i64) -> StoppedClock {
+    pub(crate) fn at(time_ms: i64) -> StoppedClock {
         StoppedClock(STOPPED_AT.replace(Some(time_ms)))
     }
 }

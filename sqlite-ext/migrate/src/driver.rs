@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
-use maniac_history::migration::{Record, Role, State, find_branch};
+use maniac_history::migration::{MigrationState, Record, Role, find_branch};
 use maniac_history::schema_of;
 use maniac_sqlite_host::private_connection::{in_memory, to_branch, to_snapshot};
 use maniac_sqlite_host::{Atomic, Branch, Vfs};
@@ -37,7 +37,7 @@ pub struct Observer<'o> {
     /// Returns false to interrupt the step.
     pub should_continue: &'o dyn Fn() -> bool,
     /// Receives the state and the estimated percentage of the script.
-    pub report: &'o dyn Fn(State, u8),
+    pub report: &'o dyn Fn(MigrationState, u8),
 }
 
 /// A migration, with the lock that excludes the steps of all other migrations of the store.
@@ -97,11 +97,12 @@ impl<'o> Migration<'o> {
         }
         let _lock = TaskLock::wait(store.log(), Task::Migrate, observer.should_continue)?;
         let source = &branch.head()?;
-        if let Some(record) = latest(source, name)?.filter(|record| record.state != State::Failed)
+        if let Some(record) =
+            latest(source, name)?.filter(|record| record.state != MigrationState::Failed)
             && !is_undone(&record, source, observer)?
         {
             let is_same_setting =
-                record.foreign_keys == foreign_keys || record.state == State::Completed;
+                record.foreign_keys == foreign_keys || record.state == MigrationState::Completed;
             if record.script != script || !is_same_setting {
                 return Err(MigrateError::Exists { name: name.into() });
             }
@@ -114,7 +115,7 @@ impl<'o> Migration<'o> {
         }
         let name = name.to_owned();
         let script = script.to_owned();
-        let state = State::Created;
+        let state = MigrationState::Created;
         let mut record = Record {
             store: store.clone(),
             name,
@@ -149,8 +150,8 @@ impl<'o> Migration<'o> {
     ///
     /// # Errors
     /// `Held` if a row written since the start is rejected. After `Failed`, no step can succeed.
-    pub fn prepare(&mut self) -> Result<State> {
-        if self.record.state != State::Completed {
+    pub fn prepare(&mut self) -> Result<MigrationState> {
+        if self.record.state != MigrationState::Completed {
             self.recording_errors(|migration| migration.catch_up().map(drop))?;
         }
         Ok(self.record.state)
@@ -172,19 +173,21 @@ impl<'o> Migration<'o> {
             observer,
             _lock,
         };
-        if migration.record.state == State::Completed {
+        if migration.record.state == MigrationState::Completed {
             let is_undone = is_undone(&migration.record, &head, observer)?;
             let version = head.merge_of(&migration.migrated()?).filter(|_| !is_undone);
             return version.ok_or_else(|| MigrateError::Undone { name: name.into() });
         }
         migration.recording_errors(|migration| {
             let mut session = migration.catch_up()?;
-            migration.set_state(State::Cutover)?;
+            migration.set_state(MigrationState::Cutover)?;
             let writer = migration.lock_source()?;
             migration.replay(&mut session, writer.head())?;
             let version = writer.fast_forward(&migration.migrated()?)?;
             tracing::info!(%version, "a migration has cut over");
-            migration.set_state(State::Completed).map(|()| version)
+            migration
+                .set_state(MigrationState::Completed)
+                .map(|()| version)
         })
     }
 
@@ -199,7 +202,7 @@ impl<'o> Migration<'o> {
             .transpose()?
             .flatten()
             .is_some();
-        if self.record.state == State::Completed
+        if self.record.state == MigrationState::Completed
             && !is_undone
             && let Err(error) = self.undo()
         {
@@ -227,7 +230,7 @@ impl<'o> Migration<'o> {
     fn recording_errors<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let name = self.record.name.clone();
         let _clock = StoppedClock::at(self.record.started_ms);
-        if self.record.state == State::Failed {
+        if self.record.state == MigrationState::Failed {
             return Err(MigrateError::Failed {
                 name,
                 reason: self.record.error.clone().unwrap_or_default(),
@@ -239,9 +242,9 @@ impl<'o> Migration<'o> {
         };
         let is_held = error.kind() == Kind::Input && self.record.migrated()?.is_some();
         self.record.state = if is_held {
-            State::ReplayingChangesets
+            MigrationState::ReplayingChangesets
         } else {
-            State::Failed
+            MigrationState::Failed
         };
         self.record.error = Some(error.to_string());
         save(&self.record)?;
@@ -259,10 +262,14 @@ impl<'o> Migration<'o> {
         })
     }
 
-    fn set_state(&mut self, state: State) -> Result<()> {
+    fn set_state(&mut self, state: MigrationState) -> Result<()> {
         self.record.state = state;
         self.record.error = None;
-        self.record.percent = if state > State::ApplyingDdl { 100 } else { 0 };
+        self.record.percent = if state > MigrationState::ApplyingDdl {
+            100
+        } else {
+            0
+        };
         (self.observer.report)(state, self.record.percent);
         save(&self.record)
     }
@@ -277,8 +284,8 @@ impl<'o> Migration<'o> {
         if self.record.migrated()?.is_none() {
             self.run_script()?;
         }
-        if self.record.state != State::ReadyForCutover {
-            self.set_state(State::ReplayingChangesets)?;
+        if self.record.state != MigrationState::ReadyForCutover {
+            self.set_state(MigrationState::ReplayingChangesets)?;
         }
         let migrated = self.migrated()?;
         let replayed = self.record.replayed(&migrated)?;
@@ -302,15 +309,15 @@ impl<'o> Migration<'o> {
             slow_rounds += u32::from(rows >= fewest);
             fewest = fewest.min(rows);
         }
-        if self.record.state != State::ReadyForCutover {
-            self.set_state(State::ReadyForCutover)?;
+        if self.record.state != MigrationState::ReadyForCutover {
+            self.set_state(MigrationState::ReadyForCutover)?;
         }
         Ok(session)
     }
 
     /// Runs the script in one transaction on a new work branch.
     fn run_script(&mut self) -> Result<()> {
-        self.set_state(State::ApplyingDdl)?;
+        self.set_state(MigrationState::ApplyingDdl)?;
         let fork = self.fork(&self.record.branch(Role::Work), None)?;
         let source = fork.store().snapshot(self.record.source, fork.version())?;
         let plan = plan(&self.record, &source)?;
@@ -335,7 +342,7 @@ impl<'o> Migration<'o> {
                 self.record.percent = (100.0 * (done as f64 + (steps / expected).min(0.99))
                     / total as f64)
                     .min(99.0) as u8;
-                (self.observer.report)(State::ApplyingDdl, self.record.percent);
+                (self.observer.report)(MigrationState::ApplyingDdl, self.record.percent);
                 if saved.elapsed() >= SAVE_INTERVAL {
                     saved = Instant::now();
                     save(&self.record).unwrap_or_else(
@@ -495,12 +502,14 @@ fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
         return Ok(None);
     };
     Ok(Record::read(head.store(), work.parent, name)?
-        .filter(|record| record.state == State::Completed))
+        .filter(|record| record.state == MigrationState::Completed))
 }
 
 /// Returns true if the migration was completed and `head` lacks its effect. Fails if that is open.
 fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result<bool> {
-    if record.state != State::Completed || record.cutover_version()? == Some(head.version()) {
+    if record.state != MigrationState::Completed
+        || record.cutover_version()? == Some(head.version())
+    {
         return Ok(false);
     }
     let unknown = || MigrateError::EffectUnknown {

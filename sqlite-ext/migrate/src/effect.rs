@@ -18,7 +18,7 @@ use crate::layout::{Key, Layout};
 use crate::scratch::{HEADER_FIELDS, header_field};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     Present,
     Undone,
     Unknown,
@@ -42,7 +42,7 @@ enum Finding {
 
 /// Compares a cutover, which changed `tables`, with `head`. `later` has the cutovers since, newest
 /// first. Each one is given as the snapshots before and after it.
-pub fn effect(
+pub(crate) fn effect(
     cutover: &[Snapshot; 2],
     tables: &BTreeSet<String>,
     head: &Snapshot,

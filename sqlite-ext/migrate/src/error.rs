@@ -4,7 +4,7 @@ use maniac_base::Kind;
 use maniac_merge::Conflict;
 use maniac_sqlite_host::HostError;
 
-pub type Result<T, E = MigrateError> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = MigrateError> = std::result::Result<T, E>;
 
 /// An error in a step of a migration. Repeating the step is always safe.
 #[derive(Debug, thiserror::Error)]

@@ -70,14 +70,14 @@ impl Side {
 }
 
 #[derive(PartialEq)]
-pub struct CheckedKey {
+pub(crate) struct CheckedKey {
     child: Side,
     parent: Side,
 }
 
 impl CheckedKey {
     /// Returns the keys of `db` that `other` lacks, or that involve one of the `tables`.
-    pub fn all(
+    pub(crate) fn all(
         other: &Connection,
         db: &Connection,
         tables: &BTreeSet<String>,
@@ -92,7 +92,7 @@ impl CheckedKey {
         Ok(keys)
     }
 
-    pub fn declared(db: &Connection) -> Result<Vec<CheckedKey>> {
+    pub(crate) fn declared(db: &Connection) -> Result<Vec<CheckedKey>> {
         let keys = ForeignKey::all(db, "main")?;
         Ok(keys
             .iter()
@@ -172,7 +172,7 @@ impl CheckedKey {
 }
 
 /// A row that refers to no row.
-pub struct Orphan<'p> {
+pub(crate) struct Orphan<'p> {
     pub key: &'p CheckedKey,
     /// Describes the row.
     pub row: String,
@@ -180,11 +180,11 @@ pub struct Orphan<'p> {
 }
 
 impl Orphan<'_> {
-    pub fn table(&self) -> &str {
+    pub(crate) fn table(&self) -> &str {
         &self.key.child.table
     }
 
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         format!(
             "its foreign key refers to no row of {}",
             self.key.parent.table
@@ -192,7 +192,7 @@ impl Orphan<'_> {
     }
 
     /// Returns true if another database with this key has the same reference without a parent.
-    pub fn is_also_in(&self, db: &Connection) -> rusqlite::Result<bool> {
+    pub(crate) fn is_also_in(&self, db: &Connection) -> rusqlite::Result<bool> {
         let has_parent = db.prepare(&self.key.parent.query()).is_ok()
             && self.key.parent.has(db, &self.values)?;
         Ok(!has_parent && self.key.child.has(db, &self.values)?)
@@ -210,13 +210,13 @@ struct Balance {
 }
 
 /// Collects the references that a round adds, and the referenced rows that it removes.
-pub struct References<'p> {
+pub(crate) struct References<'p> {
     keys: &'p [CheckedKey],
     balances: BTreeMap<(usize, Vec<u8>), Balance>,
 }
 
 impl<'p> References<'p> {
-    pub fn new(keys: &'p [CheckedKey]) -> References<'p> {
+    pub(crate) fn new(keys: &'p [CheckedKey]) -> References<'p> {
         References {
             keys,
             balances: BTreeMap::new(),
@@ -224,7 +224,7 @@ impl<'p> References<'p> {
     }
 
     /// Counts those of these rows of a table that `db` has.
-    pub fn count_keys(
+    pub(crate) fn count_keys(
         &mut self,
         db: &Connection,
         table: &str,
@@ -252,7 +252,7 @@ impl<'p> References<'p> {
     }
 
     /// Counts an inserted row with the `sign` 1, and a deleted one with -1.
-    pub fn count(&mut self, table: &Layout, row: &Row<'_>, sign: i64) {
+    pub(crate) fn count(&mut self, table: &Layout, row: &Row<'_>, sign: i64) {
         for (n, key) in self.keys.iter().enumerate() {
             if let Some(values) = key.child.values(table, row) {
                 let balance = self.balance(n, values);
@@ -275,7 +275,7 @@ impl<'p> References<'p> {
     }
 
     /// Returns one row for each reference that the counted changes have left without a parent.
-    pub fn orphans(self, db: &Connection) -> Result<Vec<Orphan<'p>>> {
+    pub(crate) fn orphans(self, db: &Connection) -> Result<Vec<Orphan<'p>>> {
         let mut orphans = Vec::new();
         let mut removed = BTreeMap::<usize, Vec<Key>>::new();
         for (

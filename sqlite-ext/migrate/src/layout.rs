@@ -9,15 +9,15 @@ use rusqlite::{Connection, OptionalExtension, Row, Statement, params_from_iter};
 use crate::error::{MigrateError, Result};
 
 /// The values of a row's key.
-pub type Key = Vec<Value<'static>>;
+pub(crate) type Key = Vec<Value<'static>>;
 
-pub struct Column {
+pub(crate) struct Column {
     pub name: String,
     pub is_in_key: bool,
 }
 
 /// The columns and the key of a table.
-pub struct Layout {
+pub(crate) struct Layout {
     pub name: String,
     /// The columns that are not generated.
     pub columns: Vec<Column>,
@@ -32,7 +32,7 @@ pub struct Layout {
 impl Layout {
     /// Reads the table that `name` refers to. `keeps_rowids` is false if its hidden rowids are
     /// arbitrary.
-    pub fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
+    pub(crate) fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
         let mut query = db.prepare("SELECT name, pk > 0, hidden FROM pragma_table_xinfo(?)")?;
         let all = query.query_map([name], |row| {
             Ok((
@@ -80,16 +80,16 @@ impl Layout {
     }
 
     /// Returns true if a row has the same key wherever it is copied to.
-    pub fn has_stable_key(&self) -> bool {
+    pub(crate) fn has_stable_key(&self) -> bool {
         self.copies_rowid || self.id.is_some() || self.rowid.is_none()
     }
 
-    pub fn quoted_name(&self) -> String {
+    pub(crate) fn quoted_name(&self) -> String {
         quote_identifier(&self.name)
     }
 
     /// Returns the quoted names of the copied values.
-    pub fn values(&self) -> Vec<String> {
+    pub(crate) fn values(&self) -> Vec<String> {
         let rowid = self.rowid.clone().filter(|_| self.copies_rowid);
         rowid
             .into_iter()
@@ -102,14 +102,14 @@ impl Layout {
     }
 
     /// Returns the quoted names that a [`Key`] has values for.
-    pub fn key(&self) -> Vec<String> {
+    pub(crate) fn key(&self) -> Vec<String> {
         self.rowid
             .clone()
             .map_or_else(|| self.declared_key(), |rowid| vec![rowid])
     }
 
     /// Returns the quoted names of the primary key's columns.
-    pub fn declared_key(&self) -> Vec<String> {
+    pub(crate) fn declared_key(&self) -> Vec<String> {
         self.columns
             .iter()
             .filter(|column| column.is_in_key)
@@ -119,11 +119,11 @@ impl Layout {
 
     /// Returns a condition on the key. It also tells apart keys that only a column's collation
     /// equates.
-    pub fn has_key(&self) -> String {
+    pub(crate) fn has_key(&self) -> String {
         is_exactly(&self.key())
     }
 
-    pub fn select_all<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+    pub(crate) fn select_all<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
         db.prepare(&format!(
             "SELECT {} FROM {}",
             self.values().join(", "),
@@ -131,7 +131,7 @@ impl Layout {
         ))
     }
 
-    pub fn select_by_key<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+    pub(crate) fn select_by_key<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
         db.prepare(&format!(
             "SELECT {} FROM {} WHERE {}",
             self.values().join(", "),
@@ -140,7 +140,7 @@ impl Layout {
         ))
     }
 
-    pub fn insert<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
+    pub(crate) fn insert<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
         let values = self.values();
         let marks = vec!["?"; values.len()].join(", ");
         db.prepare(&format!(
@@ -151,7 +151,7 @@ impl Layout {
     }
 
     /// Prepares the deletion of one row that has exactly the bound values at these positions.
-    pub fn delete_by_values<'c>(
+    pub(crate) fn delete_by_values<'c>(
         &self,
         db: &'c Connection,
         positions: &[usize],
@@ -169,7 +169,7 @@ impl Layout {
         })
     }
 
-    pub fn delete_keys<'k>(
+    pub(crate) fn delete_keys<'k>(
         &self,
         db: &Connection,
         keys: impl IntoIterator<Item = &'k Key>,
@@ -187,7 +187,7 @@ impl Layout {
     }
 
     /// Copies those of the rows that exist.
-    pub fn copy_keys<'k>(
+    pub(crate) fn copy_keys<'k>(
         &self,
         from: &Connection,
         to: &Connection,
@@ -206,7 +206,7 @@ impl Layout {
     }
 
     /// Describes a row of [`Layout::select_all`] by its key, or by all values if it has none.
-    pub fn describe(&self, row: &Row<'_>) -> String {
+    pub(crate) fn describe(&self, row: &Row<'_>) -> String {
         let mut object = maniac_base::JsonObject::default();
         let has_key = self.columns.iter().any(|column| column.is_in_key);
         for (n, column) in self
@@ -223,7 +223,7 @@ impl Layout {
         object.finish()
     }
 
-    pub fn describe_key(&self, db: &Connection, key: &Key) -> rusqlite::Result<String> {
+    pub(crate) fn describe_key(&self, db: &Connection, key: &Key) -> rusqlite::Result<String> {
         self.select_by_key(db)?
             .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
                 Ok(self.describe(row))
@@ -249,14 +249,14 @@ fn is_exactly(columns: &[String]) -> String {
 }
 
 /// Runs a statement with the values of a row, and returns the number of changed rows.
-pub fn pass(row: &Row<'_>, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
+pub(crate) fn pass(row: &Row<'_>, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
     let values =
         (0..row.as_ref().column_count()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n)));
     statement.execute(params_from_iter(values))
 }
 
 /// Returns the encoded row with this key, if there is one.
-pub fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<Vec<u8>>> {
+pub(crate) fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<Vec<u8>>> {
     select
         .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
             Ok(encoded(&row_values(row)))
@@ -265,7 +265,7 @@ pub fn record(select: &mut Statement<'_>, key: &Key) -> rusqlite::Result<Option<
 }
 
 /// Returns the AUTOINCREMENT counters, or `None` if the database has no table for them.
-pub fn counters(db: &Connection) -> rusqlite::Result<Option<Vec<(String, i64)>>> {
+pub(crate) fn counters(db: &Connection) -> rusqlite::Result<Option<Vec<(String, i64)>>> {
     if !db
         .prepare("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'")?
         .exists([])?

@@ -9,7 +9,7 @@ use crate::layout::Layout;
 
 /// The part of a table that a [`Selection`] considers.
 #[derive(Clone, Default, PartialEq)]
-pub enum Extent {
+pub(crate) enum Extent {
     #[default]
     All,
     SmallestKey,
@@ -19,7 +19,7 @@ pub enum Extent {
 
 /// Some rows of a table of the source, in the terms of one of the script's statements.
 #[derive(Clone, Default, PartialEq)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// The table's name in the source, in lower case.
     pub table: String,
     /// The statement's name for the table.
@@ -34,7 +34,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    pub fn of(table: &str, extent: Extent) -> Selection {
+    pub(crate) fn of(table: &str, extent: Extent) -> Selection {
         Selection {
             table: table.to_owned(),
             alias: table.to_owned(),
@@ -44,13 +44,13 @@ impl Selection {
     }
 
     /// Returns true if the rows are those in which some value is NULL.
-    pub fn selects_nulls(&self) -> bool {
+    pub(crate) fn selects_nulls(&self) -> bool {
         self.filters.iter().any(|test| test.ends_with(") IS NULL"))
     }
 
     /// Returns false if the rows are found by a unique key, so that their query has no loop, or if
     /// they are those that lack their primary key.
-    pub fn can_be_many(&self, db: &Connection, layout: &Layout) -> rusqlite::Result<bool> {
+    pub(crate) fn can_be_many(&self, db: &Connection, layout: &Layout) -> rusqlite::Result<bool> {
         let is_key = |name: &String| {
             layout
                 .columns
@@ -68,7 +68,7 @@ impl Selection {
     }
 
     /// Returns the FROM and WHERE clauses. The key's columns have the names of [`key_names`].
-    pub fn clauses(&self, layout: &Layout) -> String {
+    pub(crate) fn clauses(&self, layout: &Layout) -> String {
         let key = layout.key();
         let keys = key
             .iter()
@@ -98,14 +98,14 @@ impl Selection {
 }
 
 /// Returns the list of the key's columns in [`Selection::clauses`].
-pub fn key_names(layout: &Layout) -> String {
+pub(crate) fn key_names(layout: &Layout) -> String {
     Vec::from_iter((0..layout.key().len()).map(|n| format!("maniac_key{n}"))).join(", ")
 }
 
 /// Each row of `from` needs the rows of `to` that have the same values. Without values, it needs
 /// them all.
 #[derive(PartialEq)]
-pub struct Link {
+pub(crate) struct Link {
     pub from: Selection,
     pub to: Selection,
     /// The columns of `to` that matter, or `None` if any may.

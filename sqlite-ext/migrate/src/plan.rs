@@ -18,7 +18,7 @@ use crate::script::Statement;
 const MAX_SMALL_ROWS: u32 = 10_000;
 
 /// A table that the script changes or creates.
-pub struct Output {
+pub(crate) struct Output {
     pub layout: Layout,
     /// The inputs from which its rows come.
     pub sources: BTreeSet<String>,
@@ -33,7 +33,7 @@ pub struct Output {
 }
 
 /// All names of tables are in lower case.
-pub struct Plan {
+pub(crate) struct Plan {
     pub statements: Vec<Statement>,
     /// The tables of the source that the script reads or changes.
     pub inputs: BTreeMap<String, Layout>,
@@ -55,7 +55,7 @@ impl Plan {
     ///
     /// # Errors
     /// `Input` names the first statement that does not compile, or cannot be replayed.
-    pub fn new(
+    pub(crate) fn new(
         statements: Vec<Statement>,
         source: &Connection,
         schema: &Schema,
@@ -125,7 +125,7 @@ impl Plan {
     ///
     /// # Errors
     /// `Refused` if a statement needs too many rows at once.
-    pub fn admit(&self, source: &Connection) -> Result<Vec<String>> {
+    pub(crate) fn admit(&self, source: &Connection) -> Result<Vec<String>> {
         let mut warnings = self.warnings.clone();
         let mut warned = BTreeSet::new();
         for Bounded {
@@ -226,7 +226,7 @@ fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
 }
 
 /// Undoes a script, including its settings.
-pub fn roll_back(scratch: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn roll_back(scratch: &Connection) -> rusqlite::Result<()> {
     if !scratch.is_autocommit() {
         scratch.execute_batch("ROLLBACK")?;
     }

@@ -19,7 +19,7 @@ use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
 use crate::slice::{RowSet, affected, slice};
 
 /// The databases of one round. `target` has a transaction open.
-pub struct Replay<'r> {
+pub(crate) struct Replay<'r> {
     pub plan: &'r Plan,
     /// The source as `target` has it so far.
     pub old: &'r Connection,
@@ -41,7 +41,7 @@ impl<'r> Replay<'r> {
     ///
     /// # Errors
     /// `Rejected` names a row that the script or a new constraint rejects.
-    pub fn run(&self, changes: &Changes) -> Result<usize> {
+    pub(crate) fn run(&self, changes: &Changes) -> Result<usize> {
         let snapshots = [self.old, self.new];
         let mut references = References::new(&self.plan.foreign_keys);
         let rows = affected(self.plan, snapshots, changes)?;
@@ -271,7 +271,7 @@ fn repeatable(table: &Output, row: &Row<'_>) -> Key {
 }
 
 /// Copies the changed rows of a table that has the same columns in both databases.
-pub fn copy_changes(
+pub(crate) fn copy_changes(
     name: &str,
     keys: &ChangedKeys,
     from: &Connection,

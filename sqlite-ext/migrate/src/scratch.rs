@@ -10,14 +10,18 @@ use crate::plan::{Plan, roll_back};
 use crate::slice::RowSet;
 
 /// The most rows of one run, besides those that they need. This bounds its memory.
-pub const MAX_ROWS: usize = 5_000;
+pub(crate) const MAX_ROWS: usize = 5_000;
 
 /// The result of the script on some rows. Dropping it empties the database again.
-pub struct Migrated<'p>(&'p Connection);
+pub(crate) struct Migrated<'p>(&'p Connection);
 
 impl<'p> Migrated<'p> {
     /// Migrates a slice of `source`, together with its counters and its header fields.
-    pub fn new(plan: &'p Plan, source: &Connection, slice: &RowSet<'_>) -> Result<Migrated<'p>> {
+    pub(crate) fn new(
+        plan: &'p Plan,
+        source: &Connection,
+        slice: &RowSet<'_>,
+    ) -> Result<Migrated<'p>> {
         plan.scratch.execute_batch("BEGIN")?;
         let scratch = Migrated(&plan.scratch);
         for (name, table) in plan.inputs.iter() {
@@ -52,14 +56,14 @@ impl Drop for Migrated<'_> {
     }
 }
 
-pub const HEADER_FIELDS: [&str; 2] = ["user_version", "application_id"];
+pub(crate) const HEADER_FIELDS: [&str; 2] = ["user_version", "application_id"];
 
-pub fn header_field(db: &Connection, name: &str) -> rusqlite::Result<i32> {
+pub(crate) fn header_field(db: &Connection, name: &str) -> rusqlite::Result<i32> {
     db.pragma_query_value(None, name, |row| row.get(0))
 }
 
 /// Gives `to` the header fields and the AUTOINCREMENT counters of `from`.
-pub fn copy_settings(from: &Connection, to: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn copy_settings(from: &Connection, to: &Connection) -> rusqlite::Result<()> {
     HEADER_FIELDS
         .into_iter()
         .try_for_each(|name| to.pragma_update(None, name, header_field(from, name)?))?;

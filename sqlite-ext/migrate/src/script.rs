@@ -37,7 +37,7 @@ const UNSUPPORTED: &str =
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// The effect of a statement on rows. All names are in lower case.
-pub enum Action {
+pub(crate) enum Action {
     /// It changes no table: it concerns an index, a view, a trigger or a setting.
     Other,
     Create {
@@ -61,7 +61,7 @@ pub enum Action {
     Insert(String),
 }
 
-pub struct Statement {
+pub(crate) struct Statement {
     pub sql: String,
     /// Counted from 1, including the statements that are ignored.
     number: usize,
@@ -76,14 +76,14 @@ pub struct Statement {
 
 impl Statement {
     /// Returns the error for a statement whose result could differ from an offline migration.
-    pub fn refuse(&self, reason: impl std::fmt::Display) -> MigrateError {
+    pub(crate) fn refuse(&self, reason: impl std::fmt::Display) -> MigrateError {
         MigrateError::Refused {
             statement: self.describe(),
             reason: reason.to_string(),
         }
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let text = self.sql.split_whitespace().collect::<Vec<_>>().join(" ");
         let end = text.char_indices().nth(MAX_QUOTED_CHARS);
         format!(
@@ -94,7 +94,7 @@ impl Statement {
     }
 
     /// Returns the table that the statement writes or defines.
-    pub fn table(&self) -> Option<&String> {
+    pub(crate) fn table(&self) -> Option<&String> {
         use Action::{Alter, Create, CreateVirtual, Delete, Drop, Insert, Other, Rename, Update};
         match &self.action {
             Other | CreateVirtual => None,
@@ -104,20 +104,20 @@ impl Statement {
     }
 
     /// Runs the statement to its end.
-    pub fn run(&self, db: &Connection) -> Result<()> {
+    pub(crate) fn run(&self, db: &Connection) -> Result<()> {
         let run = || db.prepare(&self.sql)?.query_map([], |_| Ok(()))?.collect();
         with_actions(db, self.has_foreign_keys, run).map_err(|error| self.failure(error))
     }
 
     /// Names the statement in an error of SQLite.
-    pub fn failure(&self, error: rusqlite::Error) -> MigrateError {
+    pub(crate) fn failure(&self, error: rusqlite::Error) -> MigrateError {
         HostError::from(error).context(self.describe()).into()
     }
 }
 
 /// Enables triggers, and possibly foreign keys, during `work`. Unlike the pragma, this has an
 /// effect inside a transaction.
-pub fn with_actions<T>(
+pub(crate) fn with_actions<T>(
     db: &Connection,
     has_foreign_keys: bool,
     work: impl FnOnce() -> rusqlite::Result<T>,
@@ -132,7 +132,7 @@ pub fn with_actions<T>(
 
 /// Returns the statements to run on a connection whose setting is `foreign_keys`. The script
 /// becomes one transaction, so its own BEGIN and COMMIT are left out.
-pub fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
+pub(crate) fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
     let up = UpSection::of(file)?;
     let all = tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
     let mut statements = Vec::new();

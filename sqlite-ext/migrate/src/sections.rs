@@ -12,7 +12,7 @@ const OUTSIDE: &str =
     "has statements before its first section. Move them below the line that begins the up section";
 
 /// The part of a file that its tool runs to migrate forwards.
-pub struct UpSection {
+pub(crate) struct UpSection {
     pub sql: String,
     /// True if the tool would run it in a transaction.
     pub is_in_transaction: bool,
@@ -21,7 +21,7 @@ pub struct UpSection {
 impl UpSection {
     /// Reads a file of goose, dbmate or sql-migrate line by line, as they do. Any other file is one
     /// up section.
-    pub fn of(file: &str) -> Result<UpSection> {
+    pub(crate) fn of(file: &str) -> Result<UpSection> {
         let mut sql = String::new();
         let mut is_up = None;
         let mut has_up = false;

@@ -22,11 +22,11 @@ const MAX_PARAMETERS: usize = 30_000;
 
 /// Keys of the source's rows, by lower-case table name. A snapshot need not have all of them.
 #[derive(Clone, Default)]
-pub struct RowSet<'p>(BTreeMap<&'p str, BTreeMap<Vec<u8>, Key>>);
+pub(crate) struct RowSet<'p>(BTreeMap<&'p str, BTreeMap<Vec<u8>, Key>>);
 
 impl<'p> RowSet<'p> {
     /// Returns true if the row is new.
-    pub fn insert(&mut self, table: &'p str, key: &Key) -> bool {
+    pub(crate) fn insert(&mut self, table: &'p str, key: &Key) -> bool {
         self.0
             .entry(table)
             .or_default()
@@ -35,23 +35,23 @@ impl<'p> RowSet<'p> {
     }
 
     /// Returns true if the row was in the set.
-    pub fn remove(&mut self, table: &str, key: &Key) -> bool {
+    pub(crate) fn remove(&mut self, table: &str, key: &Key) -> bool {
         self.0
             .get_mut(table)
             .is_some_and(|keys| keys.remove(&encoded(key)).is_some())
     }
 
-    pub fn keys(&self, table: &str) -> impl Iterator<Item = &Key> {
+    pub(crate) fn keys(&self, table: &str) -> impl Iterator<Item = &Key> {
         self.0.get(table).into_iter().flat_map(BTreeMap::values)
     }
 
-    pub fn rows(&self) -> impl Iterator<Item = (&'p str, &Key)> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (&'p str, &Key)> {
         self.0
             .iter()
             .flat_map(|(table, keys)| keys.values().map(|key| (*table, key)))
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.values().map(BTreeMap::len).sum()
     }
 }
@@ -73,7 +73,7 @@ impl<'p, 'k> FromIterator<(&'p str, &'k Key)> for RowSet<'p> {
 }
 
 /// Extends `rows` to a set that is a slice of each of the snapshots.
-pub fn slice<'p>(
+pub(crate) fn slice<'p>(
     plan: &'p Plan,
     snapshots: &[&Connection],
     mut rows: RowSet<'p>,
@@ -88,7 +88,7 @@ pub fn slice<'p>(
 
 /// Returns the rows whose result may differ between two snapshots: the changed ones, and those
 /// that need a changed one.
-pub fn affected<'p>(
+pub(crate) fn affected<'p>(
     plan: &'p Plan,
     snapshots: [&Connection; 2],
     changes: &Changes,

@@ -19,7 +19,7 @@ use crate::scratch::{HEADER_FIELDS, MAX_ROWS, Migrated, header_field};
 use crate::slice::slice;
 
 /// The databases of a rollback. `target` has a transaction open.
-pub struct Undo<'u> {
+pub(crate) struct Undo<'u> {
     pub plan: &'u Plan,
     /// The source just after the cutover.
     pub cutover: &'u Connection,
@@ -30,7 +30,7 @@ pub struct Undo<'u> {
 
 impl Undo<'_> {
     /// Returns the writes that cannot be kept. `changes` lead from `cutover` to `head`.
-    pub fn run(&self, changes: &Changes) -> Result<Vec<Conflict>> {
+    pub(crate) fn run(&self, changes: &Changes) -> Result<Vec<Conflict>> {
         let mut lost = Vec::new();
         let mut converted = Vec::new();
         let mut others = Vec::new();

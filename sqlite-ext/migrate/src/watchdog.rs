@@ -8,13 +8,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use rusqlite::{Connection, ffi};
 
 /// The number of SQLite's instructions between two calls.
-pub const STEP: c_int = 20_000;
+pub(crate) const STEP: c_int = 20_000;
 
 type Tick<'t> = &'t mut dyn FnMut() -> bool;
 
 /// Runs `work`, and calls `tick` while a statement of `db` runs. If that returns false, the
 /// statement is interrupted. `tick` must not use `db`.
-pub fn watch<T>(db: &Connection, mut tick: Tick<'_>, work: impl FnOnce() -> T) -> T {
+pub(crate) fn watch<T>(db: &Connection, mut tick: Tick<'_>, work: impl FnOnce() -> T) -> T {
     struct Reset<'c>(&'c Connection);
     impl Drop for Reset<'_> {
         fn drop(&mut self) {

@@ -20,7 +20,7 @@ const KNOWN_FUNCTIONS: &str = "_maniac_known_functions";
 const TRANSITIONS: &str = "_maniac_transitions";
 
 /// Runs `work` in a read transaction, in which the connection has the current schema.
-pub fn while_reading<T, E: From<rusqlite::Error>>(
+pub(crate) fn while_reading<T, E: From<rusqlite::Error>>(
     db: &Connection,
     work: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
@@ -33,7 +33,7 @@ pub fn while_reading<T, E: From<rusqlite::Error>>(
 
 /// Returns true if the snapshot outlasts the calling statement, because a transaction or another
 /// statement is open.
-pub fn holds_snapshot(db: &Connection) -> bool {
+pub(crate) fn holds_snapshot(db: &Connection) -> bool {
     // SAFETY: the connection is open, and its statements are not finalized during the iteration.
     let running = unsafe {
         let next = |statement| {
@@ -49,7 +49,7 @@ pub fn holds_snapshot(db: &Connection) -> bool {
 }
 
 /// Notices an interrupt while a mirror works, and lets the application's progress handler run.
-pub struct ProgressCheck<'c> {
+pub(crate) struct ProgressCheck<'c> {
     db: &'c Connection,
     /// SQLite counts the instructions of all its runs towards the handler's interval.
     statement: Option<Statement<'c>>,
@@ -59,7 +59,7 @@ pub struct ProgressCheck<'c> {
 impl<'c> ProgressCheck<'c> {
     const LOOP: &'static str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n LIMIT 2000) SELECT count(*) FROM n";
 
-    pub fn new(db: &'c Connection) -> ProgressCheck<'c> {
+    pub(crate) fn new(db: &'c Connection) -> ProgressCheck<'c> {
         ProgressCheck {
             db,
             statement: None,
@@ -67,7 +67,7 @@ impl<'c> ProgressCheck<'c> {
         }
     }
 
-    pub fn should_continue(&mut self) -> bool {
+    pub(crate) fn should_continue(&mut self) -> bool {
         let statement = self
             .statement
             .take()
@@ -78,13 +78,17 @@ impl<'c> ProgressCheck<'c> {
     }
 
     /// Returns the error that has ended the wait, if any.
-    pub fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         self.outcome
     }
 }
 
 /// Returns SQLite's plan for these parameters, and the names of the parameters.
-pub fn compile(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<(Program, Vec<String>)> {
+pub(crate) fn compile(
+    db: &Connection,
+    sql: &str,
+    parameters: &[Cell],
+) -> Result<(Program, Vec<String>)> {
     let mut statement = db.prepare(&format!("EXPLAIN {sql}"))?;
     bind(&mut statement, parameters)?;
     let instruction = |row: &Row<'_>| {
@@ -110,7 +114,7 @@ pub fn compile(db: &Connection, sql: &str, parameters: &[Cell]) -> Result<(Progr
 }
 
 /// Describes a query for a mirror, or returns the reason why only this connection can answer it.
-pub fn describe(
+pub(crate) fn describe(
     db: &Connection,
     sql: &str,
     parameters: &[Cell],

@@ -1,6 +1,6 @@
 //! The crate's error type.
 
-pub type Result<T, E = RouterError> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = RouterError> = std::result::Result<T, E>;
 
 /// An error in routing a query. A mirror's failure is none, because SQLite then answers.
 #[derive(Debug, thiserror::Error)]

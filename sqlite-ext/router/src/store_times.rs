@@ -20,7 +20,7 @@ static RATIOS: ProcessLocal<Mutex<Ratios>> =
     ProcessLocal::new(|| Mutex::new(LruCache::new(MAX_SHAPES)));
 
 /// Records the milliseconds that SQLite has needed.
-pub fn observe(shape: u64, work: &Work, elapsed_ms: f64) {
+pub(crate) fn observe(shape: u64, work: &Work, elapsed_ms: f64) {
     RATIOS.lock().put(
         (shape, work.size_class()),
         (elapsed_ms / work.store_ms(), Instant::now()),
@@ -28,7 +28,7 @@ pub fn observe(shape: u64, work: &Work, elapsed_ms: f64) {
 }
 
 /// Returns the factor by which SQLite has recently been slower than the formula, if it has.
-pub fn excess(shape: u64, work: &Work) -> Option<f64> {
+pub(crate) fn excess(shape: u64, work: &Work) -> Option<f64> {
     let (ratio, observed) = *RATIOS.lock().get(&(shape, work.size_class()))?;
     (ratio > 1.0 && observed.elapsed() < MAX_AGE).then_some(ratio)
 }

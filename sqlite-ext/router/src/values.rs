@@ -37,7 +37,7 @@ pub fn bind(statement: &mut Statement<'_>, parameters: &[Cell]) -> Result<()> {
 }
 
 /// Returns the name of each parameter. In this order, the names get the same indexes again.
-pub fn parameter_names(statement: &Statement<'_>) -> Vec<String> {
+pub(crate) fn parameter_names(statement: &Statement<'_>) -> Vec<String> {
     (1..=statement.parameter_count())
         .map(|index| statement.parameter_name(index).unwrap_or("?").to_string())
         .collect()

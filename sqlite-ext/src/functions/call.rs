@@ -17,7 +17,7 @@ use crate::errors::{VfsError, VfsResult};
 use crate::vfs::Database;
 
 /// One call of a scalar function.
-pub struct Call<'c> {
+pub(crate) struct Call<'c> {
     /// The function's name in SQL.
     pub name: &'static str,
     pub arguments: &'c Context<'c>,
@@ -27,7 +27,7 @@ pub struct Call<'c> {
 
 impl Call<'_> {
     /// Returns an argument as it is, or NULL if it is missing.
-    pub fn raw(&self, index: usize) -> ValueRef<'_> {
+    pub(crate) fn raw(&self, index: usize) -> ValueRef<'_> {
         if index < self.arguments.len() {
             self.arguments.get_raw(index)
         } else {
@@ -36,7 +36,7 @@ impl Call<'_> {
     }
 
     /// Reads a required argument.
-    pub fn get<T: FromSql>(&self, index: usize) -> VfsResult<T> {
+    pub(crate) fn get<T: FromSql>(&self, index: usize) -> VfsResult<T> {
         self.arguments.get(index).map_err(|error| {
             let Error::InvalidFunctionParameterType(_, found) = error else {
                 return error.into();
@@ -57,7 +57,7 @@ impl Call<'_> {
     }
 
     /// Reads an optional text argument. Returns `None` if it is missing or NULL.
-    pub fn optional(&self, index: usize) -> VfsResult<Option<String>> {
+    pub(crate) fn optional(&self, index: usize) -> VfsResult<Option<String>> {
         if index < self.arguments.len() {
             self.get(index)
         } else {
@@ -66,7 +66,7 @@ impl Call<'_> {
     }
 
     /// Returns true if the call has an argument at `index`, which can only be `word`.
-    pub fn flag(&self, index: usize, word: &str) -> VfsResult<bool> {
+    pub(crate) fn flag(&self, index: usize, word: &str) -> VfsResult<bool> {
         let is_given = index < self.arguments.len();
         if is_given && self.raw(index) != word.into() {
             return Err(VfsError::input(format!(
@@ -79,7 +79,7 @@ impl Call<'_> {
     }
 
     /// Parses a version, time or tag. Returns `None` if it is missing or NULL.
-    pub fn version_ref(&self, index: usize) -> VfsResult<Option<VersionRef>> {
+    pub(crate) fn version_ref(&self, index: usize) -> VfsResult<Option<VersionRef>> {
         let text = match self.raw(index) {
             ValueRef::Null => return Ok(None),
             ValueRef::Integer(version) => version.to_string(),
@@ -92,7 +92,7 @@ impl Call<'_> {
     }
 
     /// Reads a version, time or tag that must not be NULL.
-    pub fn point(&self, index: usize) -> VfsResult<Point> {
+    pub(crate) fn point(&self, index: usize) -> VfsResult<Point> {
         match self.raw(index) {
             ValueRef::Integer(version) => Ok(Point::Version(version)),
             _ => self.get(index).map(Point::Text),
@@ -100,7 +100,7 @@ impl Call<'_> {
     }
 
     /// Reads a timeout, which is unlimited if it is missing or NULL.
-    pub fn timeout(&self, index: usize) -> VfsResult<Duration> {
+    pub(crate) fn timeout(&self, index: usize) -> VfsResult<Duration> {
         match self.raw(index) {
             ValueRef::Null => Ok(Duration::MAX),
             ValueRef::Text(_) => {
@@ -114,7 +114,7 @@ impl Call<'_> {
     }
 
     /// Runs `work` with the connection's view of its store.
-    pub fn with_database<T>(
+    pub(crate) fn with_database<T>(
         &self,
         work: impl FnOnce(&mut Database) -> VfsResult<T>,
     ) -> VfsResult<T> {
@@ -122,23 +122,23 @@ impl Call<'_> {
     }
 
     /// Returns the connection's store.
-    pub fn store(&self) -> VfsResult<Arc<Store>> {
+    pub(crate) fn store(&self) -> VfsResult<Arc<Store>> {
         self.with_database(|database| Ok(database.store().clone()))
     }
 
     /// Returns the branch for a function that is a transaction of its own. The connection's `main`
     /// must be a store without an open transaction.
-    pub fn branch(&self) -> VfsResult<Branch> {
+    pub(crate) fn branch(&self) -> VfsResult<Branch> {
         branch_of(self.db, self.name)
     }
 
     /// Returns true if the connection's store is an attached database, and not `main`.
-    pub fn is_store_attached(&self) -> VfsResult<bool> {
+    pub(crate) fn is_store_attached(&self) -> VfsResult<bool> {
         Ok(schema_of(self.db)? != "main")
     }
 
     /// Fails unless the connection has a store open for writing.
-    pub fn check_writable(&self) -> VfsResult<()> {
+    pub(crate) fn check_writable(&self) -> VfsResult<()> {
         let why = self.with_database(|database| {
             let path = database.store().path().display();
             Ok(
@@ -158,7 +158,7 @@ impl Call<'_> {
     }
 
     /// Fails if the connection is read-only. It need not have a store open.
-    pub fn check_connection_writable(&self) -> VfsResult<()> {
+    pub(crate) fn check_connection_writable(&self) -> VfsResult<()> {
         self.refuse(
             self.db
                 .is_readonly("main")?
@@ -181,12 +181,12 @@ impl Call<'_> {
     }
 
     /// Returns a closure that returns false once the calling statement is interrupted.
-    pub fn should_continue(&self) -> impl Fn() -> bool {
+    pub(crate) fn should_continue(&self) -> impl Fn() -> bool {
         || !StoreVfs.is_interrupted(self.db)
     }
 
     /// Returns a closure that shows completed and total bytes, and returns false after an interrupt.
-    pub fn progress(&self, verb: &'static str) -> impl Fn(u64, u64) -> bool {
+    pub(crate) fn progress(&self, verb: &'static str) -> impl Fn(u64, u64) -> bool {
         let should_continue = self.should_continue();
         let bar = Progress::new(verb);
         move |done, total| {

@@ -19,7 +19,7 @@ macro_rules! functions {
     };
 }
 
-pub static FUNCTIONS: &[Function] = functions! {
+pub(crate) static FUNCTIONS: &[Function] = functions! {
     // The extension
 
     /// Returns the version of this extension.

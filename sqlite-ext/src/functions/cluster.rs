@@ -16,12 +16,12 @@ use crate::vfs::{Database, finish_uploads};
 /// How often `maniac_serve` checks for an interrupt.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub fn check(call: &Call<'_>) -> VfsResult<Null> {
+pub(crate) fn check(call: &Call<'_>) -> VfsResult<Null> {
     Config::parse(&call.get::<String>(0)?)?.check_files()?;
     Ok(Null)
 }
 
-pub fn create(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn create(call: &Call<'_>) -> VfsResult<i64> {
     let config: String = call.get(0)?;
     Ok(maniac_cluster::create(&call.store()?, &Config::parse(&config)?)? as i64)
 }
@@ -44,7 +44,7 @@ fn with_named_store<T>(
     with_session(&named, |session| work(&mut session.database))
 }
 
-pub fn recover(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn recover(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     let mut report = call.progress("recovered");
     with_named_store(call, |database| {
@@ -56,7 +56,7 @@ pub fn recover(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn start(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn start(call: &Call<'_>) -> VfsResult<i64> {
     let config: String = call.get(0)?;
     with_named_store(call, |database| {
         Ok(maniac_cluster::start(
@@ -67,7 +67,7 @@ pub fn start(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn add(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn add(call: &Call<'_>) -> VfsResult<i64> {
     let kind = if call.flag(2, "learner")? {
         ChangeKind::AddLearner
     } else {
@@ -76,15 +76,15 @@ pub fn add(call: &Call<'_>) -> VfsResult<i64> {
     change(call, kind, &call.get::<String>(1)?)
 }
 
-pub fn remove(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn remove(call: &Call<'_>) -> VfsResult<i64> {
     change(call, ChangeKind::Remove, "")
 }
 
-pub fn promote(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn promote(call: &Call<'_>) -> VfsResult<i64> {
     change(call, ChangeKind::Promote, "")
 }
 
-pub fn transfer_leader(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn transfer_leader(call: &Call<'_>) -> VfsResult<i64> {
     change(call, ChangeKind::TransferLeader, "")
 }
 
@@ -104,7 +104,7 @@ fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
     Ok(id)
 }
 
-pub fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
+pub(crate) fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let text: String = call.get(0)?;
     let bad = || {
         format!(
@@ -128,7 +128,7 @@ pub fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
     })
 }
 
-pub fn stop(call: &Call<'_>) -> VfsResult<bool> {
+pub(crate) fn stop(call: &Call<'_>) -> VfsResult<bool> {
     let expects_restart = call.flag(0, "restart")?;
     let store = &call.store()?;
     if store.cluster_node().is_leader() {
@@ -137,7 +137,7 @@ pub fn stop(call: &Call<'_>) -> VfsResult<bool> {
     Ok(maniac_cluster::stop(store, expects_restart)?)
 }
 
-pub fn serve(call: &Call<'_>) -> VfsResult<Option<i64>> {
+pub(crate) fn serve(call: &Call<'_>) -> VfsResult<Option<i64>> {
     if !maniac_cluster::is_started(&*call.store()?) {
         return Err(VfsError::input(
             "this process is not a node of a cluster: call maniac_cluster_start first",

@@ -17,7 +17,7 @@ use crate::errors::{VfsError, VfsResult};
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
-pub fn verify(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
     let directory: Option<String> = call.optional(0)?;
     let report = call.progress("verified");
     let store = &call.store()?;
@@ -149,7 +149,7 @@ fn copy_in(parent: &Path, store: &Store) -> PathBuf {
 
 /// Removes the copy that a killed drill has left in the store. Returns false if a drill is using
 /// it.
-pub fn remove_abandoned_copy(store: &Store) -> VfsResult<bool> {
+pub(crate) fn remove_abandoned_copy(store: &Store) -> VfsResult<bool> {
     let disk = store.disk();
     let path = store.path().join("VERIFY");
     let copy = copy_in(store.path(), store);

@@ -14,7 +14,7 @@ use crate::errors::{VfsError, VfsResult};
 /// The offset of the number of free pages in SQLite's header.
 const FREELIST_COUNT: usize = 36;
 
-pub fn erase(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
     let dry_run = call.flag(1, "dry run")?;
     // NULL is an error, because a failed lookup must not erase everything.
     let missing =

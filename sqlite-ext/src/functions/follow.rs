@@ -18,7 +18,7 @@ use crate::errors::{VfsError, VfsResult};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A followed file names its store even after it is lost. A path that is not UTF-8 is a blob.
-pub fn store_of(call: &Call<'_>) -> VfsResult<Value> {
+pub(crate) fn store_of(call: &Call<'_>) -> VfsResult<Value> {
     let is_new = call.flag(1, "new")?;
     let file = path_from_bytes(call.raw(0).as_bytes().map_err(VfsError::input)?);
     let store = Some(maniac_follow::default_store(file))
@@ -52,7 +52,7 @@ fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
     }
 }
 
-pub fn follow(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
     let path: Option<String> = call.get(0)?;
     // The command passes this word for a file that it has just exported from the store.
     let is_deferred = call.raw(1) == ValueRef::Text(b"replace later");

@@ -14,7 +14,7 @@ use crate::errors::VfsResult;
 use crate::last_error::Registration;
 
 /// The declaration of a scalar function.
-pub struct Function {
+pub(crate) struct Function {
     pub name: &'static str,
     pub description: &'static str,
     /// The names of the parameters. Optional ones come last, in brackets.
@@ -27,7 +27,7 @@ pub struct Function {
 ///
 /// Only `Read` functions may be called from views and triggers, because a schema may be untrusted.
 #[derive(Clone, Copy)]
-pub enum Access {
+pub(crate) enum Access {
     /// Changes nothing.
     Read,
     /// Needs no write access, but is not safe in an untrusted schema.
@@ -46,7 +46,7 @@ pub enum Access {
 impl Function {
     /// Registers the function for each valid number of arguments, so that SQLite rejects the
     /// others.
-    pub fn register(
+    pub(crate) fn register(
         &'static self,
         connection: &Connection,
         registration: &Arc<Registration>,
@@ -86,7 +86,7 @@ impl Function {
         })
     }
 
-    pub fn describe(&self) -> FunctionInfo {
+    pub(crate) fn describe(&self) -> FunctionInfo {
         let parameters = self.parameters.iter().map(ToString::to_string).collect();
         FunctionInfo {
             name: self.name,

@@ -18,12 +18,12 @@ fn check_not_reserved(name: &str) -> VfsResult<()> {
     }
 }
 
-pub fn head(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn head(call: &Call<'_>) -> VfsResult<i64> {
     call.with_database(|database| Ok(database.version()?.0 as i64))
 }
 
 /// Returns the head even if the timeout expires, so that a caller can poll without errors.
-pub fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
     /// The interval at which an interrupt is noticed.
     const SLICE: Duration = Duration::from_millis(100);
     let after = call.point(0)?;
@@ -51,7 +51,7 @@ pub fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
+pub(crate) fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
     let from = call.point(0)?;
     let to = call.point(1)?;
     call.with_database(|database| {
@@ -66,7 +66,7 @@ pub fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
     })
 }
 
-pub fn branch(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn branch(call: &Call<'_>) -> VfsResult<String> {
     call.with_database(|database| {
         Ok(database
             .store()
@@ -76,7 +76,7 @@ pub fn branch(call: &Call<'_>) -> VfsResult<String> {
     })
 }
 
-pub fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
     let name: String = call.get(0)?;
     check_not_reserved(&name)?;
     let from = call.optional(1)?;
@@ -101,13 +101,13 @@ pub fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn branch_drop(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn branch_drop(call: &Call<'_>) -> VfsResult<String> {
     let name: String = call.get(0)?;
     call.store()?.refs().drop_branch(&name)?;
     Ok(name)
 }
 
-pub fn branch_rename(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn branch_rename(call: &Call<'_>) -> VfsResult<String> {
     let from: String = call.get(0)?;
     let to: String = call.get(1)?;
     check_not_reserved(&from).and(check_not_reserved(&to))?;
@@ -115,7 +115,7 @@ pub fn branch_rename(call: &Call<'_>) -> VfsResult<String> {
     Ok(to)
 }
 
-pub fn tag(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn tag(call: &Call<'_>) -> VfsResult<i64> {
     let name: String = call.get(0)?;
     let at = call.version_ref(1)?;
     call.with_database(|database| {
@@ -132,7 +132,7 @@ pub fn tag(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn untag(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn untag(call: &Call<'_>) -> VfsResult<String> {
     let name: String = call.get(0)?;
     call.store()?.refs().drop_tag(&name)?;
     Ok(name)

@@ -12,7 +12,7 @@ use rusqlite::{Connection, ffi};
 use crate::errors::{VfsError, VfsResult, print_warning};
 
 /// Runs `PRAGMA integrity_check` on each branch of a store.
-pub fn check_restored(path: &str) -> VfsResult<()> {
+pub(crate) fn check_restored(path: &str) -> VfsResult<()> {
     let check = || -> VfsResult<()> {
         let store = Store::open(Path::new(path), maniac_remote::open_options())?;
         for branch in store.refs().all_branches()? {

@@ -7,7 +7,7 @@ use super::call::Call;
 use crate::errors::{VfsError, VfsResult};
 
 /// Sets the key for stores that this process opens later, and returns its id. NULL clears it.
-pub fn set(call: &Call<'_>) -> VfsResult<Option<String>> {
+pub(crate) fn set(call: &Call<'_>) -> VfsResult<Option<String>> {
     let key = (call.raw(0) != ValueRef::Null)
         .then(|| parse(call))
         .transpose()?;
@@ -16,7 +16,7 @@ pub fn set(call: &Call<'_>) -> VfsResult<Option<String>> {
     Ok(id)
 }
 
-pub fn rekey(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn rekey(call: &Call<'_>) -> VfsResult<String> {
     let key = parse(call)?;
     call.store()?.key_rotation().rekey(&key)?;
     Ok(key.id().to_string())

@@ -8,7 +8,7 @@ use super::call::Call;
 use crate::connection::{StoreVfs, schema_of, with_session};
 use crate::errors::{VfsError, VfsResult};
 
-pub fn apply(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn apply(call: &Call<'_>) -> VfsResult<i64> {
     let changeset = call
         .raw(0)
         .as_blob_or_null()
@@ -35,7 +35,7 @@ pub fn apply(call: &Call<'_>) -> VfsResult<i64> {
     Ok(rows? as i64)
 }
 
-pub fn merge(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn merge(call: &Call<'_>) -> VfsResult<String> {
     let source: String = call.get(0)?;
     let words = call.optional(1)?;
     let renames = call.optional(2)?;
@@ -48,7 +48,7 @@ pub fn merge(call: &Call<'_>) -> VfsResult<String> {
     .map(to_json)
 }
 
-pub fn rule(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn rule(call: &Call<'_>) -> VfsResult<i64> {
     let target: String = call.get(0)?;
     let rule = call.optional(1)?;
     let db = call.db;
@@ -60,7 +60,7 @@ pub fn rule(call: &Call<'_>) -> VfsResult<i64> {
     Ok(maniac_merge::declare_rule(db, &StoreVfs, &target, rule.as_deref())? as i64)
 }
 
-pub fn revert(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn revert(call: &Call<'_>) -> VfsResult<String> {
     let version = call.get(0)?;
     let words = call.optional(1)?;
     let branch = call.branch()?;
@@ -72,14 +72,14 @@ pub fn revert(call: &Call<'_>) -> VfsResult<String> {
     .map(to_json)
 }
 
-pub fn reset(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn reset(call: &Call<'_>) -> VfsResult<i64> {
     let at = call.point(0)?;
     let branch = call.branch()?;
     Ok(maniac_merge::reset(call.db, &branch, &at)?.0 as i64)
 }
 
 /// Makes `maniac_conflicts` list these conflicts.
-pub fn set_conflicts(db: &Connection, conflicts: Vec<Conflict>) -> VfsResult<()> {
+pub(crate) fn set_conflicts(db: &Connection, conflicts: Vec<Conflict>) -> VfsResult<()> {
     with_session(db, |session| {
         session.conflicts = conflicts;
         Ok(())
@@ -87,7 +87,7 @@ pub fn set_conflicts(db: &Connection, conflicts: Vec<Conflict>) -> VfsResult<()>
 }
 
 /// Returns the fields of a merge's summary, and lists its conflicts. Fails if they prevented it.
-pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, Value)>> {
+pub(crate) fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, Value)>> {
     let rows = merged.outcome();
     let count = merged.applied.conflicts.len();
     set_conflicts(db, merged.applied.conflicts)?;
@@ -119,7 +119,7 @@ pub fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, V
 }
 
 /// Returns a JSON object that has the fields in this order.
-pub fn to_json(fields: Vec<(&str, Value)>) -> String {
+pub(crate) fn to_json(fields: Vec<(&str, Value)>) -> String {
     let fields: Vec<String> = fields
         .iter()
         .map(|(name, value)| format!("\"{name}\":{value}"))

@@ -1,6 +1,6 @@
 //! Implements the functions for online migrations. `catalog` describes each of them.
 
-use maniac_history::migration::State;
+use maniac_history::migration::MigrationState;
 use maniac_migrate::{MigrateError, Migration, Observer};
 use maniac_sqlite_host::Branch;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
@@ -17,7 +17,7 @@ fn observe<T>(
 ) -> VfsResult<T> {
     let name: String = call.get(0)?;
     let bar = Progress::new("migrated");
-    let report = |state: State, percent| bar.report_percent(state.name(), percent);
+    let report = |state: MigrationState, percent| bar.report_percent(state.name(), percent);
     let observer = Observer {
         should_continue: &call.should_continue(),
         report: &report,
@@ -32,7 +32,7 @@ fn observe<T>(
     Ok(result)
 }
 
-pub fn start(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn start(call: &Call<'_>) -> VfsResult<String> {
     // The shell's readfile() returns a blob.
     let script = match call.raw(1).as_blob() {
         Ok(bytes) => std::str::from_utf8(bytes)
@@ -50,13 +50,13 @@ pub fn start(call: &Call<'_>) -> VfsResult<String> {
     })
 }
 
-pub fn cutover(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn cutover(call: &Call<'_>) -> VfsResult<i64> {
     observe(call, |branch, name, observer| {
         Ok(Migration::cut_over(branch, name, observer)?.0 as i64)
     })
 }
 
-pub fn rollback(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn rollback(call: &Call<'_>) -> VfsResult<i64> {
     observe(call, |branch, name, observer| {
         let db = call.db;
         let outcome = Migration::open(branch, name, observer)?.roll_back();
@@ -69,7 +69,7 @@ pub fn rollback(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn drop(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn drop(call: &Call<'_>) -> VfsResult<String> {
     observe(call, |branch, name, observer| {
         Migration::open(branch, name, observer)?.remove()?;
         Ok(name.to_owned())

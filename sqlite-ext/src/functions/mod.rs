@@ -30,7 +30,7 @@ use self::catalog::FUNCTIONS;
 use crate::last_error::Registration;
 
 /// Registers all scalar functions. They keep `registration` alive until the connection closes.
-pub fn register(connection: &Connection, registration: Registration) -> Result<()> {
+pub(crate) fn register(connection: &Connection, registration: Registration) -> Result<()> {
     let registration = Arc::new(registration);
     FUNCTIONS
         .iter()
@@ -38,6 +38,6 @@ pub fn register(connection: &Connection, registration: Registration) -> Result<(
 }
 
 /// Describes all scalar functions.
-pub fn describe_all() -> impl Iterator<Item = FunctionInfo> {
+pub(crate) fn describe_all() -> impl Iterator<Item = FunctionInfo> {
     FUNCTIONS.iter().map(|function| function.describe())
 }

@@ -5,14 +5,14 @@ use crate::errors::VfsResult;
 use crate::last_error::{id_of, message};
 use crate::vfs;
 
-pub fn version(_: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn version(_: &Call<'_>) -> VfsResult<String> {
     Ok(env!("CARGO_PKG_VERSION").to_owned())
 }
 
-pub fn last_error(call: &Call<'_>) -> VfsResult<Option<String>> {
+pub(crate) fn last_error(call: &Call<'_>) -> VfsResult<Option<String>> {
     Ok(message(id_of(call.db)))
 }
 
-pub fn default_vfs(_: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn default_vfs(_: &Call<'_>) -> VfsResult<String> {
     Ok(vfs::become_default()?.to_owned())
 }

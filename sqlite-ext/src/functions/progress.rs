@@ -13,14 +13,14 @@ const PERCENT_TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {prefix
 const ELAPSED_TEMPLATE: &str = "maniac: {msg} for {elapsed}";
 
 /// A bar with the rate and the remaining time. Dropping it erases the bar.
-pub struct Progress {
+pub(crate) struct Progress {
     verb: &'static str,
     start: Instant,
     bar: OnceCell<ProgressBar>,
 }
 
 impl Progress {
-    pub fn new(verb: &'static str) -> Progress {
+    pub(crate) fn new(verb: &'static str) -> Progress {
         Progress {
             verb,
             start: Instant::now(),
@@ -29,12 +29,12 @@ impl Progress {
     }
 
     /// Updates the bar. The amounts are in bytes.
-    pub fn report(&self, completed: u64, total: u64) {
+    pub(crate) fn report(&self, completed: u64, total: u64) {
         self.update(TEMPLATE, completed, total);
     }
 
     /// Updates a bar that has a phase instead of a rate.
-    pub fn report_percent(&self, phase: &'static str, percent: u8) {
+    pub(crate) fn report_percent(&self, phase: &'static str, percent: u8) {
         self.update(PERCENT_TEMPLATE, percent.into(), 100);
         for bar in self.bar.get().iter().filter(|bar| bar.prefix() != phase) {
             bar.set_prefix(phase);
@@ -42,7 +42,7 @@ impl Progress {
     }
 
     /// Shows only the time, for work whose amount is unknown.
-    pub fn report_elapsed(&self) {
+    pub(crate) fn report_elapsed(&self) {
         self.update(ELAPSED_TEMPLATE, 0, 1);
     }
 

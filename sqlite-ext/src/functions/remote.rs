@@ -15,7 +15,7 @@ use super::call::Call;
 use super::integrity::check_restored;
 use crate::errors::{VfsError, VfsResult};
 
-pub fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
+pub(crate) fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
     let url: Option<String> = call.get(0)?;
     let options = call.optional(1)?.unwrap_or_default();
     let replaces = call.flag(2, "replace")?;
@@ -29,7 +29,7 @@ pub fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
     Ok(store.upload_state().remote()?.map(|remote| remote.url))
 }
 
-pub fn lease(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn lease(call: &Call<'_>) -> VfsResult<String> {
     let url: String = call.get(0)?;
     let store: String = call.get(1)?;
     let action: String = call.get(2)?;
@@ -81,7 +81,7 @@ fn checksum_text(checksum: u64) -> String {
     format!("{checksum:016x}")
 }
 
-pub fn replace_history(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn replace_history(call: &Call<'_>) -> VfsResult<String> {
     let url: String = call.get(0)?;
     let root_checksum =
         u64::from_str_radix(&call.get::<String>(1)?, 16).map_err(VfsError::input)?;
@@ -104,31 +104,31 @@ pub fn replace_history(call: &Call<'_>) -> VfsResult<String> {
     Ok(url)
 }
 
-pub fn acknowledge(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn acknowledge(call: &Call<'_>) -> VfsResult<i64> {
     let (url, options) = bucket(call)?;
     Ok(maniac_remote::acknowledge_diverged(&url, &options, &call.should_continue())? as i64)
 }
 
-pub fn check(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn check(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
     Ok(Bucket::open(&url, &options)?.url().to_owned())
 }
 
-pub fn probe(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn probe(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
     let bucket = Bucket::open(&url, &options)?;
     let warnings = maniac_remote::probe(&bucket, &call.should_continue())?;
     Ok(json!({"single_writer": bucket.has_single_writer(), "warnings": warnings}).to_string())
 }
 
-pub fn last_writer(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn last_writer(call: &Call<'_>) -> VfsResult<i64> {
     let url: String = call.get(0)?;
     let store: String = call.get(1)?;
     let bucket = Bucket::open(&url, &call.optional(2)?.unwrap_or_default())?;
     Ok(maniac_remote::is_last_writer(&bucket, Path::new(&store), &call.should_continue())?.into())
 }
 
-pub fn is_writer(call: &Call<'_>) -> VfsResult<bool> {
+pub(crate) fn is_writer(call: &Call<'_>) -> VfsResult<bool> {
     let (url, options) = bucket(call)?;
     let bucket = Bucket::open(&url, &options)?;
     Ok(maniac_remote::is_writer(
@@ -138,13 +138,13 @@ pub fn is_writer(call: &Call<'_>) -> VfsResult<bool> {
     )?)
 }
 
-pub fn is_fenced(call: &Call<'_>) -> VfsResult<bool> {
+pub(crate) fn is_fenced(call: &Call<'_>) -> VfsResult<bool> {
     let progress = call.store()?.upload_state().progress()?;
     // In `last_error`, a corruption of the bucket takes precedence.
     Ok(progress.is_fenced && progress.error.is_some() && progress.corruption.is_none())
 }
 
-pub fn compare(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn compare(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
     let comparison =
         maniac_remote::compare(&call.store()?, &url, &options, &call.should_continue())?;
@@ -158,14 +158,14 @@ pub fn compare(call: &Call<'_>) -> VfsResult<String> {
     Ok(name.to_owned())
 }
 
-pub fn upload_diverged(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn upload_diverged(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
     let (url, uploaded) =
         maniac_remote::upload_diverged(&call.store()?, &url, &options, &call.should_continue())?;
     Ok(json!({"url": url, "uploaded": uploaded}).to_string())
 }
 
-pub fn histories(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn histories(call: &Call<'_>) -> VfsResult<String> {
     let (url, options) = bucket(call)?;
     let describe = |history: History| {
         let is_diverged = history.kind == HistoryKind::Diverged;
@@ -189,7 +189,7 @@ fn bucket(call: &Call<'_>) -> VfsResult<(String, String)> {
     Ok((call.get(0)?, call.optional(1)?.unwrap_or_default()))
 }
 
-pub fn wait(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn wait(call: &Call<'_>) -> VfsResult<i64> {
     let at = (call.raw(0) != ValueRef::Null)
         .then(|| call.point(0))
         .transpose()?;
@@ -216,7 +216,7 @@ pub fn wait(call: &Call<'_>) -> VfsResult<i64> {
     })
 }
 
-pub fn restore(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn restore(call: &Call<'_>) -> VfsResult<i64> {
     let url: String = call.get(0)?;
     let path: String = call.get(1)?;
     let at = call.version_ref(2)?;
@@ -229,18 +229,18 @@ pub fn restore(call: &Call<'_>) -> VfsResult<i64> {
     Ok(version.0 as i64)
 }
 
-pub fn fetch(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn fetch(call: &Call<'_>) -> VfsResult<i64> {
     let report = call.progress("fetched");
     Ok(maniac_remote::fetch_rest(call.store()?.path(), &report)? as i64)
 }
 
-pub fn gc(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn gc(call: &Call<'_>) -> VfsResult<String> {
     let dry_run = call.flag(0, "dry run")?;
     let garbage = maniac_remote::collect_garbage(&call.store()?, dry_run, &call.should_continue())?;
     Ok(json!({"bytes": garbage.bytes, "objects": garbage.objects}).to_string())
 }
 
-pub fn verify(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
     let is_quick = call.flag(0, "quick")?;
     let depth = if is_quick { Depth::Quick } else { Depth::Full };
     let report = call.progress("verified");

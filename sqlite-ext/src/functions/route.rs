@@ -8,7 +8,7 @@ use crate::connection::router_of;
 use crate::errors::{VfsError, VfsResult};
 use crate::routed_table as routed;
 
-pub fn explain(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn explain(call: &Call<'_>) -> VfsResult<String> {
     let invalid = || {
         VfsError::input(
             "the parameters of maniac_route are a JSON array of numbers, texts and nulls, such as json_array(7, 'ada')",
@@ -26,7 +26,7 @@ pub fn explain(call: &Call<'_>) -> VfsResult<String> {
     )?)
 }
 
-pub fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
+pub(crate) fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
     let db = call.db;
     let table_for = |types| Ok(routed::for_types(db, types)?);
     Ok(maniac_router::rewrite(

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::call::Call;
 use crate::errors::{VfsError, VfsResult};
 
-pub fn checkpoint(call: &Call<'_>) -> VfsResult<Option<i64>> {
+pub(crate) fn checkpoint(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let should_continue = call.should_continue();
     let store = &call.store()?;
     let made = store.checkpointer().run_blocking(&should_continue)?;
@@ -17,11 +17,11 @@ pub fn checkpoint(call: &Call<'_>) -> VfsResult<Option<i64>> {
     Ok(made.map(|made| made.version.0 as i64))
 }
 
-pub fn rebuild(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn rebuild(call: &Call<'_>) -> VfsResult<i64> {
     Ok(call.store()?.rebuilder().rebuild()? as i64)
 }
 
-pub fn gc(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn gc(call: &Call<'_>) -> VfsResult<String> {
     let dry_run = call.flag(0, "dry run")?;
     let store = call.store()?;
     let garbage = if dry_run {
@@ -37,7 +37,7 @@ pub fn gc(call: &Call<'_>) -> VfsResult<String> {
     Ok(json!({"bytes": garbage.bytes, "files": files}).to_string())
 }
 
-pub fn retain(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn retain(call: &Call<'_>) -> VfsResult<String> {
     let retention = text_argument(call, 0)?
         .map(|text| Retention::parse(&text))
         .transpose()?;
@@ -88,7 +88,7 @@ fn size_argument(call: &Call<'_>, index: usize, name: &str) -> VfsResult<Option<
     text_argument(call, index)?.map(parse).transpose()
 }
 
-pub fn compress(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn compress(call: &Call<'_>) -> VfsResult<String> {
     let compression = match call.arguments.len() {
         0 => None,
         arguments => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use maniac_base::{BranchId, duration};
 use maniac_merge::{MergeError, Options, SyncWarning};
 use maniac_sqlite_host::Branch;
-use maniac_sync::{Location, Origin, SyncError, Transfer};
+use maniac_sync::{Origin, OriginLocation, SyncError, Transfer};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
@@ -25,12 +25,12 @@ fn progress(verb: &'static str) -> impl Fn(u64, u64) {
     move |done, total| bar.report(done, total)
 }
 
-pub fn clone(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn clone(call: &Call<'_>) -> VfsResult<i64> {
     let url: String = call.get(0)?;
     let path: String = call.get(1)?;
     let options = call.optional(2)?;
     check_is_path(&path)?;
-    let location = Location::new(&url, &options.unwrap_or_default())?;
+    let location = OriginLocation::new(&url, &options.unwrap_or_default())?;
     let version = maniac_sync::clone(
         &PROCESS,
         location,
@@ -41,7 +41,7 @@ pub fn clone(call: &Call<'_>) -> VfsResult<i64> {
     Ok(version?.0 as i64)
 }
 
-pub fn pull(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn pull(call: &Call<'_>) -> VfsResult<String> {
     let words = call.optional(0)?;
     let renames = call.optional(1)?;
     let branch = call.branch()?;
@@ -52,7 +52,7 @@ pub fn pull(call: &Call<'_>) -> VfsResult<String> {
     let origin = Origin::open(
         &PROCESS,
         &main.store,
-        Location::of(&main.store)?,
+        OriginLocation::of(&main.store)?,
         &should_continue,
         &progress,
     )?;
@@ -65,7 +65,7 @@ pub fn pull(call: &Call<'_>) -> VfsResult<String> {
     Ok(to_json(summary))
 }
 
-pub fn push(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn push(call: &Call<'_>) -> VfsResult<String> {
     let url = call.optional(0)?;
     let options = call.optional(1)?;
     if url.is_none() && options.is_some() {
@@ -78,8 +78,8 @@ pub fn push(call: &Call<'_>) -> VfsResult<String> {
     let should_continue = call.should_continue();
     let progress = progress("pushed");
     let location = url.as_ref().map_or_else(
-        || Location::of(&main.store),
-        |url| Location::new(url, &options.unwrap_or_default()),
+        || OriginLocation::of(&main.store),
+        |url| OriginLocation::new(url, &options.unwrap_or_default()),
     )?;
     let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
     let warnings = if url.is_some() {
@@ -106,7 +106,7 @@ pub fn push(call: &Call<'_>) -> VfsResult<String> {
     Ok(to_json(summary))
 }
 
-pub fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
+pub(crate) fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
     let interval = call.optional(0)?;
     let words = call.optional(1)?;
     let branch = call.branch()?;
@@ -146,7 +146,7 @@ fn start(
     options: Options,
 ) -> VfsResult<BackgroundThread> {
     let foreign_keys = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
-    Location::of(&main.store)?;
+    OriginLocation::of(&main.store)?;
     BackgroundThread::spawn("maniac-sync", move |control| {
         let mut has_failed = false;
         while control.should_continue() {

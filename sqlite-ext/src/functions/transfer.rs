@@ -22,7 +22,7 @@ const MAX_BUSY_WAIT: Duration = Duration::from_secs(1);
 
 /// Replaces the branch's content with a plain file in one commit, and returns its version. Waits up
 /// to the busy timeout for other writers.
-pub fn import(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn import(call: &Call<'_>) -> VfsResult<i64> {
     let path = &call.get::<String>(0)?;
     if !call.db.is_autocommit() {
         return Err(VfsError::input(
@@ -93,7 +93,7 @@ pub fn import(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 /// Writes this connection's snapshot to a new plain file, and returns its size in bytes.
-pub fn export(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn export(call: &Call<'_>) -> VfsResult<i64> {
     let path = &call.get::<String>(0)?;
     let store = call.store()?;
     check_is_path(path)?;
@@ -129,7 +129,7 @@ pub fn export(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
-pub fn backup(call: &Call<'_>) -> VfsResult<i64> {
+pub(crate) fn backup(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     check_has_not_written(call)?;
     let store = call.store()?;
@@ -160,7 +160,7 @@ fn check_has_not_written(call: &Call<'_>) -> VfsResult<()> {
 }
 
 /// Rejects names that SQLite would interpret as a temporary database or a URI.
-pub fn check_is_path(path: &str) -> VfsResult<()> {
+pub(crate) fn check_is_path(path: &str) -> VfsResult<()> {
     if path.is_empty() || path == ":memory:" || path.starts_with("file:") {
         return Err(VfsError::input(format!(
             "'{path}' is not a path: give a file name, such as 'shop.db'"

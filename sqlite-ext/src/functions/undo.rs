@@ -20,20 +20,20 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait for the capture while the application is locked out.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub fn writable_file(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn writable_file(call: &Call<'_>) -> VfsResult<String> {
     Ok(maniac_merge::writable_file(&call.store()?)?
         .display()
         .to_string())
 }
 
-pub fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
+pub(crate) fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
     Ok(matches!(
         Undo::parse(&call.branch()?, &call.get::<String>(0)?),
         Err(MergeError::Unconfirmed(_))
     ))
 }
 
-pub fn undo(call: &Call<'_>) -> VfsResult<String> {
+pub(crate) fn undo(call: &Call<'_>) -> VfsResult<String> {
     let request: String = call.get(0)?;
     let outcome = if call.is_store_attached()? {
         undo_file(call.db, &request)

@@ -24,7 +24,7 @@ const RELATION: Relation = Relation {
     ],
 };
 
-pub const CONFLICTS: TableFunction = TableFunction::new(RELATION, conflicts);
+pub(crate) const CONFLICTS: TableFunction = TableFunction::new(RELATION, conflicts);
 
 fn conflicts(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let rows = session.conflicts.clone().into_iter().map(|conflict| {

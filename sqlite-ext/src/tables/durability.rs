@@ -18,7 +18,7 @@ const RELATION: Relation = Relation {
     ],
 };
 
-pub const DURABILITY: TableFunction = TableFunction::new(RELATION, durability);
+pub(crate) const DURABILITY: TableFunction = TableFunction::new(RELATION, durability);
 
 fn durability(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let rows = database

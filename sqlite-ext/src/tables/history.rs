@@ -11,7 +11,7 @@ use super::table_function::{Arguments, TableFunction, VERSION_FILTERS, versions_
 use crate::errors::{VfsError, VfsResult};
 use crate::session::Session;
 
-pub const LOG: TableFunction = TableFunction {
+pub(crate) const LOG: TableFunction = TableFunction {
     arguments: &[
         ("branch", "TEXT"),
         ("only_table", "TEXT"),
@@ -37,7 +37,7 @@ fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResu
     Ok(relations::log(database.store(), branch, of)?)
 }
 
-pub const BLAME: TableFunction = TableFunction {
+pub(crate) const BLAME: TableFunction = TableFunction {
     arguments: &[("only_table", "TEXT"), ("only_key", ""), ("to_version", "")],
     required: 2,
     ..TableFunction::new(relations::BLAME, |session, arguments| {
@@ -45,7 +45,7 @@ pub const BLAME: TableFunction = TableFunction {
     })
 };
 
-pub const ROW_HISTORY: TableFunction = TableFunction {
+pub(crate) const ROW_HISTORY: TableFunction = TableFunction {
     relation: relations::ROW_HISTORY,
     filters: &VERSION_FILTERS,
     rows: |session, arguments| {
@@ -80,7 +80,7 @@ fn snapshot(Session { database, .. }: &mut Session, point: Option<Point>) -> Vfs
     Ok(point.snapshot(database.store(), database.branch())?)
 }
 
-pub const CHANGES: TableFunction = TableFunction {
+pub(crate) const CHANGES: TableFunction = TableFunction {
     arguments: &[
         ("from_version", "INTEGER"),
         ("to_version", "INTEGER"),
@@ -117,7 +117,7 @@ fn changes(Session { database, .. }: &mut Session, arguments: &Arguments) -> Vfs
     Ok(relations::changes(database.store(), branch, of)?)
 }
 
-pub const EVENTS: TableFunction = TableFunction {
+pub(crate) const EVENTS: TableFunction = TableFunction {
     arguments: &[
         ("from_version", ""),
         ("to_version", ""),
@@ -150,7 +150,7 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
     Ok(relations::events(database.stream(branch), of)?)
 }
 
-pub const DIFF: TableFunction = TableFunction {
+pub(crate) const DIFF: TableFunction = TableFunction {
     arguments: &[
         ("from_version", ""),
         ("to_version", ""),
@@ -162,7 +162,7 @@ pub const DIFF: TableFunction = TableFunction {
     ..TableFunction::new(relations::DIFF, diff)
 };
 
-pub const DIFF_SQL: TableFunction = TableFunction {
+pub(crate) const DIFF_SQL: TableFunction = TableFunction {
     arguments: &[
         ("from_version", ""),
         ("to_version", ""),
@@ -228,7 +228,7 @@ fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     }
 }
 
-pub const COLUMNS: TableFunction = TableFunction {
+pub(crate) const COLUMNS: TableFunction = TableFunction {
     arguments: &[("branch", "TEXT")],
     ..TableFunction::new(relations::TABLES, columns)
 };

@@ -64,7 +64,7 @@ const TABLES: &[TableFunction] = &[
 ];
 
 /// Registers all table-valued functions with a connection.
-pub fn register(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
+pub(crate) fn register(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
     TABLES
         .iter()
         .try_for_each(|table| table_function::register(table, connection, error_slot))

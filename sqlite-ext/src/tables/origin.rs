@@ -2,7 +2,7 @@
 
 use maniac_base::BranchId;
 use maniac_history::relations::{Field, Relation, Rows, Type};
-use maniac_sync::{Location, SyncError, Tracking};
+use maniac_sync::{OriginLocation, SyncError, Tracking};
 
 use super::table_function::{Arguments, TableFunction};
 use crate::errors::VfsResult;
@@ -21,14 +21,14 @@ const RELATION: Relation = Relation {
     ],
 };
 
-pub const ORIGIN: TableFunction = TableFunction::new(RELATION, origin);
+pub(crate) const ORIGIN: TableFunction = TableFunction::new(RELATION, origin);
 
 fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let store = session.database.store();
     let Some(tracking) = Tracking::read(store)? else {
         return Ok(Box::new(std::iter::empty()));
     };
-    let url = match Location::of(store) {
+    let url = match OriginLocation::of(store) {
         Err(SyncError::NoOrigin { .. }) => None,
         location => Some(location?.url().to_owned()),
     };
@@ -62,7 +62,7 @@ const WARNINGS: Relation = Relation {
     ],
 };
 
-pub const SYNC_CHECK: TableFunction = TableFunction::new(WARNINGS, sync_check);
+pub(crate) const SYNC_CHECK: TableFunction = TableFunction::new(WARNINGS, sync_check);
 
 fn sync_check(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let warnings =

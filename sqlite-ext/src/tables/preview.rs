@@ -9,7 +9,7 @@ use crate::connection::StoreVfs;
 use crate::errors::{VfsError, VfsResult};
 use crate::session::Session;
 
-pub const MERGE_DIFF: TableFunction = TableFunction {
+pub(crate) const MERGE_DIFF: TableFunction = TableFunction {
     arguments: &[
         ("source", "TEXT"),
         ("on_conflict", "TEXT"),
@@ -30,7 +30,7 @@ pub const MERGE_DIFF: TableFunction = TableFunction {
     )
 };
 
-pub const UNDO_DIFF: TableFunction = TableFunction {
+pub(crate) const UNDO_DIFF: TableFunction = TableFunction {
     arguments: &[("request", "TEXT")],
     required: 1,
     is_innocuous: false,
@@ -46,7 +46,7 @@ pub const UNDO_DIFF: TableFunction = TableFunction {
     )
 };
 
-pub const UNDO_SQL: TableFunction = TableFunction {
+pub(crate) const UNDO_SQL: TableFunction = TableFunction {
     relation: Relation {
         name: "maniac_undo_sql",
         description: "Returns the lines of a script that makes the changes of maniac_undo in any SQLite client.",

@@ -22,7 +22,7 @@ const RELATION: Relation = Relation {
     ],
 };
 
-pub const ROUTE_LOG: TableFunction = TableFunction {
+pub(crate) const ROUTE_LOG: TableFunction = TableFunction {
     is_innocuous: false,
     ..TableFunction::new(RELATION, route_log)
 };

@@ -11,7 +11,7 @@ use super::table_function::{Arguments, TableFunction};
 use crate::errors::VfsResult;
 use crate::session::Session;
 
-pub const STORE: TableFunction = TableFunction::new(relations::STORE, store);
+pub(crate) const STORE: TableFunction = TableFunction::new(relations::STORE, store);
 
 fn store(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let version = database.version()?;
@@ -22,7 +22,7 @@ fn store(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Row
     )?)
 }
 
-pub const METRICS: TableFunction = TableFunction::new(maniac_inspect::METRICS, metrics);
+pub(crate) const METRICS: TableFunction = TableFunction::new(maniac_inspect::METRICS, metrics);
 
 fn metrics(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let status = StoreStatus::read(&StoreTables::new(database.store().clone()));
@@ -32,7 +32,7 @@ fn metrics(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<R
     }))
 }
 
-pub const FSCK: TableFunction = TableFunction {
+pub(crate) const FSCK: TableFunction = TableFunction {
     arguments: &[("path", "TEXT")],
     is_innocuous: false,
     rows_without_store: fsck_path,

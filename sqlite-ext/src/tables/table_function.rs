@@ -22,7 +22,7 @@ use crate::last_error::ErrorSlot;
 use crate::session::Session;
 
 /// A table-valued function over the connection's store.
-pub struct TableFunction {
+pub(crate) struct TableFunction {
     pub relation: Relation,
     /// The name and declared type of each argument. The type may be empty.
     pub arguments: &'static [(&'static str, &'static str)],
@@ -41,7 +41,7 @@ pub struct TableFunction {
 
 impl TableFunction {
     /// Declares an innocuous function without arguments.
-    pub const fn new(
+    pub(crate) const fn new(
         relation: Relation,
         rows: fn(&mut Session, &Arguments) -> VfsResult<Rows>,
     ) -> TableFunction {
@@ -58,7 +58,7 @@ impl TableFunction {
     }
 }
 
-pub fn describe(function: &TableFunction) -> FunctionInfo {
+pub(crate) fn describe(function: &TableFunction) -> FunctionInfo {
     let Relation {
         name,
         description,
@@ -79,7 +79,7 @@ pub fn describe(function: &TableFunction) -> FunctionInfo {
     }
 }
 
-pub fn register(
+pub(crate) fn register(
     function: &'static TableFunction,
     connection: &Connection,
     error_slot: &ErrorSlot,
@@ -305,7 +305,7 @@ impl Cursor<'_> {
 }
 
 /// The filters of a relation whose first column is the version.
-pub const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
+pub(crate) const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
     (0, IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ),
     (0, IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_GE),
     (0, IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_GT),
@@ -314,7 +314,7 @@ pub const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
 ];
 
 /// Converts the values of `VERSION_FILTERS` to an exclusive lower and an inclusive upper bound.
-pub fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Version>) {
+pub(crate) fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Version>) {
     let bound = |n: usize| match filters[n] {
         Value::Integer(version) => Some(Version(version.max(0) as u64)),
         _ => None,
@@ -329,19 +329,19 @@ pub fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Version>) 
 }
 
 /// The values of one call. Those that were not given are NULL.
-pub struct Arguments {
+pub(crate) struct Arguments {
     declared: &'static [(&'static str, &'static str)],
     /// A value for each declared argument, and then for each filter.
     values: Vec<Value>,
 }
 
 impl Arguments {
-    pub fn filters(&self) -> &[Value] {
+    pub(crate) fn filters(&self) -> &[Value] {
         &self.values[self.declared.len()..]
     }
 
     /// Reads an argument that refers to a point in history.
-    pub fn point(&self, name: &str) -> VfsResult<Option<Point>> {
+    pub(crate) fn point(&self, name: &str) -> VfsResult<Option<Point>> {
         match self.named(name) {
             Value::Null => Ok(None),
             Value::Integer(number) => Ok(Some(Point::Version(*number))),
@@ -350,7 +350,7 @@ impl Arguments {
         }
     }
 
-    pub fn integer(&self, name: &str) -> VfsResult<Option<i64>> {
+    pub(crate) fn integer(&self, name: &str) -> VfsResult<Option<i64>> {
         match self.named(name) {
             Value::Null => Ok(None),
             Value::Integer(number) => Ok(Some(*number)),
@@ -358,7 +358,7 @@ impl Arguments {
         }
     }
 
-    pub fn text(&self, name: &str) -> VfsResult<Option<String>> {
+    pub(crate) fn text(&self, name: &str) -> VfsResult<Option<String>> {
         match self.named(name) {
             Value::Null => Ok(None),
             Value::Text(text) => Ok(Some(text.clone())),
@@ -367,7 +367,7 @@ impl Arguments {
     }
 
     /// Reads the key of a row, in the form that `RowKey` parses.
-    pub fn key(&self, name: &str) -> Option<String> {
+    pub(crate) fn key(&self, name: &str) -> Option<String> {
         match self.named(name) {
             Value::Null => None,
             Value::Integer(number) => Some(number.to_string()),

@@ -15,7 +15,7 @@ use maniac_store::{Commit, Durability, TruncationCount};
 /// The argument of `SQLITE_FCNTL_BUSYHANDLER`. It is valid while the file is open.
 #[derive(Clone, Copy)]
 #[repr(C)]
-pub struct BusyHandler {
+pub(crate) struct BusyHandler {
     function: Option<unsafe extern "C" fn(*mut c_void) -> c_int>,
     argument: *mut c_void,
 }
@@ -35,7 +35,7 @@ impl Drop for Installed {
 }
 
 impl BusyHandler {
-    pub const NONE: BusyHandler = BusyHandler {
+    pub(crate) const NONE: BusyHandler = BusyHandler {
         function: None,
         argument: std::ptr::null_mut(),
     };
@@ -44,7 +44,7 @@ impl BusyHandler {
     ///
     /// # Safety
     /// The handler's file stays open meanwhile, and this thread is using its connection.
-    pub unsafe fn during<T>(self, commit: impl FnOnce() -> T) -> T {
+    pub(crate) unsafe fn during<T>(self, commit: impl FnOnce() -> T) -> T {
         COMMITTING.set(self);
         let _installed = Installed;
         commit()
@@ -52,7 +52,7 @@ impl BusyHandler {
 }
 
 /// Commits to the transactions' own store, with the busy handler of this thread.
-pub struct BusyCommitter;
+pub(crate) struct BusyCommitter;
 
 impl Committer for BusyCommitter {
     fn commit(

@@ -17,7 +17,7 @@ use super::uri::Request;
 use crate::errors::{VfsError, VfsResult, print, warn};
 
 /// The state that all databases of this process share.
-pub static PROCESS: ProcessLocal<Arc<Process>> = ProcessLocal::new(|| Process::new(warn));
+pub(crate) static PROCESS: ProcessLocal<Arc<Process>> = ProcessLocal::new(|| Process::new(warn));
 
 /// The result of the check that a store is still at its path is reused for this long, so that tiny
 /// transactions do not pay its system calls.
@@ -114,7 +114,7 @@ fn resolve_current_target(
 }
 
 /// Uploads pending commits. SQLite ignores errors at close, so a failure is printed and logged.
-pub fn finish_uploads(store: &Arc<Store>) {
+pub(crate) fn finish_uploads(store: &Arc<Store>) {
     if let Err(error) = maniac_remote::finish(store) {
         let message = format!(
             "the upload of {} is incomplete: {error}",
@@ -127,7 +127,7 @@ pub fn finish_uploads(store: &Arc<Store>) {
 }
 
 /// The VFS's response to a pragma.
-pub enum Pragma {
+pub(crate) enum Pragma {
     /// SQLite executes it.
     Unhandled,
     /// SQLite executes it with an empty value, which has no effect.
@@ -159,7 +159,7 @@ impl Replica {
     }
 }
 
-pub struct Database {
+pub(crate) struct Database {
     pub connection: maniac_connection::Database,
     /// The stream that was used last. Its cached schemas serve a consumer that polls.
     stream: Option<Stream>,
@@ -178,7 +178,7 @@ pub struct Database {
 
 impl Database {
     /// Opens the requested store, or the replica of a URL, and resumes its replication.
-    pub fn open_store(request: &Request) -> VfsResult<Arc<Store>> {
+    pub(crate) fn open_store(request: &Request) -> VfsResult<Arc<Store>> {
         let store = match request.url() {
             Some(url) if !request.read_only => {
                 let message = match SourceKind::of(url) {
@@ -198,7 +198,7 @@ impl Database {
                     .as_deref()
                     .map(|path| format!("{separator}cache_dir={}", encode_uri_part(path)));
                 let url = format!("{url}{}", query.unwrap_or_default());
-                match maniac_cluster::Location::parse(&url)? {
+                match maniac_cluster::ClusterUrl::parse(&url)? {
                     Some(cluster) => {
                         return Ok(maniac_cluster::open_read_replica(
                             &cluster,
@@ -240,7 +240,7 @@ impl Database {
     }
 
     /// Opens the requested branch and version of a store.
-    pub fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
+    pub(crate) fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
         let mut level = match &request.maniac_read {
             Some(value) => parse_read_level(value).map_err(VfsError::on_opening)?,
             None => ReadLevel::Bounded,
@@ -284,7 +284,7 @@ impl Database {
 
     /// Between transactions, switches to the store that replaced an empty one when it joined a
     /// cluster.
-    pub fn switch_to_replacement(&mut self) -> VfsResult<()> {
+    pub(crate) fn switch_to_replacement(&mut self) -> VfsResult<()> {
         if self.connection.level() == Level::Unlocked
             && !self.is_at_fixed_version
             && let Some(store) = self.store().replacement()?
@@ -304,7 +304,7 @@ impl Database {
     }
 
     /// Starts the uploader if another process has enabled uploads. Checks at most once a second.
-    pub fn poll_upload_settings(&mut self) {
+    pub(crate) fn poll_upload_settings(&mut self) {
         if self.last_upload_poll.elapsed() >= Duration::from_secs(1) {
             self.last_upload_poll = Instant::now();
             // `maniac_wait_remote` reports the failure to the user.
@@ -315,7 +315,7 @@ impl Database {
     }
 
     /// Closes the database. The last connection of this process also finishes pending uploads.
-    pub fn close(self) {
+    pub(crate) fn close(self) {
         let store = self.connection.store().clone();
         drop(self.connection);
         // This process may exit next, and may have the only copy of commits that were acknowledged
@@ -329,16 +329,16 @@ impl Database {
         }
     }
 
-    pub fn store(&self) -> &Arc<Store> {
+    pub(crate) fn store(&self) -> &Arc<Store> {
         self.connection.store()
     }
 
-    pub fn branch(&self) -> BranchId {
+    pub(crate) fn branch(&self) -> BranchId {
         self.connection.branch()
     }
 
     /// Returns the change stream of a branch.
-    pub fn stream(&mut self, branch: BranchId) -> &Stream {
+    pub(crate) fn stream(&mut self, branch: BranchId) -> &Stream {
         let store = self.connection.store();
         self.stream.take_if(|stream| {
             !Arc::ptr_eq(stream.source().0, store) || stream.source().1 != branch
@@ -348,35 +348,35 @@ impl Database {
     }
 
     /// Returns the branch with this name, or this connection's branch for `None`.
-    pub fn branch_named(&self, name: Option<&str>) -> VfsResult<BranchId> {
+    pub(crate) fn branch_named(&self, name: Option<&str>) -> VfsResult<BranchId> {
         name.map_or(Ok(self.branch()), |name| {
             Ok(self.store().refs().branch(name)?.id)
         })
     }
 
     /// Returns the snapshot that this connection sees.
-    pub fn snapshot(&mut self) -> VfsResult<Snapshot> {
+    pub(crate) fn snapshot(&mut self) -> VfsResult<Snapshot> {
         let version = self.version()?;
         Ok(self.store().snapshot(self.branch(), version)?)
     }
 
     /// Returns the version that this connection sees.
-    pub fn version(&mut self) -> VfsResult<Version> {
+    pub(crate) fn version(&mut self) -> VfsResult<Version> {
         Ok(self.connection.version()?)
     }
 
     /// Returns the current lock level as an `SQLITE_LOCK_*` value.
-    pub fn level(&self) -> i32 {
+    pub(crate) fn level(&self) -> i32 {
         self.connection.level() as i32
     }
 
     /// Returns true if the connection has a write transaction open.
-    pub fn has_write_transaction(&self) -> bool {
+    pub(crate) fn has_write_transaction(&self) -> bool {
         self.connection.level() >= Level::Reserved
     }
 
     /// Raises the lock level. `connection` identifies the databases that commit together.
-    pub fn lock(
+    pub(crate) fn lock(
         &mut self,
         level: i32,
         connection: Option<usize>,
@@ -427,13 +427,13 @@ impl Database {
     }
 
     /// Runs the first commit phase. `super_journal` names a transaction over several files.
-    pub fn commit(&mut self, super_journal: Option<&[u8]>) -> VfsResult<()> {
+    pub(crate) fn commit(&mut self, super_journal: Option<&[u8]>) -> VfsResult<()> {
         self.check_location()?;
         Ok(self.connection.commit(super_journal)?)
     }
 
     /// Between transactions, reopens a replica or a store that has been replaced by its successor.
-    pub fn refresh_store(&mut self) -> VfsResult<()> {
+    pub(crate) fn refresh_store(&mut self) -> VfsResult<()> {
         if self.connection.level() == Level::Unlocked {
             self.refresh_replica()?;
         }
@@ -472,7 +472,7 @@ impl Database {
     }
 
     /// Fails if the name with which the connection was opened now means another store or branch.
-    pub fn check_name(&self) -> VfsResult<()> {
+    pub(crate) fn check_name(&self) -> VfsResult<()> {
         let changed =
             |event: String| VfsError::new(Kind::NotFound, format!("{event}: open the store again"));
         // A replica is reopened by the next transaction.
@@ -493,13 +493,13 @@ impl Database {
     }
 
     /// Returns the URL of the bucket or cluster whose replica the connection reads.
-    pub fn url(&self) -> Option<&str> {
+    pub(crate) fn url(&self) -> Option<&str> {
         self.replica.as_ref()?.request.url()
     }
 
     /// Lowers the lock level. If SQLite was refused the write lock and now releases all locks,
     /// returns the connection's ticket in the write queue.
-    pub fn unlock(&mut self, level: i32) -> Option<Arc<QueueTicket>> {
+    pub(crate) fn unlock(&mut self, level: i32) -> Option<Arc<QueueTicket>> {
         if level == ffi::SQLITE_LOCK_NONE {
             return self.connection.unlock();
         }
@@ -509,7 +509,7 @@ impl Database {
 
     /// Runs the second commit phase, after all databases are synced and any super-journal is
     /// deleted.
-    pub fn finish_commit(&mut self) -> VfsResult<()> {
+    pub(crate) fn finish_commit(&mut self) -> VfsResult<()> {
         // In this phase, SQLite rolls back only for these two codes.
         let late = |error: VfsError| match error.code {
             ffi::SQLITE_FULL => error,
@@ -541,7 +541,7 @@ impl Database {
     }
 
     /// Intercepts the pragmas that concern the store. `autocommit` is true outside a transaction.
-    pub fn pragma(
+    pub(crate) fn pragma(
         &mut self,
         name: &str,
         value: Option<&str>,

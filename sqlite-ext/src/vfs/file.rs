@@ -20,7 +20,7 @@ use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
 
-pub enum OpenFile {
+pub(crate) enum OpenFile {
     Database(Box<Session>),
     Draft(DraftFile),
     Journal(Journal),
@@ -28,7 +28,7 @@ pub enum OpenFile {
 
 /// This VFS's subclass of `sqlite3_file`.
 #[repr(C)]
-pub struct FileHandle {
+pub(crate) struct FileHandle {
     base: ffi::sqlite3_file,
     pub file: *mut OpenFile,
     /// Points to SQLite's pointer to the connection that uses the file. Null until
@@ -67,7 +67,7 @@ fn fork_error() -> VfsError {
 ///
 /// # Safety
 /// `file` is null, or stays open and is not otherwise used while the result lives.
-pub unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Session> {
+pub(crate) unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Session> {
     // SAFETY: guaranteed by the caller. Only our handles have `METHODS`.
     unsafe {
         if file.is_null() || (*file).pMethods != &raw const METHODS {
@@ -81,7 +81,7 @@ pub unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Ses
 }
 
 /// Runs a VFS call. Converts an error or a panic to a result code, and records its message.
-pub fn contain(
+pub(crate) fn contain(
     error_slot: impl FnOnce() -> ErrorSlot,
     call: impl FnOnce() -> VfsResult<c_int>,
 ) -> c_int {
@@ -140,7 +140,7 @@ fn spill_error(error: std::io::Error) -> VfsError {
     }
 }
 
-pub static METHODS: ffi::sqlite3_io_methods = {
+pub(crate) static METHODS: ffi::sqlite3_io_methods = {
     // SAFETY: a zeroed method table is valid, with every method `None`.
     let mut methods: ffi::sqlite3_io_methods = unsafe { std::mem::zeroed() };
     methods.iVersion = 1;

@@ -28,7 +28,7 @@ thread_local! {
     static SPARE: Cell<Option<Vec<u8>>> = const { Cell::new(None) };
 }
 
-pub struct Journal {
+pub(crate) struct Journal {
     directory: PathBuf,
     encrypted: bool,
     /// True while the journal begins with a non-zero byte, which marks it as active.
@@ -49,7 +49,7 @@ impl Journal {
     const MEMORY: usize = 16 << 20;
 
     /// Creates an empty journal that spills to `directory`.
-    pub fn new(directory: PathBuf, encrypted: bool, in_use: Journalled) -> Journal {
+    pub(crate) fn new(directory: PathBuf, encrypted: bool, in_use: Journalled) -> Journal {
         Journal {
             directory,
             encrypted,
@@ -61,12 +61,12 @@ impl Journal {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.length
     }
 
     /// Reads from `offset`, and returns the number of bytes read.
-    pub fn read(&self, out: &mut [u8], offset: usize) -> io::Result<usize> {
+    pub(crate) fn read(&self, out: &mut [u8], offset: usize) -> io::Result<usize> {
         let count = out.len().min(self.length.saturating_sub(offset));
         let (in_memory, spilled) =
             out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
@@ -84,7 +84,7 @@ impl Journal {
         Ok(count)
     }
 
-    pub fn write(&mut self, bytes: &[u8], offset: usize) -> io::Result<()> {
+    pub(crate) fn write(&mut self, bytes: &[u8], offset: usize) -> io::Result<()> {
         if bytes == MAGIC && offset >= 8 {
             let mut length = [0; 4];
             self.read(&mut length, offset - 8)?;
@@ -166,7 +166,7 @@ impl Journal {
         block
     }
 
-    pub fn truncate(&mut self, length: usize) {
+    pub(crate) fn truncate(&mut self, length: usize) {
         self.length = self.length.min(length);
         if length == 0 {
             self.in_use.store(false, Ordering::Relaxed);

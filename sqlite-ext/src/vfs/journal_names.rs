@@ -15,12 +15,12 @@ use rusqlite::ffi;
 static NAMES: ProcessLocal<Mutex<BTreeSet<(usize, usize)>>> = ProcessLocal::new(Mutex::default);
 
 /// Keeps the name of a database's journal known until it is dropped.
-pub struct JournalName((usize, usize));
+pub(crate) struct JournalName((usize, usize));
 
 impl JournalName {
     /// # Safety
     /// The arguments are those of `xOpen` for a main database with a name.
-    pub unsafe fn register(
+    pub(crate) unsafe fn register(
         name: *const c_char,
         file: *mut ffi::sqlite3_file,
         flags: c_int,
@@ -48,7 +48,7 @@ impl Drop for JournalName {
 ///
 /// # Safety
 /// `journal` was passed to the running `xOpen`.
-pub unsafe fn database_of(journal: *const c_char) -> Option<*mut ffi::sqlite3_file> {
+pub(crate) unsafe fn database_of(journal: *const c_char) -> Option<*mut ffi::sqlite3_file> {
     let names = NAMES.lock();
     let mut known = names
         .range((journal.addr(), 0)..=(journal.addr(), usize::MAX))

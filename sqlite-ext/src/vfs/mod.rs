@@ -28,9 +28,9 @@ mod statement;
 mod uri;
 mod waiting;
 
-pub use database::{Database, PROCESS, finish_uploads};
-pub use file::session_of;
-pub use parent::platform_name;
-pub use register::{become_default, register};
-pub use uri::Request;
-pub use waiting::{find_is_interrupted, is_interrupted, is_reader_interrupted};
+pub(crate) use database::{Database, PROCESS, finish_uploads};
+pub(crate) use file::session_of;
+pub(crate) use parent::platform_name;
+pub(crate) use register::{become_default, register};
+pub(crate) use uri::Request;
+pub(crate) use waiting::{find_is_interrupted, is_interrupted, is_reader_interrupted};

@@ -15,7 +15,7 @@ use crate::last_error::ErrorSlot;
 ///
 /// # Safety
 /// `vfs` is ours, and `name` is a C string.
-pub unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
+pub(crate) unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
     // SAFETY: guaranteed by the caller.
     let (name, all) = unsafe { (CStr::from_ptr(name).to_bytes(), !forwards_plain_files(vfs)) };
     let database = name
@@ -24,7 +24,7 @@ pub unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> boo
     database.is_some_and(|database| all || uri::names_a_store(database))
 }
 
-pub unsafe extern "C" fn delete(
+pub(crate) unsafe extern "C" fn delete(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     sync_dir: c_int,
@@ -45,7 +45,7 @@ pub unsafe extern "C" fn delete(
     contain(ErrorSlot::of_thread, call)
 }
 
-pub unsafe extern "C" fn access(
+pub(crate) unsafe extern "C" fn access(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     flags: c_int,
@@ -64,7 +64,7 @@ pub unsafe extern "C" fn access(
     contain(ErrorSlot::of_thread, call)
 }
 
-pub unsafe extern "C" fn full_pathname(
+pub(crate) unsafe extern "C" fn full_pathname(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     size: c_int,

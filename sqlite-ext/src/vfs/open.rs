@@ -51,7 +51,7 @@ fn unknown_journal() -> VfsError {
     error
 }
 
-pub unsafe extern "C" fn open(
+pub(crate) unsafe extern "C" fn open(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     file: *mut ffi::sqlite3_file,

@@ -8,18 +8,18 @@ use rusqlite::ffi;
 
 use super::waiting;
 
-pub const NAME: &CStr = c"maniac";
+pub(crate) const NAME: &CStr = c"maniac";
 /// This is a static because its address identifies the `maniac-default` VFS.
-pub static DEFAULT_NAME: &CStr = c"maniac-default";
+pub(crate) static DEFAULT_NAME: &CStr = c"maniac-default";
 
 /// The VFS that was the default when the extension was loaded.
 static PLATFORM: AtomicPtr<ffi::sqlite3_vfs> = AtomicPtr::new(std::ptr::null_mut());
 
-pub fn platform() -> *mut ffi::sqlite3_vfs {
+pub(crate) fn platform() -> *mut ffi::sqlite3_vfs {
     PLATFORM.load(Ordering::Acquire)
 }
 
-pub fn set_platform(vfs: *mut ffi::sqlite3_vfs) {
+pub(crate) fn set_platform(vfs: *mut ffi::sqlite3_vfs) {
     PLATFORM.store(vfs, Ordering::Release);
 }
 
@@ -27,7 +27,7 @@ pub fn set_platform(vfs: *mut ffi::sqlite3_vfs) {
 ///
 /// # Safety
 /// `vfs` was created by the `register` module.
-pub unsafe fn parent(vfs: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
+pub(crate) unsafe fn parent(vfs: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
     // SAFETY: guaranteed by the caller. A registered VFS is never modified.
     unsafe { (*vfs).pAppData.cast() }
 }
@@ -36,19 +36,19 @@ pub unsafe fn parent(vfs: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
 ///
 /// # Safety
 /// As for [`parent`].
-pub unsafe fn forwards_plain_files(vfs: *mut ffi::sqlite3_vfs) -> bool {
+pub(crate) unsafe fn forwards_plain_files(vfs: *mut ffi::sqlite3_vfs) -> bool {
     // SAFETY: guaranteed by the caller.
     unsafe { (*vfs).zName == DEFAULT_NAME.as_ptr() }
 }
 
 /// Returns the name of the platform's VFS.
-pub fn platform_name() -> CString {
+pub(crate) fn platform_name() -> CString {
     // SAFETY: a registered VFS has a name and is never freed.
     unsafe { CStr::from_ptr((*platform()).zName) }.to_owned()
 }
 
 /// Implements `xSleep`. A busy handler that calls it waits in the write queue instead.
-pub unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) -> c_int {
+pub(crate) unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) -> c_int {
     let waited = catch_unwind(|| waiting::sleep(microseconds)).unwrap_or(false);
     if waited {
         return microseconds;
@@ -62,7 +62,10 @@ pub unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) 
 }
 
 /// Reports the Julian day in milliseconds. The time stands still for the script of a migration.
-pub unsafe extern "C" fn current_time_int64(vfs: *mut ffi::sqlite3_vfs, out: *mut i64) -> c_int {
+pub(crate) unsafe extern "C" fn current_time_int64(
+    vfs: *mut ffi::sqlite3_vfs,
+    out: *mut i64,
+) -> c_int {
     const UNIX_EPOCH_MS: i64 = 210_866_760_000_000;
     // SAFETY: the arguments are SQLite's own.
     unsafe {

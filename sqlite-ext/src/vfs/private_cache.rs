@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Records a call of `xFullPathname` for a store, and returns what to append to its path.
-pub fn suffix(name: &CStr) -> &'static [u8] {
+pub(crate) fn suffix(name: &CStr) -> &'static [u8] {
     let mut hasher = DefaultHasher::new();
     (name.as_ptr(), name).hash(&mut hasher);
     let call = Some(hasher.finish());
@@ -26,7 +26,7 @@ pub fn suffix(name: &CStr) -> &'static [u8] {
 }
 
 /// Records a call of `xOpen` for a store, and returns its path without the suffix.
-pub fn opened(path: &[u8]) -> &[u8] {
+pub(crate) fn opened(path: &[u8]) -> &[u8] {
     RESOLVED.set(None);
     path.strip_suffix(b"/")
         .filter(|path| !path.is_empty())

@@ -14,7 +14,7 @@ use super::{names, open};
 static REGISTERING: ProcessLocal<Mutex<()>> = ProcessLocal::new(Mutex::default);
 
 /// Registers the VFS, once per process.
-pub fn register() -> rusqlite::Result<()> {
+pub(crate) fn register() -> rusqlite::Result<()> {
     let _guard = REGISTERING.lock();
     // SAFETY: the platform's VFS and the registered one live as long as the process; the extension
     // is never unloaded.
@@ -35,7 +35,7 @@ pub fn register() -> rusqlite::Result<()> {
 }
 
 /// Makes `maniac-default` the default VFS for new connections, and returns its name.
-pub fn become_default() -> rusqlite::Result<&'static str> {
+pub(crate) fn become_default() -> rusqlite::Result<&'static str> {
     let _guard = REGISTERING.lock();
     // SAFETY: as in `register`.
     unsafe {

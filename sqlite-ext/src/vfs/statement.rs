@@ -13,7 +13,7 @@ use rusqlite::ffi;
 ///
 /// # Safety
 /// `connection` is null, or open and in use by this thread.
-pub unsafe fn lock_purpose(connection: *mut ffi::sqlite3) -> LockPurpose {
+pub(crate) unsafe fn lock_purpose(connection: *mut ffi::sqlite3) -> LockPurpose {
     if connection.is_null() {
         return LockPurpose::Read;
     }

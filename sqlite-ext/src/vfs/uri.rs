@@ -13,7 +13,7 @@ use rusqlite::ffi;
 use crate::errors::{VfsError, VfsResult};
 
 #[derive(Clone)]
-pub struct Request {
+pub(crate) struct Request {
     pub path: PathBuf,
     /// Defaults to the branch of the requested tag, or else to `main`.
     pub branch: Option<String>,
@@ -58,7 +58,7 @@ const PARAMETERS: [&str; 15] = [
 
 impl Request {
     /// Validates the options. `keys` lists the URI's parameters, and `parameter` returns a value.
-    pub fn new(
+    pub(crate) fn new(
         path: PathBuf,
         flags: i32,
         keys: &[String],
@@ -136,7 +136,7 @@ impl Request {
     }
 
     /// Returns the path, if it is the URL of a bucket or a cluster.
-    pub fn url(&self) -> Option<&str> {
+    pub(crate) fn url(&self) -> Option<&str> {
         self.path
             .to_str()
             .filter(|text| SourceKind::of(text).is_remote())
@@ -145,7 +145,7 @@ impl Request {
 
 /// A store name for `maniac-default`, such as `shop.maniac?branch=dev`, from a host that has URIs
 /// disabled. A `file:` URI is accepted too.
-pub struct PlainName<'a> {
+pub(crate) struct PlainName<'a> {
     pub path: Cow<'a, [u8]>,
     /// The query including its question mark, or empty.
     pub query: &'a [u8],
@@ -154,7 +154,7 @@ pub struct PlainName<'a> {
 impl<'a> PlainName<'a> {
     /// Splits the name at the first question mark that follows a store's path. Returns `None` if
     /// the name is not a store's.
-    pub fn parse(name: &'a [u8]) -> Option<PlainName<'a>> {
+    pub(crate) fn parse(name: &'a [u8]) -> Option<PlainName<'a>> {
         let uri = name.strip_prefix(b"file:");
         let path = |path: &'a [u8]| match uri {
             Some(_) => Cow::Owned(decode(
@@ -178,14 +178,14 @@ impl<'a> PlainName<'a> {
         })
     }
 
-    pub fn parameter(&self, key: &str) -> Option<String> {
+    pub(crate) fn parameter(&self, key: &str) -> Option<String> {
         self.parameters()
             .find(|(name, _)| name == key)
             .map(|(_, value)| value)
     }
 
     /// Returns the decoded names and values, including repeated ones.
-    pub fn parameters(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn parameters(&self) -> impl Iterator<Item = (String, String)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(&decode(bytes)).into_owned();
         let pairs = self
             .query
@@ -204,7 +204,7 @@ impl<'a> PlainName<'a> {
 }
 
 /// Returns true if `maniac-default` opens this name as a store.
-pub fn names_a_store(name: &[u8]) -> bool {
+pub(crate) fn names_a_store(name: &[u8]) -> bool {
     PlainName::parse(name).is_some()
 }
 

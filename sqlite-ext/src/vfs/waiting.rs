@@ -38,7 +38,7 @@ thread_local! {
 }
 
 /// Records the ticket of a connection that was refused the write lock and has released all locks.
-pub fn record_ticket(ticket: Arc<QueueTicket>, connection: *mut ffi::sqlite3) {
+pub(crate) fn record_ticket(ticket: Arc<QueueTicket>, connection: *mut ffi::sqlite3) {
     // This fails only while the thread exits.
     let _ = WAITING.try_with(|waiting| {
         *waiting.borrow_mut() = Some(Waiting {
@@ -51,7 +51,7 @@ pub fn record_ticket(ticket: Arc<QueueTicket>, connection: *mut ffi::sqlite3) {
 
 /// Waits at most `microseconds` until the connection that was just refused may write. Returns false
 /// without waiting if there is no such connection.
-pub fn sleep(microseconds: c_int) -> bool {
+pub(crate) fn sleep(microseconds: c_int) -> bool {
     let waiting = WAITING
         .try_with(|waiting| waiting.borrow_mut().take())
         .ok()
@@ -80,7 +80,7 @@ thread_local! {
 }
 
 /// Runs `read` on behalf of an open connection, so that a page download can be interrupted.
-pub fn read_for<T>(connection: *mut ffi::sqlite3, read: impl FnOnce() -> T) -> T {
+pub(crate) fn read_for<T>(connection: *mut ffi::sqlite3, read: impl FnOnce() -> T) -> T {
     READER.set(connection);
     let done = read();
     READER.set(std::ptr::null_mut());
@@ -88,7 +88,7 @@ pub fn read_for<T>(connection: *mut ffi::sqlite3, read: impl FnOnce() -> T) -> T
 }
 
 /// Returns true if the connection that is reading on this thread was interrupted.
-pub fn is_reader_interrupted() -> bool {
+pub(crate) fn is_reader_interrupted() -> bool {
     // SAFETY: `READER` is null, or the open connection of a running `read_for` call.
     unsafe { is_interrupted(READER.get()) }
 }
@@ -103,7 +103,7 @@ const API_INDEX: usize = 266;
 ///
 /// # Safety
 /// `api` is the function table of a host of this version.
-pub unsafe fn find_is_interrupted(api: *const ffi::sqlite3_api_routines, version: c_int) {
+pub(crate) unsafe fn find_is_interrupted(api: *const ffi::sqlite3_api_routines, version: c_int) {
     if version >= MIN_VERSION {
         // SAFETY: from this version on, the table has a function pointer at this index.
         let function = unsafe { *api.cast::<*mut std::ffi::c_void>().add(API_INDEX) };
@@ -115,7 +115,7 @@ pub unsafe fn find_is_interrupted(api: *const ffi::sqlite3_api_routines, version
 ///
 /// # Safety
 /// `connection` is null or open.
-pub unsafe fn is_interrupted(connection: *mut ffi::sqlite3) -> bool {
+pub(crate) unsafe fn is_interrupted(connection: *mut ffi::sqlite3) -> bool {
     let function = IS_INTERRUPTED.load(Ordering::Acquire);
     if function.is_null() || connection.is_null() {
         return false;

@@ -101,7 +101,7 @@ impl Attempt {
 }
 
 /// Prints the running merge or pull with the rules under which it succeeds, or else the choices.
-pub fn print_for_merge(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
+pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
     let attempt = Attempt::with_rules(session, given.clone(), preview)?;
     if attempt.succeeds {
         return print_command(given, &attempt);
@@ -143,7 +143,7 @@ pub fn print_for_merge(session: &Session, given: &Policy, preview: Preview<'_>) 
 
 /// Prints the running undo with the options under which it succeeds, or else the conflicts that
 /// remain.
-pub fn print_for_undo(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
+pub(crate) fn print_for_undo(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
     let mut attempt = Attempt::with_rules(session, given.clone(), preview)?;
     // An undo overwrites later values only if the user thinks of that, so 'theirs' is not tried.
     if !attempt.succeeds && given.on_conflict == "abort" {

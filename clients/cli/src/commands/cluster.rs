@@ -9,7 +9,7 @@ use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::serve;
 
-pub fn run(context: &Context, command: Cluster) -> Result {
+pub(crate) fn run(context: &Context, command: Cluster) -> Result {
     let change = |Member { store, node }: &Member, sql: &str, verb: &str| {
         let id = context
             .open_as_it_is(store, &Selection::default())?

@@ -12,7 +12,7 @@ use crate::output::terminal::{Terminal, width_of};
 use crate::output::text;
 use crate::times;
 
-pub fn diff(context: &Context, args: &Diff) -> Result {
+pub(crate) fn diff(context: &Context, args: &Diff) -> Result {
     let session = context.open(
         &args.store,
         &Selection {
@@ -31,7 +31,7 @@ pub fn diff(context: &Context, args: &Diff) -> Result {
     print(context, &session, range, &args.options)
 }
 
-pub fn show(context: &Context, args: &Show) -> Result {
+pub(crate) fn show(context: &Context, args: &Show) -> Result {
     let selection = Selection {
         branch: args.options.branch.clone(),
         at: Some(args.version.clone()),
@@ -94,7 +94,7 @@ fn print(
     }
 }
 
-pub fn blame(context: &Context, args: &Blame) -> Result {
+pub(crate) fn blame(context: &Context, args: &Blame) -> Result {
     /// The width of the version and the time, with the gaps between all columns.
     const FIXED_WIDTH: usize = 40;
     let session = context.open(&args.store, &args.selection)?;

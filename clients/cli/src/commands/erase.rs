@@ -13,7 +13,7 @@ use crate::failure::Result;
 use crate::mirror;
 use crate::output::text;
 
-pub fn run(context: &Context, args: &Erase) -> Result {
+pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     let database = context.locate_current(&args.store)?;
     let session = Session::new(database.branch("main")?);
     let store = database.path();

@@ -11,7 +11,7 @@ use crate::extensions::{self, IndexGuard};
 use crate::failure::{Failure, Result};
 use crate::times;
 
-pub fn sql(context: &Context, args: Sql) -> Result {
+pub(crate) fn sql(context: &Context, args: Sql) -> Result {
     let script = args
         .sql
         .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
@@ -63,7 +63,7 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
     }
 }
 
-pub fn branch(context: &Context, args: &Branch) -> Result {
+pub(crate) fn branch(context: &Context, args: &Branch) -> Result {
     // While two branches exchange their names, there may be no `main`.
     let branch = args.rename.as_ref().and(args.name.clone());
     let session = context.open(&args.store, &Selection { branch, at: None })?;
@@ -103,7 +103,7 @@ pub fn branch(context: &Context, args: &Branch) -> Result {
     }
 }
 
-pub fn tag(context: &Context, args: &Tag) -> Result {
+pub(crate) fn tag(context: &Context, args: &Tag) -> Result {
     let session = context.open(
         &args.store,
         &Selection {

@@ -22,7 +22,7 @@ const MAX_LISTED: usize = 8;
 /// The longest range of versions in one query, which a signal cannot interrupt between two matches.
 const MAX_SPAN: i64 = 1 << 16;
 
-pub fn run(context: &Context, args: &Log) -> Result {
+pub(crate) fn run(context: &Context, args: &Log) -> Result {
     const SQL: &str = "SELECT * FROM maniac_log(NULL, ?, ?, ?, ?, ?) WHERE version > ? AND version <= ? \
                        ORDER BY version DESC LIMIT ?";
     let session = context.open(&args.store, &args.selection)?;
@@ -88,7 +88,7 @@ pub fn run(context: &Context, args: &Log) -> Result {
 }
 
 /// Returns the row of `maniac_log` for one version, if the branch has it.
-pub fn entry(session: &Session, version: i64) -> Result<Option<Value>> {
+pub(crate) fn entry(session: &Session, version: i64) -> Result<Option<Value>> {
     Ok(session
         .records("SELECT * FROM maniac_log WHERE version = ?", [version])?
         .pop()
@@ -106,7 +106,7 @@ fn nested(mut row: JsonObject) -> Value {
 }
 
 /// Prints one version, with its number aligned to that of `head`.
-pub fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
+pub(crate) fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
     let digits = head.to_string().len();
     let time = text(&row["time"]);
     let mut spans = vec![

@@ -13,7 +13,7 @@ use crate::monitoring::is_node;
 use crate::monitoring::{describe, problems};
 use crate::output::text;
 
-pub fn status(context: &Context, args: &Store) -> Result {
+pub(crate) fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
     let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default())
@@ -136,7 +136,7 @@ fn describe_node(id: &Value, name: &Value) -> String {
     }
 }
 
-pub fn fsck(context: &Context, args: &Store) -> Result {
+pub(crate) fn fsck(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
     let issues = Session::without_store(context)?
         .records("SELECT * FROM maniac_fsck(?)", [utf8(database.path())?])?;
@@ -161,7 +161,7 @@ pub fn fsck(context: &Context, args: &Store) -> Result {
     ))
 }
 
-pub fn gc(context: &Context, args: &Gc) -> Result {
+pub(crate) fn gc(context: &Context, args: &Gc) -> Result {
     let (function, list) = if args.remote {
         ("maniac_gc_remote", "objects")
     } else {

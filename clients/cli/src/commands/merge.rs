@@ -40,7 +40,7 @@ fn open(
     Ok((session, path))
 }
 
-pub fn merge(context: &Context, args: &Merge) -> Result {
+pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
     let flags = &args.undo;
     let done = &format!("Merged {}", args.source);
     let (session, store) = &open(context, &args.store, args.into.as_deref(), flags)?;
@@ -104,7 +104,7 @@ fn refuse_merge<T>(
 
 /// Runs a merge of branches or a pull, and prints its summary or its conflicts. The second argument
 /// of `merge` is true for a dry run.
-pub fn run(
+pub(crate) fn run(
     context: &Context,
     session: &Session,
     done: &str,
@@ -139,7 +139,7 @@ fn refuse<T>(
     })
 }
 
-pub fn revert(context: &Context, args: &Revert) -> Result {
+pub(crate) fn revert(context: &Context, args: &Revert) -> Result {
     let flags = &args.undo;
     let done = &format!("Reverted {}", args.version);
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
@@ -273,7 +273,7 @@ impl UndoCommand<'_> {
     }
 }
 
-pub fn reset(context: &Context, args: &Reset) -> Result {
+pub(crate) fn reset(context: &Context, args: &Reset) -> Result {
     let session = context.write(&args.store, args.branch.as_deref())?;
     times::check_unless_branch(&session, &args.version)?;
     let version = session.value("SELECT maniac_reset(?)", [&args.version])?;

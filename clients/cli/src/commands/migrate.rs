@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::{Result, at_path};
 use crate::output::conflicts::list_conflicts;
 
-pub fn run(context: &Context, args: &Migrate) -> Result {
+pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
     let session = context.write(&args.store, args.branch.as_deref())?;
     if let Some(name) = &args.rollback {
         let advice = "nothing was rolled back, because the old schema cannot hold these rows";

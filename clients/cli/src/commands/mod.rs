@@ -1,15 +1,15 @@
 //! The subcommands that run once and exit. The services are in `serve` and `run`.
 
-pub mod advice;
-pub mod cluster;
-pub mod diff;
-pub mod erase;
-pub mod history;
-pub mod log;
-pub mod maintenance;
-pub mod merge;
-pub mod migrate;
-pub mod restore;
-pub mod sync;
-pub mod transfer;
-pub mod undo;
+pub(crate) mod advice;
+pub(crate) mod cluster;
+pub(crate) mod diff;
+pub(crate) mod erase;
+pub(crate) mod history;
+pub(crate) mod log;
+pub(crate) mod maintenance;
+pub(crate) mod merge;
+pub(crate) mod migrate;
+pub(crate) mod restore;
+pub(crate) mod sync;
+pub(crate) mod transfer;
+pub(crate) mod undo;

@@ -9,7 +9,7 @@ use crate::context::{Context, Session, source_name, utf8};
 use crate::database::restore::{Bucket, StagedFile, discard_staging, restore_file};
 use crate::failure::{Failure, Result};
 
-pub fn run(context: &Context, args: &Restore) -> Result {
+pub(crate) fn run(context: &Context, args: &Restore) -> Result {
     let target = args.target.display();
     if args.target.symlink_metadata().is_ok() {
         if !args.if_missing {

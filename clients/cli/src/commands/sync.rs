@@ -24,7 +24,7 @@ fn open(context: &Context, store: &Path) -> Result<Session> {
     Ok(session)
 }
 
-pub fn clone(context: &Context, args: CloneArgs) -> Result {
+pub(crate) fn clone(context: &Context, args: CloneArgs) -> Result {
     let arguments = (
         &args.url,
         utf8(&args.store)?,
@@ -38,7 +38,7 @@ pub fn clone(context: &Context, args: CloneArgs) -> Result {
     )
 }
 
-pub fn pull(context: &Context, args: &Pull) -> Result {
+pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
     merge::run(
         context,
@@ -60,7 +60,7 @@ pub fn pull(context: &Context, args: &Pull) -> Result {
     )
 }
 
-pub fn push(context: &Context, args: Push) -> Result {
+pub(crate) fn push(context: &Context, args: Push) -> Result {
     let summary = open(context, &args.store)?.json(
         "SELECT maniac_push(?, ?)",
         (&args.url, options_text(args.options.as_ref())),
@@ -95,7 +95,7 @@ fn check(context: &Context, session: &Session) -> Result {
 }
 
 /// Syncs until a signal arrives, and reports each new error on standard error.
-pub fn run(context: &Context, args: &SyncArgs) -> Result {
+pub(crate) fn run(context: &Context, args: &SyncArgs) -> Result {
     let session = open(context, &args.store)?;
     if args.check {
         return check(context, &session);

@@ -12,7 +12,7 @@ use crate::failure::{Failure, Result};
 use crate::monitoring::is_node;
 use crate::times;
 
-pub fn import(context: &Context, args: &Import) -> Result {
+pub(crate) fn import(context: &Context, args: &Import) -> Result {
     let is_new = !args.store.exists() && args.branch.is_none();
     let session = if is_placeholder(&args.store) {
         Session::new(context.database(&args.store).create()?)
@@ -32,7 +32,7 @@ pub fn import(context: &Context, args: &Import) -> Result {
     )
 }
 
-pub fn export(context: &Context, args: &Export) -> Result {
+pub(crate) fn export(context: &Context, args: &Export) -> Result {
     if is_node(&args.store) && args.selection.at.is_none() {
         // An export must work without a quorum, but should not be old if the node can catch up.
         let caught_up = context.open(&args.store, &args.selection)?.head();
@@ -54,7 +54,7 @@ pub fn export(context: &Context, args: &Export) -> Result {
     )
 }
 
-pub fn backup(context: &Context, args: &Backup) -> Result {
+pub(crate) fn backup(context: &Context, args: &Backup) -> Result {
     if (args.options.is_some() || args.replace) && !is_url(&args.destination) {
         return Err(Failure::new(
             Kind::Input,
@@ -108,7 +108,7 @@ fn upload(
     session.wait_for_upload()
 }
 
-pub fn histories(context: &Context, args: &Histories) -> Result {
+pub(crate) fn histories(context: &Context, args: &Histories) -> Result {
     let session = Session::without_store(context)?;
     let options = options_text(args.options.as_ref());
     if args.acknowledge {

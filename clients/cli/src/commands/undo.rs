@@ -18,7 +18,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(1);
 const MAX_BUSY_PAUSES: i32 = 10_000;
 
 /// Returns the file that the session's branch follows.
-pub fn followed_file(session: &Session) -> Result<Option<String>> {
+pub(crate) fn followed_file(session: &Session) -> Result<Option<String>> {
     let file = session.value(
         "SELECT max(file) FROM maniac_capture WHERE maniac_branch() = 'main'",
         [],
@@ -27,7 +27,7 @@ pub fn followed_file(session: &Session) -> Result<Option<String>> {
 }
 
 /// Opens the followed file as an ordinary client, with its store attached.
-pub fn open_file(
+pub(crate) fn open_file(
     context: &Context,
     session: &Session,
     store: &Path,
@@ -62,7 +62,7 @@ pub fn open_file(
 }
 
 /// Explains why this process may not see the locks of the file's writers, and when that is safe.
-pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
+pub(crate) fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
     let exists = |suffix| Path::new(&format!("{path}{suffix}")).exists();
     if exists("")
         && let Some(name) = nonlocal_file_system(Path::new(path))?
@@ -83,7 +83,7 @@ pub fn lock_risk(session: &Session, path: &str) -> Result<Option<String>> {
 }
 
 /// The output may be piped to a client, so it never has the text of conflicting rows.
-pub fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
+pub(crate) fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
     let outcome = session.print_script(
         context.output,
         "SELECT sql FROM maniac_undo_sql(?)",

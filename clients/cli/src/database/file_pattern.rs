@@ -12,7 +12,7 @@ use crate::failure::{Failure, Result, at_path};
 const SIBLINGS: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 #[derive(Clone, Debug)]
-pub struct FilePattern {
+pub(crate) struct FilePattern {
     /// The directory before the first wildcard.
     pub directory: PathBuf,
     rest: PathBuf,
@@ -20,7 +20,7 @@ pub struct FilePattern {
 
 impl FilePattern {
     /// Returns `None` if `file`, which is relative to `directory`, is the name of one file.
-    pub fn parse(
+    pub(crate) fn parse(
         directory: &Path,
         file: &Path,
     ) -> std::result::Result<Option<FilePattern>, PatternError> {
@@ -42,7 +42,7 @@ impl FilePattern {
     }
 
     /// Returns true if a path relative to `directory` matches, or is the pattern itself.
-    pub fn covers(&self, relative: &Path) -> bool {
+    pub(crate) fn covers(&self, relative: &Path) -> bool {
         let options = glob::MatchOptions {
             require_literal_separator: true,
             ..glob::MatchOptions::new()
@@ -53,7 +53,7 @@ impl FilePattern {
     }
 
     /// Returns the matches relative to `directory`, and a failure for each unreadable directory.
-    pub fn list(&self) -> Vec<Result<PathBuf>> {
+    pub(crate) fn list(&self) -> Vec<Result<PathBuf>> {
         let paths = self
             .directory
             .read_dir()

@@ -8,7 +8,7 @@ use crate::failure::{Failure, Result};
 
 /// One history of a prefix.
 #[derive(Deserialize)]
-pub struct History {
+pub(crate) struct History {
     pub url: String,
     kind: String,
     /// The newest version. It is `None` if the root is unreadable.
@@ -21,7 +21,7 @@ pub struct History {
 }
 
 /// Returns the prefix's own history, if that has a version.
-pub fn current_history(
+pub(crate) fn current_history(
     session: &Session,
     url: &str,
     options: Option<&str>,
@@ -31,7 +31,7 @@ pub fn current_history(
 }
 
 /// Returns the histories that the prefix had before its current one.
-pub fn replaced_histories(
+pub(crate) fn replaced_histories(
     session: &Session,
     url: &str,
     options: Option<&str>,

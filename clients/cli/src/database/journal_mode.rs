@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Switches a file to WAL mode, unless its application needs more than a stock SQLite to write it.
-pub fn enable_wal(file: &Path) -> Result {
+pub(crate) fn enable_wal(file: &Path) -> Result {
     let failure = |kind, reason: &str| {
         Err(Failure::new(
             kind,

@@ -12,18 +12,18 @@ use super::restore::sync_parent;
 use crate::failure::{Result, at_path};
 
 /// The suffixes of a database file and of the files that SQLite keeps beside it.
-pub const FILE_SUFFIXES: [&str; 4] = ["", "-wal", "-shm", "-journal"];
+pub(crate) const FILE_SUFFIXES: [&str; 4] = ["", "-wal", "-shm", "-journal"];
 
 /// Why a file or a store was moved aside.
 #[derive(Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum KeptReason {
+pub(crate) enum KeptReason {
     Corrupt,
     Replaced,
 }
 
 impl KeptReason {
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             KeptReason::Corrupt => "corrupt",
             KeptReason::Replaced => "replaced",
@@ -33,13 +33,13 @@ impl KeptReason {
 
 /// A file or a store that was moved aside.
 #[derive(Serialize)]
-pub struct Kept {
+pub(crate) struct Kept {
     pub path: PathBuf,
     pub reason: KeptReason,
 }
 
 /// Returns the first unused name under which `original` can be kept.
-pub fn free_name(original: &Path, reason: KeptReason) -> PathBuf {
+pub(crate) fn free_name(original: &Path, reason: KeptReason) -> PathBuf {
     (1..u64::MAX)
         .map(|number| original.with_added_extension(format!("{}-{number}", reason.word())))
         .find(|name| {
@@ -51,7 +51,7 @@ pub fn free_name(original: &Path, reason: KeptReason) -> PathBuf {
 }
 
 /// Lists what has been kept of a file or a store.
-pub fn list(original: &Path) -> Vec<Kept> {
+pub(crate) fn list(original: &Path) -> Vec<Kept> {
     let mut kept = Vec::new();
     for reason in [KeptReason::Corrupt, KeptReason::Replaced] {
         let prefix = format!("{}.{}-", original.display(), reason.word());
@@ -64,7 +64,7 @@ pub fn list(original: &Path) -> Vec<Kept> {
 
 /// Gives a database file and its WAL or journal a second name, which it returns. The caller can
 /// then remove the originals, and a crash at no point separates the file from its WAL.
-pub fn keep_file(file: &Path) -> Result<PathBuf> {
+pub(crate) fn keep_file(file: &Path) -> Result<PathBuf> {
     let kept = free_name(file, KeptReason::Replaced);
     for suffix in FILE_SUFFIXES {
         let link = with_suffix(&kept, suffix);
@@ -77,7 +77,7 @@ pub fn keep_file(file: &Path) -> Result<PathBuf> {
     Ok(kept)
 }
 
-pub fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(suffix);
     name.into()

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// What a call does before it returns the status.
 #[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
-pub enum LeaseAction {
+pub(crate) enum LeaseAction {
     /// Takes the lease if it is free.
     Acquire,
     /// Like `Acquire`, but otherwise asks the holder for a handover.
@@ -20,7 +20,7 @@ pub enum LeaseAction {
 
 impl LeaseAction {
     /// Returns the argument of the SQL function.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             LeaseAction::Acquire => "acquire",
             LeaseAction::Request => "request",
@@ -34,7 +34,7 @@ impl LeaseAction {
 
 /// What this instance knew about a prefix after its last request.
 #[derive(Deserialize, Serialize)]
-pub struct LeaseStatus {
+pub(crate) struct LeaseStatus {
     pub lease: Lease,
     pub root: RootState,
     /// Names the root to `_maniac_remote_replace`. It is `None` if that is missing or unreadable.
@@ -46,7 +46,7 @@ pub struct LeaseStatus {
 /// Who has the lease.
 #[derive(Deserialize, PartialEq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
-pub enum Lease {
+pub(crate) enum Lease {
     Released,
     Held,
     /// This instance holds the lease, and another one asks for a handover.
@@ -68,7 +68,7 @@ pub enum Lease {
 /// The relation of the prefix's root to the last one that this instance wrote.
 #[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum RootState {
+pub(crate) enum RootState {
     /// This instance has not become the prefix's writer.
     Unclaimed,
     Own,

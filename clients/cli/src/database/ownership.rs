@@ -19,12 +19,12 @@ use crate::signals;
 use crate::stop::Stop;
 
 /// The interval at which an instance that waits reads the lease.
-pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of `_maniac_remote_compare`.
 #[derive(Clone, Copy, Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
-pub enum Comparison {
+pub(crate) enum Comparison {
     Equal,
     Ahead,
     Behind,
@@ -34,14 +34,14 @@ pub enum Comparison {
 
 impl Comparison {
     /// Returns true if the store has all of the prefix's commits.
-    pub fn continues(self) -> bool {
+    pub(crate) fn continues(self) -> bool {
         matches!(self, Comparison::Equal | Comparison::Ahead)
     }
 }
 
 /// The outcome of an attempt to start the uploads.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Connection {
+pub(crate) enum Connection {
     Uploading,
     /// Another instance owns the prefix, which has all commits of this store.
     StandingBy,
@@ -52,7 +52,7 @@ pub enum Connection {
 
 /// The result of `_maniac_remote_upload_diverged`.
 #[derive(Deserialize)]
-pub struct DivergedUpload {
+pub(crate) struct DivergedUpload {
     pub url: String,
     pub uploaded: bool,
 }
@@ -63,7 +63,7 @@ fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
 
 /// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless it
 /// `is_quick`, it downloads all objects.
-pub fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
+pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
     let sql = if is_quick {
         "SELECT maniac_remote_verify('quick')"
     } else {
@@ -77,7 +77,7 @@ pub fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>
 
 /// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
 /// In a worker of `maniac run`, the parent holds the lease instead.
-pub struct Ownership {
+pub(crate) struct Ownership {
     pub url: String,
     pub options: Option<String>,
     pub store: PathBuf,
@@ -87,7 +87,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    pub fn new(
+    pub(crate) fn new(
         context: &Context,
         url: String,
         options: Option<String>,
@@ -102,7 +102,7 @@ impl Ownership {
         }
     }
 
-    pub fn lease(&self, session: &Session, action: LeaseAction) -> Result<LeaseStatus> {
+    pub(crate) fn lease(&self, session: &Session, action: LeaseAction) -> Result<LeaseStatus> {
         if let Some(parent) = PARENT.get() {
             let call = ToParent::Lease {
                 url: self.url.clone(),
@@ -118,7 +118,7 @@ impl Ownership {
 
     /// Returns true if this instance holds the lease, and no other has written to the prefix since
     /// this one. Fails with `Busy` while that is in doubt.
-    pub fn owns_prefix(&self) -> Result<bool> {
+    pub(crate) fn owns_prefix(&self) -> Result<bool> {
         let status = self.lease(&Session::without_key()?, LeaseAction::Check)?;
         match (status.root, status.lease) {
             (RootState::Unclaimed | RootState::Foreign, _) => Ok(false),
@@ -129,7 +129,7 @@ impl Ownership {
     }
 
     /// Returns true if the bucket answers, and no longer has all that this instance wrote.
-    pub fn has_lost_writes(&self, session: &Session) -> bool {
+    pub(crate) fn has_lost_writes(&self, session: &Session) -> bool {
         self.lease(session, LeaseAction::Check).is_ok_and(|status| {
             status.has_lost_writes
                 || matches!(status.root, RootState::Outdated | RootState::Foreign)
@@ -138,7 +138,7 @@ impl Ownership {
 
     /// Returns true if a store that lacks commits of the prefix is an earlier state of its own
     /// folder: a copy of it, or the directory that has written those commits itself.
-    pub fn is_put_back(&self, session: &Session) -> Result<bool> {
+    pub(crate) fn is_put_back(&self, session: &Session) -> Result<bool> {
         // A copy has the settings of a bucket, but ignores them.
         let has_bucket = session.value("SELECT count(*) FROM maniac_remote", [])? == 1;
         if !has_bucket {
@@ -149,7 +149,7 @@ impl Ownership {
     }
 
     /// Returns true if a history that the prefix had before has all commits of the store.
-    pub fn is_in_replaced_history(&self, session: &Session) -> Result<bool> {
+    pub(crate) fn is_in_replaced_history(&self, session: &Session) -> Result<bool> {
         for history in replaced_histories(session, &self.url, self.options.as_deref())? {
             let parameters = (&history.url, &self.options);
             let comparison = session.value("SELECT _maniac_remote_compare(?, ?)", parameters)?;
@@ -161,7 +161,7 @@ impl Ownership {
     }
 
     /// Releases the lease, and logs a failure.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         if let Err(failure) =
             Stop::default().enter(|| self.lease(&Session::without_key()?, LeaseAction::Release))
         {
@@ -175,12 +175,12 @@ impl Ownership {
     }
 
     /// Discards the last comparison, because the store has been replaced.
-    pub fn forget_comparison(&mut self) {
+    pub(crate) fn forget_comparison(&mut self) {
         self.compared = None;
     }
 
     /// Compares the store with the prefix. The owner first repairs a root or index that prevents that.
-    pub fn compare(&self, session: &Session) -> Result<Comparison> {
+    pub(crate) fn compare(&self, session: &Session) -> Result<Comparison> {
         let compare = || {
             parse(session.value(
                 "SELECT _maniac_remote_compare(?, ?)",
@@ -201,7 +201,7 @@ impl Ownership {
     }
 
     /// Returns the prefix's own history, if that has a version.
-    pub fn current_history(&self, session: &Session) -> Result<Option<History>> {
+    pub(crate) fn current_history(&self, session: &Session) -> Result<Option<History>> {
         current_history(session, &self.url, self.options.as_deref())
     }
 
@@ -216,7 +216,7 @@ impl Ownership {
         Ok(root_checksum.filter(|checksum| *checksum == expected))
     }
 
-    pub fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
+    pub(crate) fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
         parse(session.json(
             "SELECT _maniac_remote_upload_diverged(?, ?)",
             (&self.url, &self.options),
@@ -224,7 +224,7 @@ impl Ownership {
     }
 
     /// Makes the store the prefix's writer, which fences the previous one.
-    pub fn claim(&self, session: &Session) -> Result {
+    pub(crate) fn claim(&self, session: &Session) -> Result {
         match self.root_to_replace(session)? {
             Some(root_checksum) => self.replace_history(session, &root_checksum, "replaced"),
             None => {
@@ -251,7 +251,7 @@ impl Ownership {
 
     /// Makes a store that was exchanged the prefix's history. This is for a store that the
     /// application writes to directly, and that therefore cannot be rebuilt.
-    pub fn adopt_store(&self, session: &Session) -> Result {
+    pub(crate) fn adopt_store(&self, session: &Session) -> Result {
         let status = self.lease(session, LeaseAction::Check)?;
         match (status.root, status.root_checksum) {
             (RootState::Own | RootState::Outdated, Some(root_checksum)) => {
@@ -266,7 +266,7 @@ impl Ownership {
 
     /// Takes the lease, and starts the uploads. Fails with `Busy` or `Stale` if the service shall
     /// stand by and call again. Each call uploads a diverged store as a diverged history.
-    pub fn connect(&mut self, session: &Session) -> Result<Connection> {
+    pub(crate) fn connect(&mut self, session: &Session) -> Result<Connection> {
         let is_first = self.compared.is_none();
         let has_claimed = self.lease(session, LeaseAction::Status)?.root != RootState::Unclaimed;
         let version = session.value("SELECT latest_version FROM maniac_store", [])?;
@@ -374,7 +374,7 @@ impl Ownership {
     }
 
     /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.
-    pub fn check(&self, session: &Session, remote: &Value) -> Result {
+    pub(crate) fn check(&self, session: &Session, remote: &Value) -> Result {
         let mut status = self.lease(session, LeaseAction::Status)?;
         if status.lease == Lease::Shared {
             // This makes no request while the other process lives.
@@ -421,7 +421,7 @@ impl Ownership {
         }
     }
 
-    pub fn loss(&self, by: &str) -> Failure {
+    pub(crate) fn loss(&self, by: &str) -> Failure {
         Failure::new(Kind::Stale, format!("{by} has taken over {}", self.url))
     }
 
@@ -450,7 +450,7 @@ impl Ownership {
 
     /// Connects before an exit. Commits that the prefix rejects are uploaded as a diverged history,
     /// and are an error.
-    pub fn connect_finally(&mut self, session: &Session) -> Result<Connection> {
+    pub(crate) fn connect_finally(&mut self, session: &Session) -> Result<Connection> {
         let mut connected = self.connect(session);
         if connected
             .as_ref()
@@ -473,7 +473,7 @@ impl Ownership {
     }
 
     /// Uploads the store as a diverged history and fails, unless the prefix has all its commits.
-    pub fn rescue(&self, session: &Session) -> Result {
+    pub(crate) fn rescue(&self, session: &Session) -> Result {
         match self.compare(session) {
             Ok(Comparison::Equal | Comparison::Behind) => Ok(()),
             Ok(comparison) => Err(self.refusal(comparison, &self.upload_diverged(session)?)),
@@ -490,7 +490,7 @@ impl Ownership {
     }
 
     /// Returns the error for commits that were uploaded as a diverged history.
-    pub fn refusal(&self, comparison: Comparison, diverged: &DivergedUpload) -> Failure {
+    pub(crate) fn refusal(&self, comparison: Comparison, diverged: &DivergedUpload) -> Failure {
         let cause = match comparison {
             Comparison::Unrelated => "has another store already",
             Comparison::Diverged => "has diverged from this store",

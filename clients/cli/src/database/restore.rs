@@ -19,7 +19,7 @@ use crate::times;
 
 /// Restores a plain file from a bucket, and makes `store` able to continue the bucket's history.
 /// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
-pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
+pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
     let bucket = Bucket { context, args };
     let has_store = store
         .read_dir()
@@ -72,7 +72,7 @@ pub fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<V
 }
 
 /// Writes a lost file from the newest version of its own store.
-pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Result<Value> {
+pub(crate) fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Result<Value> {
     let file = StagedFile::begin(context, target)?;
     let version = file.export(store, None, utf8(store)?)?;
     file.publish()?;
@@ -83,7 +83,7 @@ pub fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Res
 }
 
 /// Like `restore_from_store`, but also makes a store follow the file that has followed none.
-pub fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Result {
+pub(crate) fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Result {
     if capture_state(context, store)?.is_some() {
         return restore_from_store(context, store, target).map(drop);
     }
@@ -95,12 +95,12 @@ pub fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Res
 }
 
 /// Downloads the newest version beside the store `args.target`, and leaves that unchanged.
-pub fn stage_store(context: &Context, args: &Restore) -> Result<Staging> {
+pub(crate) fn stage_store(context: &Context, args: &Restore) -> Result<Staging> {
     Bucket { context, args }.stage_newest(&args.target)
 }
 
 /// The bucket of a restore.
-pub struct Bucket<'a> {
+pub(crate) struct Bucket<'a> {
     pub context: &'a Context,
     pub args: &'a Restore,
 }
@@ -114,7 +114,7 @@ impl Bucket<'_> {
             .is_some_and(|options| options.contains_key("integrity_check"))
     }
 
-    pub fn download(&self, directory: &Path, at: Option<&str>) -> Result<Value> {
+    pub(crate) fn download(&self, directory: &Path, at: Option<&str>) -> Result<Value> {
         let parameters = (
             &self.args.source,
             utf8(directory)?,
@@ -224,7 +224,7 @@ impl Bucket<'_> {
 }
 
 /// A plain file that gets its name once it is complete.
-pub struct StagedFile<'a> {
+pub(crate) struct StagedFile<'a> {
     context: &'a Context,
     target: &'a Path,
     path: PathBuf,
@@ -232,7 +232,7 @@ pub struct StagedFile<'a> {
 }
 
 impl<'a> StagedFile<'a> {
-    pub fn begin(context: &'a Context, target: &'a Path) -> Result<StagedFile<'a>> {
+    pub(crate) fn begin(context: &'a Context, target: &'a Path) -> Result<StagedFile<'a>> {
         for suffix in ["-wal", "-shm", "-journal"] {
             let leftover = format!("{}{suffix}", utf8(target)?);
             if Path::new(&leftover).exists() {
@@ -252,7 +252,7 @@ impl<'a> StagedFile<'a> {
     }
 
     /// Writes a version of `store`, and returns its number. Errors name `source`.
-    pub fn export(&self, store: &Path, at: Option<String>, source: &str) -> Result<Value> {
+    pub(crate) fn export(&self, store: &Path, at: Option<String>, source: &str) -> Result<Value> {
         let selection = Selection { branch: None, at };
         let session = Session::for_copying(&self.context.database(store), &selection);
         let session = if selection.at.is_some() {
@@ -283,7 +283,7 @@ impl<'a> StagedFile<'a> {
         Ok(())
     }
 
-    pub fn publish(&self) -> Result {
+    pub(crate) fn publish(&self) -> Result {
         // Unlike a rename, a link does not replace a file that an application has just created.
         let linked = fs::hard_link(&self.path, self.target).and_then(|()| sync_parent(self.target));
         linked.map_err(at_path(self.target)).map_err(not_empty)
@@ -315,15 +315,15 @@ fn not_empty(failure: Failure) -> Failure {
     }
 }
 
-pub fn discard_staging(file: &Path, store: &Path) {
+pub(crate) fn discard_staging(file: &Path, store: &Path) {
     [file, store].into_iter().for_each(Staging::discard);
 }
 
-pub fn sync_parent(path: &Path) -> std::io::Result<()> {
+pub(crate) fn sync_parent(path: &Path) -> std::io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-pub fn rename(from: &Path, to: &Path) -> Result {
+pub(crate) fn rename(from: &Path, to: &Path) -> Result {
     fs::rename(from, to)
         .and_then(|()| sync_parent(to))
         .map_err(at_path(from))
@@ -341,7 +341,7 @@ fn capture_state(context: &Context, store: &Path) -> Result<Option<String>> {
 }
 
 /// Makes a store follow the file that was exported from it, without comparing the two.
-pub fn assign(context: &Context, store: &Path, file: &Path) -> Result {
+pub(crate) fn assign(context: &Context, store: &Path, file: &Path) -> Result {
     let session = context.open_store(store).map_err(not_empty)?;
     session
         .value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?])

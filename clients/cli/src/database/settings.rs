@@ -28,7 +28,7 @@ const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
 /// settings.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct DatabaseSettings {
+pub(crate) struct DatabaseSettings {
     pub file: Option<PathBuf>,
     pub store: Option<PathBuf>,
     pub keyfile: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub struct DatabaseSettings {
 }
 
 impl DatabaseSettings {
-    pub fn directory(&self) -> Result<PathBuf> {
+    pub(crate) fn directory(&self) -> Result<PathBuf> {
         match (&self.store, &self.file) {
             (None, Some(file)) => Ok(default_store(file)?),
             (store, _) => Ok(store.clone().unwrap_or_default()),
@@ -65,7 +65,7 @@ impl DatabaseSettings {
     }
 
     /// Returns the settings for one file of the pattern.
-    pub fn for_match(&self, relative: &Path) -> DatabaseSettings {
+    pub(crate) fn for_match(&self, relative: &Path) -> DatabaseSettings {
         let name = percent_encode(relative.as_os_str().as_encoded_bytes(), ESCAPED_IN_URL);
         DatabaseSettings {
             file: self
@@ -87,7 +87,7 @@ impl DatabaseSettings {
     }
 
     /// Returns `None` without a bucket, and for a node, whose cluster elects the writer.
-    pub fn ownership(&self, context: &Context) -> Result<Option<Ownership>> {
+    pub(crate) fn ownership(&self, context: &Context) -> Result<Option<Ownership>> {
         let Some(url) = self.remote.clone().filter(|_| self.cluster.is_none()) else {
             return Ok(None);
         };
@@ -108,7 +108,7 @@ impl DatabaseSettings {
     }
 
     /// Returns `None` unless the store follows a file and has a bucket.
-    pub fn rebuilder(&self, context: &Context) -> Result<Option<Rebuilder>> {
+    pub(crate) fn rebuilder(&self, context: &Context) -> Result<Option<Rebuilder>> {
         let Some((file, source)) = self.file.clone().zip(self.remote.clone()) else {
             return Ok(None);
         };
@@ -117,7 +117,7 @@ impl DatabaseSettings {
     }
 
     /// Returns the error for a file that does not exist.
-    pub fn missing_file(&self) -> Option<Failure> {
+    pub(crate) fn missing_file(&self) -> Option<Failure> {
         let file = self.file.as_ref()?;
         file.metadata()
             .map_err(at_path(file))
@@ -125,7 +125,7 @@ impl DatabaseSettings {
             .filter(|failure| failure.is(Kind::NotFound))
     }
 
-    pub fn open(&self, context: &Context) -> Result<Session> {
+    pub(crate) fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory()?);
         if let Some(parent) = database.path().parent().filter(|_| self.is_match) {
             fs::create_dir_all(parent).map_err(at_path(parent))?;
@@ -145,14 +145,14 @@ impl DatabaseSettings {
         }
     }
 
-    pub fn open_existing(&self, context: &Context) -> Result<Session> {
+    pub(crate) fn open_existing(&self, context: &Context) -> Result<Session> {
         Ok(Session::new(
             context.locate(&self.directory()?)?.branch("main")?,
         ))
     }
 
     /// Starts to follow the file, and waits until its commits are recorded.
-    pub fn record(&self, session: &Session) -> Result {
+    pub(crate) fn record(&self, session: &Session) -> Result {
         let Some(file) = &self.file else {
             return Ok(());
         };
@@ -166,7 +166,7 @@ impl DatabaseSettings {
     }
 
     /// Like `record`, but ignores a failure if the capture keeps trying and may overcome it.
-    pub fn follow(&self, session: &Session) -> Result {
+    pub(crate) fn follow(&self, session: &Session) -> Result {
         let Err(failure) = self.record(session) else {
             return Ok(());
         };
@@ -183,7 +183,7 @@ impl DatabaseSettings {
     }
 
     /// Starts the node, if there is one. The store's connection may be unusable until then.
-    pub fn start_node(&self, context: &Context, session: &Session) -> Result {
+    pub(crate) fn start_node(&self, context: &Context, session: &Session) -> Result {
         let Some(mut node) = self.cluster.clone() else {
             return Ok(());
         };
@@ -213,7 +213,7 @@ impl DatabaseSettings {
     }
 
     /// Sets the retention.
-    pub fn configure(&self, session: &Session) -> Result {
+    pub(crate) fn configure(&self, session: &Session) -> Result {
         if self.retention.is_some() || self.max_size.is_some() {
             session.value(
                 "SELECT maniac_retain(?, ?)",
@@ -224,7 +224,7 @@ impl DatabaseSettings {
     }
 
     /// Starts the uploads without a lease.
-    pub fn connect(&self, session: &Session) -> Result {
+    pub(crate) fn connect(&self, session: &Session) -> Result {
         let Some(url) = &self.remote else {
             return Ok(());
         };

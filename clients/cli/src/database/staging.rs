@@ -11,7 +11,7 @@ use maniac_disk::os::process_access;
 use crate::failure::{Failure, Result, at_path};
 
 /// The target of `maniac_restore`.
-pub const STORE: &str = "store";
+pub(crate) const STORE: &str = "store";
 /// The directory in which `maniac_restore` keeps an unfinished download.
 const UNFINISHED: &str = ".store.restore";
 /// Its presence also shows that the directory is a restore's.
@@ -20,12 +20,12 @@ const LOCK: &str = "restore.lock";
 const MODE: u32 = 0o711;
 
 /// Holds `.NAME.restoring` beside a target. Dropping it keeps only what a retry can use.
-pub struct Staging {
+pub(crate) struct Staging {
     directory: PathBuf,
     _lock: File,
 }
 
-pub fn directory_for(target: &Path) -> PathBuf {
+pub(crate) fn directory_for(target: &Path) -> PathBuf {
     target.with_file_name(format!(
         ".{}.restoring",
         target.file_name().unwrap_or_default().display()
@@ -33,7 +33,7 @@ pub fn directory_for(target: &Path) -> PathBuf {
 }
 
 impl Staging {
-    pub fn open(target: &Path) -> Result<Staging> {
+    pub(crate) fn open(target: &Path) -> Result<Staging> {
         let directory = directory_for(target);
         match DirBuilder::new().mode(MODE).create(&directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -89,18 +89,18 @@ impl Staging {
     }
 
     /// Removes what a restore has left beside a target that now exists. A failure only wastes space.
-    pub fn discard(target: &Path) {
+    pub(crate) fn discard(target: &Path) {
         if directory_for(target).exists() {
             let _ = Staging::open(target).and_then(|staging| staging.retain(&[]));
         }
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
     /// Removes a complete download. It is renamed first, so that a part never passes for the whole.
-    pub fn remove_store(&self) -> Result {
+    pub(crate) fn remove_store(&self) -> Result {
         let store = self.path(STORE);
         let removed = self.path("removed");
         match fs::rename(&store, &removed).and_then(|()| fs::remove_dir_all(&removed)) {

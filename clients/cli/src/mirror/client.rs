@@ -19,7 +19,7 @@ use crate::signals;
 
 /// The description that a mirror's process gives to other commands.
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub struct Label {
+pub(crate) struct Label {
     pub name: String,
     pub branch: String,
     pub store: PathBuf,
@@ -29,7 +29,7 @@ pub struct Label {
 }
 
 /// A running mirror.
-pub struct Mirror {
+pub(crate) struct Mirror {
     pub(super) label: Label,
     pub(super) socket: Socket,
     /// The process, unless it belongs to a service.
@@ -39,7 +39,7 @@ pub struct Mirror {
 }
 
 /// Returns the mirrors that this user's services run for a file or store, in order of name.
-pub fn served(path: &Path) -> Result<Vec<Mirror>> {
+pub(crate) fn served(path: &Path) -> Result<Vec<Mirror>> {
     let mut mirrors = Vec::new();
     for socket in Socket::all_of(path) {
         mirrors.extend(read_label(&socket)?.map(|label| Mirror {
@@ -64,23 +64,23 @@ fn read_label(socket: &Socket) -> Result<Option<Label>> {
 }
 
 impl Mirror {
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.label.name
     }
 
-    pub fn branch(&self) -> &str {
+    pub(crate) fn branch(&self) -> &str {
         &self.label.branch
     }
 
     /// Returns the rows of one SELECT.
-    pub fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
+    pub(crate) fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
         let mut json = Vec::new();
         self.query(sql, Format::Json, &mut json)?;
         serde_json::from_slice(&json).map_err(|error| Failure::new(Kind::Internal, error))
     }
 
     /// Waits until the mirror has the store's newest commit.
-    pub fn wait(&self) -> Result {
+    pub(crate) fn wait(&self) -> Result {
         let socket = &self.socket;
         let name = self.name();
         with_progress(
@@ -102,7 +102,12 @@ impl Mirror {
 
     /// Runs one SELECT on the tables as they are, and returns the warnings about them. Waits while
     /// too many other queries run.
-    pub fn query(&self, sql: &str, format: Format, out: &mut dyn Write) -> Result<Vec<String>> {
+    pub(crate) fn query(
+        &self,
+        sql: &str,
+        format: Format,
+        out: &mut dyn Write,
+    ) -> Result<Vec<String>> {
         let request = Command::Select {
             mirror: self.name().into(),
             sql: sql.into(),

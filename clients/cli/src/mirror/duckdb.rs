@@ -26,7 +26,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns the path of DuckDB's shell.
-pub fn find_program() -> Result<PathBuf> {
+pub(crate) fn find_program() -> Result<PathBuf> {
     let (candidates, problem) = match env::var_os("MANIAC_DUCKDB").filter(|path| !path.is_empty()) {
         Some(path) => (
             vec![PathBuf::from(&path)],
@@ -58,7 +58,7 @@ pub fn find_program() -> Result<PathBuf> {
 }
 
 /// A shell that has loaded the extension. It exits at the end of its input, and so with its parent.
-pub struct DuckDb {
+pub(crate) struct DuckDb {
     child: Child,
     program: PathBuf,
     pub socket: Socket,
@@ -67,7 +67,7 @@ pub struct DuckDb {
 impl DuckDb {
     /// Opens a database file. Without one, the database is in memory and never spills to disk.
     /// `block_bytes` applies if the file is new.
-    pub fn start(
+    pub(crate) fn start(
         database: Option<&Path>,
         block_bytes: Option<u32>,
         configure: impl FnOnce(&mut Command),
@@ -188,7 +188,7 @@ impl DuckDb {
     }
 
     /// Loads an extension if its file is beside DuckDB's shell.
-    pub fn load_if_provided(&self, name: &str) -> Result {
+    pub(crate) fn load_if_provided(&self, name: &str) -> Result {
         let file = self.extension_file(name);
         if !file.is_file() {
             return Ok(());
@@ -198,7 +198,7 @@ impl DuckDb {
     }
 
     /// Loads one of DuckDB's extensions from the shell's directory, or has DuckDB install it.
-    pub fn load(&self, name: &str) -> Result {
+    pub(crate) fn load(&self, name: &str) -> Result {
         let file = self.extension_file(name);
         if file.is_file() {
             return self.load_if_provided(name);
@@ -226,7 +226,7 @@ impl DuckDb {
     }
 
     /// Replaces a failure by the exit status, if the process has ended.
-    pub fn explain(&mut self, failure: Failure) -> Failure {
+    pub(crate) fn explain(&mut self, failure: Failure) -> Failure {
         let Some(status) = self.wait(10 * POLL_INTERVAL) else {
             return failure;
         };

@@ -13,7 +13,7 @@ use crate::context::{is_url, link_target, source_name};
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
 /// Returns the absolute path, with the links resolved in the part that exists, or the URL.
-pub fn resolved(path: &Path) -> PathBuf {
+pub(crate) fn resolved(path: &Path) -> PathBuf {
     if is_url(&path.to_string_lossy()) {
         return path.to_owned();
     }
@@ -31,7 +31,7 @@ pub fn resolved(path: &Path) -> PathBuf {
 }
 
 /// Returns `app` for `app.db` and for its store, and `app__dev` for their branch `dev`.
-pub fn default_name(path: &Path, branch: &str) -> String {
+pub(crate) fn default_name(path: &Path, branch: &str) -> String {
     let name = source_name(path)
         .ok()
         .and_then(|source| source.file_name())
@@ -48,17 +48,17 @@ pub fn default_name(path: &Path, branch: &str) -> String {
 }
 
 /// Returns the name of a database file. The prefix distinguishes its catalog from the schema.
-pub fn database_name(prefix: &str, name: &str) -> String {
+pub(crate) fn database_name(prefix: &str, name: &str) -> String {
     format!("{prefix}-{}.duckdb", utf8_percent_encode(name, ESCAPED))
 }
 
-pub fn is_encrypted(store: &Path) -> bool {
+pub(crate) fn is_encrypted(store: &Path) -> bool {
     store.join("KEY").exists()
 }
 
 /// Returns the directory beside the store in which this user keeps mirrors. Users do not share it,
 /// because opening a DuckDB file means trusting its author.
-pub fn directory_of(store: &Path) -> io::Result<PathBuf> {
+pub(crate) fn directory_of(store: &Path) -> io::Result<PathBuf> {
     let mut path = store.canonicalize()?.into_os_string();
     let user = process_access().user;
     path.push(if fs::metadata(store)?.uid() == user {
@@ -70,7 +70,7 @@ pub fn directory_of(store: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates a directory that only this user can enter, or checks that the user owns it.
-pub fn create_private(directory: &Path) -> io::Result<()> {
+pub(crate) fn create_private(directory: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ if fs::symlink_metadata(directory)?.uid() == process_access().user => Ok(()),

@@ -16,12 +16,12 @@ use maniac_base::checksum;
 const HEADER_BYTES: u64 = 3 * 4096;
 
 /// Returns the path of the write-ahead log of a DuckDB file.
-pub fn wal_of(database: &Path) -> PathBuf {
+pub(crate) fn wal_of(database: &Path) -> PathBuf {
     database.with_added_extension("wal")
 }
 
 /// Returns true if the database is as it was at the last call of [`save`].
-pub fn is_unchanged(database: &Path) -> bool {
+pub(crate) fn is_unchanged(database: &Path) -> bool {
     match (fs::read_to_string(path_of(database)), fingerprint(database)) {
         (Ok(saved), Ok(current)) => saved == current,
         _ => false,
@@ -32,7 +32,7 @@ pub fn is_unchanged(database: &Path) -> bool {
 ///
 /// # Errors
 /// Fails if the database is unreadable, or the fingerprint cannot be written.
-pub fn save(database: &Path) -> io::Result<()> {
+pub(crate) fn save(database: &Path) -> io::Result<()> {
     fs::write(path_of(database), fingerprint(database)?)
 }
 

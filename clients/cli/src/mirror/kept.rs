@@ -30,7 +30,7 @@ const MAX_WAL_BYTES: u64 = 256 << 10;
 const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
 
 /// The database file of a mirror, which no other command uses while this value exists.
-pub struct Cache {
+pub(crate) struct Cache {
     database: PathBuf,
     /// True if the file is known to have no changes by other clients.
     is_trusted: bool,
@@ -48,7 +48,7 @@ impl Drop for Cache {
 
 /// Starts the mirror of a branch for a query, after any other command has finished with it. If
 /// another client may have written to the cache, its tables are first compared and repaired.
-pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
+pub(crate) fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     let mut mirror = start(context, store, branch)?;
     let is_comparison_off = env::var_os(COMPARE_AT_ATTACH).is_some_and(|value| value == "off");
     if let Some(cache) = &mut mirror.cache
@@ -67,7 +67,7 @@ pub fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
 }
 
 /// Starts the mirrors that earlier queries have left for a file or store.
-pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
+pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let store = context.locate(path)?;
     let Ok(directory) = directory_of(store.path()) else {
         return Ok(Vec::new());
@@ -82,7 +82,7 @@ pub fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
 
 /// Deletes this user's idle mirrors of `maniac query`, unless `dry_run` is set. Returns the other
 /// mirrors beside the store.
-pub fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
+pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
     let list = |path: &Path| {
         path.read_dir()
             .and_then(|all| {

@@ -7,19 +7,19 @@
 //!
 //! A child only reads a store, so following and uploading never depend on it.
 
-pub mod client;
-pub mod duckdb;
-pub mod files;
+pub(crate) mod client;
+pub(crate) mod duckdb;
+pub(crate) mod files;
 mod fingerprint;
 mod kept;
 mod progress;
 mod quack;
 mod query;
-pub mod settings;
-pub mod socket;
-pub mod sql;
+pub(crate) mod settings;
+pub(crate) mod socket;
+pub(crate) mod sql;
 
-pub use kept::discard as discard_kept;
-pub use query::run as query;
-pub use settings::{MirrorSettings, resolve};
-pub use {client::Mirror, client::served, kept::existing as kept, sql::literal};
+pub(crate) use kept::discard as discard_kept;
+pub(crate) use query::run as query;
+pub(crate) use settings::{MirrorSettings, resolve};
+pub(crate) use {client::Mirror, client::served, kept::existing as kept, sql::literal};

@@ -10,7 +10,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const CLEAR: &str = "\r\x1b[K";
 
 /// Runs `work`, and meanwhile shows the line that `describe` returns.
-pub fn with_progress<T>(
+pub(crate) fn with_progress<T>(
     describe: impl Fn() -> Option<String> + Send,
     work: impl FnOnce() -> T,
 ) -> T {

@@ -33,7 +33,7 @@ const RESTRICTIONS: [&str; 8] = [
 /// The `quack` of a `[[mirror]]`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Quack {
+pub(crate) struct Quack {
     address: Option<IpAddr>,
     port: Option<NonZeroU16>,
     token_file: PathBuf,
@@ -46,7 +46,7 @@ pub struct Quack {
 
 impl Quack {
     /// Checks the settings, and reads the token.
-    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+    pub(crate) fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
         self.token = maniac_http::read_token(&directory.join(&self.token_file))
             .map_err(|error| error.to_string())?;
         let timeout = self.timeout.as_deref().unwrap_or(DEFAULT_TIMEOUT);
@@ -54,19 +54,19 @@ impl Quack {
         Ok(())
     }
 
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         SocketAddr::new(
             self.address.unwrap_or(Ipv4Addr::LOCALHOST.into()),
             self.port.map_or(DEFAULT_PORT, u16::from),
         )
     }
 
-    pub fn uri(&self) -> String {
+    pub(crate) fn uri(&self) -> String {
         format!("quack:{}", self.address())
     }
 
     /// Restricts the process for the rest of its life, and only then listens.
-    pub fn start(&self, duckdb: &DuckDb) -> Result {
+    pub(crate) fn start(&self, duckdb: &DuckDb) -> Result {
         let version = duckdb
             .socket
             .ask(&Command::Value("SELECT version()".into()))?;
@@ -95,7 +95,7 @@ impl Quack {
 
     /// Disconnects all clients and returns true if one has left a result open for too long. Its
     /// transaction prevents checkpoints, and Quack cannot end a single connection.
-    pub fn enforce_timeout(&self, socket: &Socket) -> Result<bool> {
+    pub(crate) fn enforce_timeout(&self, socket: &Socket) -> Result<bool> {
         let overdue = format!(
             "SELECT state FROM quack_active_connections() \
              WHERE state = 'active' AND epoch(now()) - epoch(query_started_at) > {}",

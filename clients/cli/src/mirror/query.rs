@@ -19,7 +19,7 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::output::service_log::log;
 use crate::output::text;
 
-pub fn run(context: &Context, args: &Query) -> Result {
+pub(crate) fn run(context: &Context, args: &Query) -> Result {
     let format = match (args.csv, args.parquet, context.output.json) {
         (false, false, false) => Format::Rows,
         (true, false, false) => Format::Csv,

@@ -20,7 +20,7 @@ use crate::monitoring::DashboardConfig;
 type Checked<T = ()> = Result<T, String>;
 
 /// The name under which a served mirror's lake is attached.
-pub const LAKE_ALIAS: &str = "lake";
+pub(crate) const LAKE_ALIAS: &str = "lake";
 /// The default time between two batches of a mirror whose readers all wait for the newest commit.
 const ON_DEMAND_BATCH_INTERVAL: &str = "2 seconds";
 /// The parameters of `maniac_attach` that a `[[mirror]]` has settings for, or that need none.
@@ -38,7 +38,7 @@ const NOT_AMONG_OPTIONS: [&str; 8] = [
 /// One `[[mirror]]`. After `resolve`, its paths are absolute, and `name` and `store` are set.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct MirrorSettings {
+pub(crate) struct MirrorSettings {
     pub file: Option<PathBuf>,
     pub store: PathBuf,
     pub keyfile: Option<PathBuf>,
@@ -67,7 +67,7 @@ pub struct MirrorSettings {
 }
 
 /// Makes relative paths start at `directory`, and checks the settings.
-pub fn resolve(
+pub(crate) fn resolve(
     mirrors: &mut [MirrorSettings],
     directory: &Path,
     databases: &[DatabaseSettings],
@@ -112,11 +112,11 @@ pub fn resolve(
 }
 
 impl MirrorSettings {
-    pub fn branch(&self) -> &str {
+    pub(crate) fn branch(&self) -> &str {
         self.branch.as_deref().unwrap_or("main")
     }
 
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         !is_url(&self.store.to_string_lossy())
     }
 
@@ -249,7 +249,7 @@ impl MirrorSettings {
     }
 
     /// Returns the named arguments of the call that attaches the mirror. Null stands for NULL.
-    pub fn arguments(&self) -> JsonObject {
+    pub(crate) fn arguments(&self) -> JsonObject {
         let mut arguments = JsonObject::new();
         // The file says how the mirror runs, so an option that leaves the file returns to its
         // default. The choice of tables and a lake's retention stay, because their defaults would

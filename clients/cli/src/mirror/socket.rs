@@ -15,36 +15,36 @@ use crate::output::text;
 use crate::signals;
 
 /// The maximum number of served mirrors of one store.
-pub const MAX_MIRRORS: usize = 64;
-pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const MAX_MIRRORS: usize = 64;
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A process that does not answer a trivial request in this time is considered hung.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name of a socket that only this user can reach.
 #[derive(Clone)]
-pub struct Socket(pub String);
+pub(crate) struct Socket(pub String);
 
 impl Socket {
     /// Returns the sockets at which the served mirrors of a file or store may listen.
-    pub fn all_of(path: &Path) -> impl Iterator<Item = Socket> + use<> {
+    pub(crate) fn all_of(path: &Path) -> impl Iterator<Item = Socket> + use<> {
         let path = resolved(path);
         (0..MAX_MIRRORS)
             .map(move |slot| Socket(served_socket(path.as_os_str().as_encoded_bytes(), slot)))
     }
 
     /// Runs a statement, however long it takes.
-    pub fn execute(&self, sql: &str) -> Result {
+    pub(crate) fn execute(&self, sql: &str) -> Result {
         self.request(&Command::Execute(sql.into()), Duration::MAX)?;
         Ok(())
     }
 
     /// Returns the result of a request that takes no time.
-    pub fn ask(&self, request: &Command) -> Result<Value> {
+    pub(crate) fn ask(&self, request: &Command) -> Result<Value> {
         self.request(request, ANSWER_TIMEOUT)
     }
 
     /// Describes the table that a mirror is loading, if there is one.
-    pub fn progress(&self, mirror: &str) -> Option<String> {
+    pub(crate) fn progress(&self, mirror: &str) -> Option<String> {
         let status = self.ask(&Command::Status(mirror.into())).ok()?;
         status["mirrors"].as_array()?.iter().find_map(|row| {
             Some(format!(
@@ -55,12 +55,12 @@ impl Socket {
     }
 
     /// Fails with `Unavailable` if the process is gone, and with `Busy` at the timeout.
-    pub fn request(&self, request: &Command, timeout: Duration) -> Result<Value> {
+    pub(crate) fn request(&self, request: &Command, timeout: Duration) -> Result<Value> {
         self.request_into(request, timeout, &mut io::sink())
     }
 
     /// Like `request`, and writes the command's output to `out`.
-    pub fn request_into(
+    pub(crate) fn request_into(
         &self,
         request: &Command,
         timeout: Duration,

@@ -1,6 +1,6 @@
 //! Spells values in DuckDB's dialect.
 
-pub use maniac_model::sql::literal;
+pub(crate) use maniac_model::sql::literal;
 use serde_json::Value;
 
 /// Returns an array as a list, and an object as a struct.
@@ -22,7 +22,7 @@ fn expression(value: &Value) -> String {
 }
 
 /// Returns a call with the fields of `named`. Their names must be identifiers.
-pub fn call(function: &str, first: Option<&str>, named: &Value) -> String {
+pub(crate) fn call(function: &str, first: Option<&str>, named: &Value) -> String {
     let named = named.as_object().into_iter().flatten();
     let named = named.map(|(name, value)| format!("\"{name}\" := {}", expression(value)));
     format!(

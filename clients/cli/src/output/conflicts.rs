@@ -18,17 +18,17 @@ const MAX_UNRESOLVED: usize = 12;
 const VALUE_WIDTH: usize = 40;
 
 /// The conflicts of a connection's last merge.
-pub struct Conflicts(pub Vec<JsonObject>);
+pub(crate) struct Conflicts(pub Vec<JsonObject>);
 
 impl Conflicts {
-    pub fn read(session: &Session) -> Result<Conflicts> {
+    pub(crate) fn read(session: &Session) -> Result<Conflicts> {
         session
             .records("SELECT * FROM maniac_conflicts", [])
             .map(Conflicts)
     }
 
     /// Returns the advised rules with their targets.
-    pub fn rules(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn rules(&self) -> impl Iterator<Item = (String, String)> {
         let lists = self.0.iter().filter_map(|conflict| {
             serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok()
         });
@@ -39,21 +39,21 @@ impl Conflicts {
     }
 
     /// Returns the advice to migrate a branch first, if a conflict comes from different schemas.
-    pub fn remedy(&self) -> Option<&str> {
+    pub(crate) fn remedy(&self) -> Option<&str> {
         self.0
             .iter()
             .find_map(|conflict| conflict["remedy"].as_str())
     }
 
     /// Returns the number of conflicts that have this resolution.
-    pub fn count(&self, resolution: &str) -> usize {
+    pub(crate) fn count(&self, resolution: &str) -> usize {
         self.0
             .iter()
             .filter(|conflict| conflict["resolution"] == resolution)
             .count()
     }
 
-    pub fn print(&self, heading: Option<&str>, are_resolved: bool) -> Result {
+    pub(crate) fn print(&self, heading: Option<&str>, are_resolved: bool) -> Result {
         let max = if are_resolved {
             usize::MAX
         } else {
@@ -63,7 +63,7 @@ impl Conflicts {
     }
 
     /// Prints the first of the conflicts that a preview has resolved.
-    pub fn print_losses(&self, heading: &str) -> Result {
+    pub(crate) fn print_losses(&self, heading: &str) -> Result {
         self.print_first(MAX_UNRESOLVED, Some(heading), true)
     }
 
@@ -148,7 +148,7 @@ fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
 }
 
 /// Prints the conflicts that have caused a failure, if any, and fails.
-pub fn list_conflicts<T>(
+pub(crate) fn list_conflicts<T>(
     context: &Context,
     session: &Session,
     failure: Failure,

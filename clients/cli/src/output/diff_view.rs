@@ -32,7 +32,12 @@ const MAX_VALUE_WIDTH: usize = 80;
 const CONTEXT_BYTES: usize = 8;
 
 /// Prints a query that has the columns of `maniac_diff`. Shadow tables are only counted.
-pub fn print(output: Output, session: &Session, sql: &str, parameters: impl Params) -> Result {
+pub(crate) fn print(
+    output: Output,
+    session: &Session,
+    sql: &str,
+    parameters: impl Params,
+) -> Result {
     if output.json {
         return session.print(
             output,
@@ -52,7 +57,12 @@ pub fn print(output: Output, session: &Session, sql: &str, parameters: impl Para
 }
 
 /// Prints the numbers of changed rows by table, for the same kind of query as [`print`].
-pub fn print_stat(output: Output, session: &Session, sql: &str, parameters: impl Params) -> Result {
+pub(crate) fn print_stat(
+    output: Output,
+    session: &Session,
+    sql: &str,
+    parameters: impl Params,
+) -> Result {
     let sql = format!(
         "SELECT table_name, sum(op = 'INSERT') AS inserts, sum(op = 'UPDATE') AS updates, \
          sum(op = 'DELETE') AS deletes FROM ({sql}) GROUP BY 1"
@@ -251,7 +261,7 @@ fn common_bytes(old: &Value, new: &Value) -> usize {
 
 /// Formats a value of a row. If it is wider than `width`, the result is an excerpt from byte
 /// `start` of its JSON string, followed by its size.
-pub fn abbreviate(value: &Value, start: usize, width: usize) -> String {
+pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
     let Some(string) = value
         .as_str()
         .or(value["text"].as_str())

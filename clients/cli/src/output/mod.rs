@@ -1,9 +1,9 @@
 //! Prints results as aligned text, or as JSON.
 
-pub mod conflicts;
-pub mod diff_view;
-pub mod service_log;
-pub mod terminal;
+pub(crate) mod conflicts;
+pub(crate) mod diff_view;
+pub(crate) mod service_log;
+pub(crate) mod terminal;
 
 use std::io::{BufWriter, Write, stdout};
 
@@ -17,13 +17,13 @@ const MEASURED_ROWS: usize = 1000;
 const MEASURED_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy)]
-pub struct Output {
+pub(crate) struct Output {
     pub json: bool,
 }
 
 impl Output {
     /// Prints the outcome of an action.
-    pub fn done(self, text: &str, json: &Value) -> Result {
+    pub(crate) fn done(self, text: &str, json: &Value) -> Result {
         Ok(if self.json {
             writeln!(stdout(), "{json}")
         } else {
@@ -32,7 +32,7 @@ impl Output {
     }
 
     /// Prints rows as a table, or as a JSON array of objects.
-    pub fn rows(
+    pub(crate) fn rows(
         self,
         columns: &[String],
         mut rows: impl Iterator<Item = Result<Vec<Value>>>,
@@ -81,7 +81,7 @@ impl Output {
 }
 
 /// Returns a row as an object. A repeated column name gets the column's position as a suffix.
-pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
+pub(crate) fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
     let mut object = JsonObject::new();
     for (position, (name, value)) in (1..).zip(columns.iter().zip(row)) {
         object.insert(
@@ -97,7 +97,7 @@ pub fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
 }
 
 /// Formats a value for a person. Control characters are escaped, and NULL is empty.
-pub fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     let escape = |letter: char| {
         if letter.is_control() {
             letter.escape_default().collect()

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::context::Context;
 
-pub fn log(context: &Context, level: &str, subject: &str, message: &str) {
+pub(crate) fn log(context: &Context, level: &str, subject: &str, message: &str) {
     let line = if context.output.json {
         format!(
             "{}\n",
@@ -20,14 +20,14 @@ pub fn log(context: &Context, level: &str, subject: &str, message: &str) {
 }
 
 /// Logs the problems of one service when they begin and end.
-pub struct ProblemLog {
+pub(crate) struct ProblemLog {
     context: Context,
     subject: String,
     current: Vec<String>,
 }
 
 impl ProblemLog {
-    pub fn new(context: &Context, subject: String) -> ProblemLog {
+    pub(crate) fn new(context: &Context, subject: String) -> ProblemLog {
         ProblemLog {
             context: context.clone(),
             subject,
@@ -36,13 +36,13 @@ impl ProblemLog {
     }
 
     /// Logs that the service has started, which ends its problems.
-    pub fn started(&mut self, message: &str) {
+    pub(crate) fn started(&mut self, message: &str) {
         log(&self.context, "info", &self.subject, message);
         self.current.clear();
     }
 
     /// Logs once that the service waits for something that is expected to happen.
-    pub fn waiting(&mut self, message: String) {
+    pub(crate) fn waiting(&mut self, message: String) {
         if !self.current.contains(&message) {
             log(&self.context, "info", &self.subject, &message);
         }
@@ -50,7 +50,7 @@ impl ProblemLog {
     }
 
     /// Replaces the current problems.
-    pub fn set(&mut self, problems: Vec<String>) {
+    pub(crate) fn set(&mut self, problems: Vec<String>) {
         for problem in problems
             .iter()
             .filter(|problem| !self.current.contains(problem))

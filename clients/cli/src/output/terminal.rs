@@ -13,7 +13,7 @@ const MIN_WIDTH: usize = 40;
 
 /// The values are the parameters of the ANSI escape sequence.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Style {
+pub(crate) enum Style {
     Plain = 0,
     Bold = 1,
     Red = 31,
@@ -23,17 +23,17 @@ pub enum Style {
 }
 
 /// A text in one style. Its leading spaces are dropped if it starts a continuation line.
-pub type Span = (Style, String);
+pub(crate) type Span = (Style, String);
 
 /// Standard output. `COLUMNS`, `NO_COLOR` and `CLICOLOR_FORCE` override what is detected.
-pub struct Terminal {
+pub(crate) struct Terminal {
     out: BufWriter<Stdout>,
     has_colour: bool,
     pub width: usize,
 }
 
 impl Terminal {
-    pub fn new() -> Terminal {
+    pub(crate) fn new() -> Terminal {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         let is_capable =
             stdout().is_terminal() && variable("TERM").is_none_or(|name| name != "dumb");
@@ -50,7 +50,7 @@ impl Terminal {
 
     /// Writes a line, with control characters escaped. What does not fit continues after `indent`
     /// spaces, and a span is split only if it is longer than such a line.
-    pub fn line(&mut self, indent: usize, spans: impl IntoIterator<Item = Span>) -> Result {
+    pub(crate) fn line(&mut self, indent: usize, spans: impl IntoIterator<Item = Span>) -> Result {
         let mut used = 0;
         let indent = if indent + MIN_WIDTH / 2 > self.width {
             2
@@ -80,7 +80,7 @@ impl Terminal {
     }
 
     /// Writes a text that is wrapped between its words.
-    pub fn paragraph(&mut self, indent: usize, style: Style, text: &str) -> Result {
+    pub(crate) fn paragraph(&mut self, indent: usize, style: Style, text: &str) -> Result {
         let words = text
             .split(' ')
             .enumerate()
@@ -88,13 +88,13 @@ impl Terminal {
         self.line(indent, words)
     }
 
-    pub fn flush(&mut self) -> Result {
+    pub(crate) fn flush(&mut self) -> Result {
         Ok(self.out.flush()?)
     }
 }
 
 /// Returns the number of cells that a text occupies.
-pub fn width_of(text: &str) -> usize {
+pub(crate) fn width_of(text: &str) -> usize {
     if text.is_ascii() {
         text.len()
     } else {
@@ -103,7 +103,7 @@ pub fn width_of(text: &str) -> usize {
 }
 
 /// Returns the longest start of a text that fits in `width` cells.
-pub fn prefix(text: &str, width: usize) -> &str {
+pub(crate) fn prefix(text: &str, width: usize) -> &str {
     if text.is_ascii() {
         return &text[..width.min(text.len())];
     }

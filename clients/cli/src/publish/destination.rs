@@ -8,14 +8,14 @@ use super::sink::{Broker, Opened, SinkState};
 use crate::failure::{Failure, FailureKind, Result};
 
 /// The URL argument. It displays without credentials.
-pub enum Destination {
+pub(crate) enum Destination {
     Stdout,
     File(PathBuf),
     Broker(Box<dyn Broker>),
 }
 
 impl Destination {
-    pub fn parse(url: &str) -> Result<Destination> {
+    pub(crate) fn parse(url: &str) -> Result<Destination> {
         match url.split_once("://") {
             None if url == "-" => Ok(Destination::Stdout),
             // The argument is not repeated, because a mistyped URL may have a password.
@@ -51,7 +51,7 @@ impl Destination {
     }
 
     /// Opens the sink for the topics that start with `name`. `store` is the directory of the store.
-    pub fn open(&self, name: &str, store: &Path) -> Result<Opened> {
+    pub(crate) fn open(&self, name: &str, store: &Path) -> Result<Opened> {
         match self {
             Destination::Stdout => Ok((Box::new(Lines::stdout()?), SinkState::Empty)),
             Destination::File(path) => Lines::open(path, name, store),

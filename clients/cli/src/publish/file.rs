@@ -19,7 +19,7 @@ const LINE_END: &str = "\"}\n";
 /// The unit in which the end of a file is searched, in bytes. It exceeds the length of a position.
 const BLOCK: u64 = 64 << 10;
 
-pub struct Lines {
+pub(crate) struct Lines {
     file: File,
     path: PathBuf,
     buffer: String,
@@ -35,7 +35,7 @@ struct Rotation {
 }
 
 impl Lines {
-    pub fn stdout() -> Result<Lines> {
+    pub(crate) fn stdout() -> Result<Lines> {
         let file = io::stdout().as_fd().try_clone_to_owned()?.into();
         Ok(Lines {
             file,
@@ -47,7 +47,7 @@ impl Lines {
 
     /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
     /// file is closed to the users who cannot read `store`.
-    pub fn open(path: &Path, name: &str, store: &Path) -> Result<Opened> {
+    pub(crate) fn open(path: &Path, name: &str, store: &Path) -> Result<Opened> {
         let (lines, state) = Lines::open_file(path, name, store, None)?;
         Ok((Box::new(lines), state))
     }

@@ -45,7 +45,7 @@ struct Topics {
 struct Servers(String);
 
 /// Parses the part of a URL after `kafka://`.
-pub fn parse(servers: &str) -> Result<Box<dyn Broker>> {
+pub(crate) fn parse(servers: &str) -> Result<Box<dyn Broker>> {
     let servers = servers.trim_end_matches('/');
     if servers.is_empty() || servers.contains(['@', '/', '?']) {
         let message = "a Kafka URL has only servers, as in kafka://one:9092,two:9092. Set KAFKA_SECURITY_PROTOCOL and \

@@ -7,15 +7,15 @@
     allow(dead_code, reason = "only brokers use some items")
 )]
 
-pub mod destination;
+pub(crate) mod destination;
 mod file;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
 mod position_file;
-pub mod progress;
-pub mod publisher;
+pub(crate) mod progress;
+pub(crate) mod publisher;
 mod sink;
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,7 @@ use crate::context::Context;
 use crate::failure::Result;
 use crate::signals;
 
-pub fn run(context: &Context, args: &Publish) -> Result {
+pub(crate) fn run(context: &Context, args: &Publish) -> Result {
     let destination = Destination::parse(&args.url)?;
     let progress = Progress::new(context, None);
     match Publisher::open(context, args, progress.clone(), None)?.run(&destination) {

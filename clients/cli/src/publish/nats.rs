@@ -33,7 +33,7 @@ struct NatsServer {
     url: Url,
 }
 
-pub fn parse(text: &str) -> Result<Box<dyn Broker>> {
+pub(crate) fn parse(text: &str) -> Result<Box<dyn Broker>> {
     match Url::parse(text) {
         Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => {
             Ok(Box::new(NatsServer { url }))

@@ -12,13 +12,13 @@ use crate::failure::{Failure, Result, at_path};
 
 /// Its first line has the publisher's name, a space and the position. The line is overwritten in
 /// place, so that a full disk does not prevent that.
-pub struct PositionFile {
+pub(crate) struct PositionFile {
     file: File,
     pub path: PathBuf,
 }
 
 /// Excludes other publishers of `sink` until the file is closed.
-pub fn lock(file: &File, sink: &Path) -> Result {
+pub(crate) fn lock(file: &File, sink: &Path) -> Result {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(Failure::new(
             Kind::Busy,
@@ -29,13 +29,13 @@ pub fn lock(file: &File, sink: &Path) -> Result {
 }
 
 /// Returns false if the file has been renamed or deleted.
-pub fn is_at(file: &File, path: &Path) -> bool {
+pub(crate) fn is_at(file: &File, path: &Path) -> bool {
     matches!((file.metadata(), path.metadata()), (Ok(own), Ok(named)) if (own.dev(), own.ino()) == (named.dev(), named.ino()))
 }
 
 impl PositionFile {
     /// Creates or opens the file beside `sink`, and locks it.
-    pub fn open(sink: &Path) -> Result<PositionFile> {
+    pub(crate) fn open(sink: &Path) -> Result<PositionFile> {
         let name = [
             ".".as_ref(),
             sink.file_name().unwrap_or_default(),
@@ -55,12 +55,12 @@ impl PositionFile {
         Ok(PositionFile { file, path })
     }
 
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         is_at(&self.file, &self.path)
     }
 
     /// Returns the position, unless it is that of another name.
-    pub fn read(&self, name: &str) -> Result<Option<String>> {
+    pub(crate) fn read(&self, name: &str) -> Result<Option<String>> {
         let mut file = &self.file;
         let mut line = String::new();
         io::Seek::rewind(&mut file)
@@ -74,7 +74,7 @@ impl PositionFile {
     }
 
     /// An empty `position` stands for none.
-    pub fn write(&self, name: &str, position: &str) -> Result {
+    pub(crate) fn write(&self, name: &str, position: &str) -> Result {
         self.file
             .write_all_at(format!("{name} {position}\n").as_bytes(), 0)
             .map_err(at_path(&self.path))

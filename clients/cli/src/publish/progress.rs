@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::service_log::log;
 
 #[derive(Clone, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// The newest version whose events the sink has, once that is known.
     pub version: Option<i64>,
     /// The number of events that the sink has confirmed.
@@ -20,7 +20,7 @@ pub struct Counters {
 }
 
 #[derive(Clone)]
-pub struct Progress {
+pub(crate) struct Progress {
     context: Context,
     /// Names the publisher in the log of `maniac serve`.
     subject: Option<String>,
@@ -28,7 +28,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn new(context: &Context, subject: Option<String>) -> Progress {
+    pub(crate) fn new(context: &Context, subject: Option<String>) -> Progress {
         Progress {
             context: context.clone(),
             subject,
@@ -36,11 +36,11 @@ impl Progress {
         }
     }
 
-    pub fn counters(&self) -> MutexGuard<'_, Counters> {
+    pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
         self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn log(&self, level: &str, message: &str) {
+    pub(crate) fn log(&self, level: &str, message: &str) {
         match &self.subject {
             Some(subject) => log(&self.context, level, subject, message),
             None if self.context.output.json => {
@@ -51,14 +51,14 @@ impl Progress {
     }
 
     /// Records a problem, and logs it unless it is a repetition. `next` says what happens now.
-    pub fn fail(&self, failure: &Failure, next: &str) {
+    pub(crate) fn fail(&self, failure: &Failure, next: &str) {
         self.counters().errors += 1;
         if self.counters().problem.replace(failure.clone()).as_ref() != Some(failure) {
             self.log("error", &format!("{}; {next}", failure.message));
         }
     }
 
-    pub fn recover(&self) {
+    pub(crate) fn recover(&self) {
         if self.counters().problem.take().is_some() {
             self.log("info", "recovered");
         }

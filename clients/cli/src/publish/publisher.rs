@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// With `--once`, the publisher fails after this many retries in which it has sent nothing.
 const MAX_RETRIES_ONCE: usize = 10;
 
-pub struct Publisher<'a> {
+pub(crate) struct Publisher<'a> {
     args: &'a Publish,
     session: Session,
     /// The store's directory.
@@ -45,7 +45,7 @@ pub struct Publisher<'a> {
 
 impl<'a> Publisher<'a> {
     /// Opens the store. `position` is that which an earlier attempt with this `progress` has reached.
-    pub fn open(
+    pub(crate) fn open(
         context: &Context,
         args: &'a Publish,
         progress: Progress,
@@ -92,12 +92,12 @@ impl<'a> Publisher<'a> {
         })
     }
 
-    pub fn into_position(self) -> Option<String> {
+    pub(crate) fn into_position(self) -> Option<String> {
         self.position
     }
 
     /// Publishes until a signal or a lasting failure, or with `--once` up to the head.
-    pub fn run(&mut self, destination: &Destination) -> Result {
+    pub(crate) fn run(&mut self, destination: &Destination) -> Result {
         let mut retries = 0;
         loop {
             let sent = self.progress.counters().events;
@@ -304,14 +304,14 @@ impl<'a> Publisher<'a> {
 
 /// Where a publisher continues.
 #[derive(Debug, PartialEq)]
-pub enum Resume {
+pub(crate) enum Resume {
     After(Option<String>),
     Snapshot,
     Lost,
 }
 
 /// `own` is the position that this publisher has reached.
-pub fn resume_point(
+pub(crate) fn resume_point(
     args: &Publish,
     state: SinkState,
     own: Option<String>,

@@ -14,7 +14,7 @@ use crate::signals;
 const SIGNAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A row of `maniac_events`.
-pub struct Event {
+pub(crate) struct Event {
     pub topic: String,
     pub key: String,
     /// `None` for a tombstone.
@@ -23,7 +23,7 @@ pub struct Event {
 }
 
 /// Stores events in order, together with the position of the last one.
-pub trait Sink {
+pub(crate) trait Sink {
     /// Returns when the sink has all the events. After an error it has some prefix of them, and
     /// must be opened again.
     ///
@@ -33,15 +33,15 @@ pub trait Sink {
 }
 
 /// The address of a message broker. It displays without credentials.
-pub trait Broker: Display {
+pub(crate) trait Broker: Display {
     /// Connects, and opens the sink for the topics that start with `name`.
     fn open(&self, name: &str) -> Result<Opened>;
 }
 
-pub type Opened = (Box<dyn Sink>, SinkState);
+pub(crate) type Opened = (Box<dyn Sink>, SinkState);
 
 /// What a sink has when it is opened.
-pub enum SinkState {
+pub(crate) enum SinkState {
     /// It has never received an event.
     Empty,
     /// Its last event has this position.
@@ -54,11 +54,11 @@ pub enum SinkState {
 
 /// Runs a client's futures. Its worker thread answers the server's pings while the publisher waits
 /// for commits.
-pub struct Executor(Runtime);
+pub(crate) struct Executor(Runtime);
 
 impl Executor {
     #[expect(clippy::disallowed_methods, reason = "its threads report panics")]
-    pub fn new() -> Result<Executor> {
+    pub(crate) fn new() -> Result<Executor> {
         Ok(Executor(
             Builder::new_multi_thread()
                 .worker_threads(1)
@@ -69,7 +69,7 @@ impl Executor {
     }
 
     /// Returns the future's output, or fails after a signal.
-    pub fn run<T>(&self, future: impl Future<Output = T>) -> Result<T> {
+    pub(crate) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T> {
         let mut future = pin!(future);
         self.0.block_on(async {
             loop {

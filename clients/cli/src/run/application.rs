@@ -33,7 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A child that receives this process's signals, and is killed if the thread that started it ends.
-pub struct Application {
+pub(crate) struct Application {
     child: Child,
     signals: Receiver<i32>,
     _watchdog: Option<Watchdog>,
@@ -68,7 +68,7 @@ impl Drop for Watchdog {
 
 /// Keeps other processes of the same user from reading `MANIAC_KEY` in this process's environment
 /// or memory. That also prevents core dumps, so it is done only if the variable is set.
-pub fn protect_key() {
+pub(crate) fn protect_key() {
     #[cfg(target_os = "linux")]
     if env::var_os("MANIAC_KEY").is_some() {
         use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -78,7 +78,7 @@ pub fn protect_key() {
 }
 
 /// Fails if the application could not be started.
-pub fn check_program(program: &Path) -> Result {
+pub(crate) fn check_program(program: &Path) -> Result {
     let is_executable = |path: &Path| {
         path.metadata()
             .is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0)
@@ -102,7 +102,7 @@ pub fn check_program(program: &Path) -> Result {
 
 impl Application {
     /// Starts a command without the `hidden` variables of the environment.
-    pub fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
+    pub(crate) fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
         let (sender, signals) = mpsc::channel();
         // After the application's end, signals are ignored so that the last upload completes.
         signals::handle(&SIGNALS, move |number| {
@@ -131,7 +131,7 @@ impl Application {
     }
 
     /// Forwards signals for a moment. Returns true if the application has exited.
-    pub fn poll(&mut self) -> Result<bool> {
+    pub(crate) fn poll(&mut self) -> Result<bool> {
         let has_exited = self.child.try_wait()?.is_some();
         if !has_exited {
             self.forward_signal();
@@ -153,7 +153,7 @@ impl Application {
 
     /// Ends the application and its process group, so that nothing commits after the last upload.
     /// Returns its exit code.
-    pub fn stop(mut self) -> Result<u8> {
+    pub(crate) fn stop(mut self) -> Result<u8> {
         let id = Pid::from_child(&self.child);
         let start = Instant::now();
         if self.child.try_wait()?.is_none() {
@@ -176,7 +176,7 @@ impl Application {
 
 /// As process 1 of a container, runs this command again as a child, reaps all orphans, and returns
 /// its exit code. The command itself cannot reap them, because its threads wait for their own children.
-pub fn run_as_init() -> Result<Option<u8>> {
+pub(crate) fn run_as_init() -> Result<Option<u8>> {
     if process::id() != 1 {
         return Ok(None);
     }

@@ -12,7 +12,7 @@ use crate::failure::{Failure, FailureKind, Result, at_path};
 
 /// Completes the command's arguments, which the worker has too.
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     /// The configuration file as it was at the start.
     text: Option<String>,
     /// True once the application has started. Its files must then stay as they are.
@@ -24,7 +24,7 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    pub fn first(args: &Run) -> Result<Assignment> {
+    pub(crate) fn first(args: &Run) -> Result<Assignment> {
         let text = match (
             args.file
                 .extension()
@@ -47,7 +47,7 @@ impl Assignment {
         })
     }
 
-    pub fn config(&self, args: &Run) -> Result<Config> {
+    pub(crate) fn config(&self, args: &Run) -> Result<Config> {
         if let Some(text) = &self.text {
             return Config::parse(&args.file, text);
         }

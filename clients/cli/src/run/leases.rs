@@ -10,7 +10,7 @@ use crate::failure::{Failure, Result};
 use crate::signals;
 
 /// The leases that any worker has asked for.
-pub struct Leases {
+pub(crate) struct Leases {
     context: Context,
     all: Mutex<Vec<Arc<Ownership>>>,
     /// A worker releases a lease only if the prefix has another instance's commits.
@@ -18,7 +18,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    pub fn new(context: &Context) -> Leases {
+    pub(crate) fn new(context: &Context) -> Leases {
         Leases {
             context: context.clone(),
             all: Mutex::default(),
@@ -27,7 +27,7 @@ impl Leases {
     }
 
     /// Performs an action of `_maniac_remote_lease` for a worker.
-    pub fn perform(
+    pub(crate) fn perform(
         &self,
         url: String,
         options: Option<String>,
@@ -53,7 +53,7 @@ impl Leases {
     }
 
     /// Returns a prefix and the instance that asks for its handover. Fails if a prefix is lost.
-    pub fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
+    pub(crate) fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
         let mut request = None;
         for ownership in self.all().iter() {
             match ownership.lease(session, LeaseAction::Status)?.lease {
@@ -70,7 +70,7 @@ impl Leases {
     }
 
     /// Releases all leases. The last worker must have ended.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         for ownership in self.all().drain(..) {
             ownership.release();
         }

@@ -8,12 +8,12 @@
 //! The parent opens no store, so no failure of a store can end it. See
 //! docs/design/services.md#running-an-application.
 
-pub mod application;
+pub(crate) mod application;
 mod assignment;
 mod leases;
 mod parent;
 mod ports;
-pub mod takeover;
+pub(crate) mod takeover;
 mod worker;
 mod worker_process;
 
@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::failure::Result;
 
 /// Returns the application's exit code, provided that all its commits are uploaded.
-pub fn run(context: &Context, args: &Run) -> Result<u8> {
+pub(crate) fn run(context: &Context, args: &Run) -> Result<u8> {
     if args.worker {
         return worker::run(context, args).map(|()| 0);
     }

@@ -28,7 +28,7 @@ const MAX_DEATHS: u32 = 3;
 /// Signals are not forwarded while the worker checks whether a handover is safe.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub fn run(context: &Context, args: &Run) -> Result<u8> {
+pub(crate) fn run(context: &Context, args: &Run) -> Result<u8> {
     let assignment = Assignment::first(args)?;
     let leases = Arc::new(Leases::new(context));
     let dashboard = DashboardProxy::default();

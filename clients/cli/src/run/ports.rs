@@ -18,14 +18,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Forwards requests to the current worker, and answers with 503 while there is none.
 #[derive(Default)]
-pub struct DashboardProxy {
+pub(crate) struct DashboardProxy {
     server: Option<Server>,
     worker: Arc<Mutex<Option<Arc<Link>>>>,
 }
 
 impl DashboardProxy {
     /// Opens the port, unless it is open or there is no dashboard.
-    pub fn listen(&mut self, context: &Context, config: &Config) -> Result {
+    pub(crate) fn listen(&mut self, context: &Context, config: &Config) -> Result {
         let Some(dashboard) = config.dashboard.as_ref().filter(|_| self.server.is_none()) else {
             return Ok(());
         };
@@ -49,13 +49,13 @@ impl DashboardProxy {
         Ok(())
     }
 
-    pub fn forward_to(&self, worker: Arc<Link>) {
+    pub(crate) fn forward_to(&self, worker: Arc<Link>) {
         *self.worker.lock().unwrap_or_else(PoisonError::into_inner) = Some(worker);
     }
 }
 
 /// Fails if another process listens where a node or a Quack server will.
-pub fn check_ports(config: &Config) -> Result {
+pub(crate) fn check_ports(config: &Config) -> Result {
     let of_node = |node: &JsonObject| {
         let address = node
             .get("listen")

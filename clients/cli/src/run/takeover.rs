@@ -34,7 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A bucket that has not answered for this long has an outage.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Takeover {
+pub(crate) struct Takeover {
     pub ownership: Ownership,
     context: Context,
     file: Option<PathBuf>,
@@ -55,7 +55,7 @@ enum LocalCopy {
 
 impl Takeover {
     /// Returns `None` for a database that needs no lease.
-    pub fn new(context: &Context, service: &DatabaseSettings) -> Result<Option<Takeover>> {
+    pub(crate) fn new(context: &Context, service: &DatabaseSettings) -> Result<Option<Takeover>> {
         if let (Some(_), Some(url)) = (&service.pattern, &service.remote) {
             let message = format!(
                 "`maniac run` cannot restore a pattern of files from {url}: name each file, or use `maniac serve`"
@@ -79,7 +79,7 @@ impl Takeover {
 
     /// Waits for the bucket, and fails if it cannot accept uploads. Returns false instead of
     /// waiting if the application `may_start_offline`, and this disk has its database.
-    pub fn probe(&self, session: &Session, may_start_offline: bool) -> Result<bool> {
+    pub(crate) fn probe(&self, session: &Session, may_start_offline: bool) -> Result<bool> {
         self.check_mounts()?;
         self.key_id(session)?;
         let Ownership { url, options, .. } = &self.ownership;
@@ -179,7 +179,7 @@ impl Takeover {
 
     /// Fails if this instance could not use the prefix. It then must not disturb the owner.
     /// Before a handover, that includes a restore, which is kept if it is still current afterwards.
-    pub fn check(&self, session: &Session, is_handover: bool) -> Result {
+    pub(crate) fn check(&self, session: &Session, is_handover: bool) -> Result {
         let compare = || {
             let key_id = self.key_id(session)?;
             let current = self.current_history(session);
@@ -273,7 +273,7 @@ impl Takeover {
     }
 
     /// Fails if a successor would miss this instance's last commits.
-    pub fn check_handover(&self) -> Result {
+    pub(crate) fn check_handover(&self) -> Result {
         const ERRORS: &str = "SELECT max(last_error) FROM (SELECT last_error FROM maniac_remote UNION ALL \
                               SELECT last_error FROM maniac_capture WHERE state IN ('paused', 'error'))";
         if !self.has_store() {
@@ -287,7 +287,7 @@ impl Takeover {
     }
 
     /// Logs a warning if the application has exited without creating its file.
-    pub fn warn_if_unused(&self) {
+    pub(crate) fn warn_if_unused(&self) {
         if let Some(file) = self
             .file
             .as_ref()
@@ -304,7 +304,7 @@ impl Takeover {
     }
 
     /// Waits for the lease. If it `asks`, an owner that is `maniac run` hands it over.
-    pub fn acquire(&self, session: &Session, asks: bool) -> Result {
+    pub(crate) fn acquire(&self, session: &Session, asks: bool) -> Result {
         let (action, interval) = if asks {
             (LeaseAction::Request, HANDOVER_INTERVAL)
         } else {
@@ -330,7 +330,7 @@ impl Takeover {
     }
 
     /// Makes the local database continue the prefix's history, and fences the previous owner.
-    pub fn restore(&self, session: &Session) -> Result {
+    pub(crate) fn restore(&self, session: &Session) -> Result {
         let restored = self.retry(|| {
             self.acquire(session, false)?;
             let Some(rebuilder) = &self.rebuilder else {

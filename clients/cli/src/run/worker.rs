@@ -24,7 +24,7 @@ use crate::stop::Stop;
 use crate::{serve, signals};
 
 /// Reports its outcome to the parent, whose link is the standard input.
-pub fn run(context: &Context, args: &Run) -> Result {
+pub(crate) fn run(context: &Context, args: &Run) -> Result {
     // A service manager may signal all processes, but this one must outlast the application.
     signals::handle(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2], drop)?;
     let worker = Arc::new(Worker {

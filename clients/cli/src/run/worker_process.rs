@@ -24,7 +24,7 @@ use crate::stop::Stop;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A change in the worker's state.
-pub enum Event {
+pub(crate) enum Event {
     /// The databases are ready. The worker waits until `started` reports the application's start.
     Prepared {
         is_offline: bool,
@@ -39,7 +39,7 @@ pub enum Event {
 }
 
 /// A running worker. Dropping it kills the process.
-pub struct WorkerProcess {
+pub(crate) struct WorkerProcess {
     pub link: Arc<Link>,
     child: Child,
     /// `None` reports the end of the link.
@@ -49,7 +49,7 @@ pub struct WorkerProcess {
 }
 
 impl WorkerProcess {
-    pub fn start(assignment: Assignment, leases: Arc<Leases>) -> Result<WorkerProcess> {
+    pub(crate) fn start(assignment: Assignment, leases: Arc<Leases>) -> Result<WorkerProcess> {
         let (ours, theirs) = UnixStream::pair()?;
         let (sender, events) = mpsc::channel();
         let calls = Stop::default();
@@ -100,7 +100,7 @@ impl WorkerProcess {
     }
 
     /// Waits for the next event, up to `timeout`.
-    pub fn event(&mut self, timeout: Duration) -> Option<Event> {
+    pub(crate) fn event(&mut self, timeout: Duration) -> Option<Event> {
         self.events.recv_timeout(timeout).ok()?.or_else(|| {
             let status = self.child.kill().and_then(|()| self.child.wait());
             let is_fault = !status

@@ -26,7 +26,7 @@ const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
 const NO_ANSWER: &str = "the bucket has not answered";
 
 /// Records and uploads the file's current state, and returns its version.
-pub fn run_once(service: &DatabaseSettings, context: &Context) -> Result<i64> {
+pub(crate) fn run_once(service: &DatabaseSettings, context: &Context) -> Result<i64> {
     DatabaseService::new(context, service.clone())?
         .with_rebuild(|started| upload_once(service, context, &mut started.rebuilder))
 }
@@ -76,7 +76,7 @@ enum Stage {
 }
 
 /// A database under the supervisor.
-pub struct DatabaseService {
+pub(crate) struct DatabaseService {
     service: DatabaseSettings,
     context: Context,
     store: ServedStore,
@@ -92,7 +92,7 @@ pub struct DatabaseService {
 }
 
 impl DatabaseService {
-    pub fn new(context: &Context, service: DatabaseSettings) -> Result<DatabaseService> {
+    pub(crate) fn new(context: &Context, service: DatabaseSettings) -> Result<DatabaseService> {
         let context = context.with_key(service.keyfile.as_ref());
         let directory = service.directory()?;
         Ok(DatabaseService {
@@ -109,7 +109,7 @@ impl DatabaseService {
     }
 
     /// Closes and rebuilds the store if it is corrupt or lost.
-    pub fn rebuild_if_needed(&mut self) -> Result {
+    pub(crate) fn rebuild_if_needed(&mut self) -> Result {
         let Some(rebuilder) = &mut self.rebuilder else {
             return Ok(());
         };

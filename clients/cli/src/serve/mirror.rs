@@ -38,7 +38,7 @@ const RESTARTED_KINDS: [Kind; 4] = [
 /// The settings with which each mirror has last run, by its name and store.
 static PROVEN: Mutex<BTreeMap<(String, PathBuf), MirrorSettings>> = Mutex::new(BTreeMap::new());
 
-pub struct MirrorService {
+pub(crate) struct MirrorService {
     context: Context,
     settings: MirrorSettings,
     observer: Arc<MirrorObserver>,
@@ -46,7 +46,7 @@ pub struct MirrorService {
 }
 
 impl MirrorService {
-    pub fn new(context: &Context, mut settings: MirrorSettings) -> MirrorService {
+    pub(crate) fn new(context: &Context, mut settings: MirrorSettings) -> MirrorService {
         settings.keyfile = settings
             .keyfile
             .or(context.keyfile.as_deref().map(resolved));

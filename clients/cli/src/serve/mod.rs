@@ -1,10 +1,10 @@
 //! `maniac follow` and `maniac serve`: runs the services of a configuration, and reloads it.
 
-pub mod database;
-pub mod mirror;
-pub mod publisher;
-pub mod supervisor;
-pub mod verification;
+pub(crate) mod database;
+pub(crate) mod mirror;
+pub(crate) mod publisher;
+pub(crate) mod supervisor;
+pub(crate) mod verification;
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ use crate::stop::Stop;
 /// Makes `run` read its configuration file again.
 static RELOAD: AtomicBool = AtomicBool::new(false);
 
-pub fn follow(context: &Context, args: Follow) -> Result {
+pub(crate) fn follow(context: &Context, args: Follow) -> Result {
     let Follow {
         file,
         store,
@@ -73,7 +73,7 @@ pub fn follow(context: &Context, args: Follow) -> Result {
     )
 }
 
-pub fn serve(context: &Context, args: &Serve) -> Result {
+pub(crate) fn serve(context: &Context, args: &Serve) -> Result {
     signals::handle(&[SIGHUP], |_| RELOAD.store(true, Ordering::Relaxed))?;
     let config = Config::read(&args.config)?;
     if args.check {
@@ -87,12 +87,12 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
 }
 
 /// Serves until this thread's stop. Succeeds only if the last commits are recorded and uploaded.
-pub fn run(context: &Context, config: Config) -> Result {
+pub(crate) fn run(context: &Context, config: Config) -> Result {
     run_observed(context, config, |_| Ok(()))
 }
 
 /// Like `run`, but first passes the observers of the services to `observe`.
-pub fn run_observed(
+pub(crate) fn run_observed(
     context: &Context,
     config: Config,
     observe: impl FnOnce(Observers) -> Result,

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The settings, which `docs/guides/events.md` describes.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(transparent)]
-pub struct PublishConfig {
+pub(crate) struct PublishConfig {
     pub args: Publish,
     /// Identifies the publisher in logs and metrics. It has no credentials.
     #[serde(skip)]
@@ -38,7 +38,7 @@ pub struct PublishConfig {
 
 impl PublishConfig {
     /// Makes relative paths start at `directory`, and checks the settings.
-    pub fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
+    pub(crate) fn resolve(&mut self, directory: &Path) -> std::result::Result<(), String> {
         let args = &mut self.args;
         for (setting, value, choices) in [
             ("snapshot", &args.snapshot, &SNAPSHOT_MODES[..]),
@@ -95,7 +95,7 @@ impl PublishConfig {
 
 /// A publisher under the supervisor. It works in the thread that starts it.
 #[derive(Clone)]
-pub struct PublishService {
+pub(crate) struct PublishService {
     config: PublishConfig,
     context: Context,
     progress: Progress,
@@ -104,7 +104,7 @@ pub struct PublishService {
 }
 
 impl PublishService {
-    pub fn new(context: &Context, config: PublishConfig) -> PublishService {
+    pub(crate) fn new(context: &Context, config: PublishConfig) -> PublishService {
         let context = context.with_key(config.args.keyfile.as_ref());
         PublishService {
             progress: Progress::new(&context, Some(config.label.clone())),

@@ -31,7 +31,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 const START_DELAY: Duration = Duration::from_millis(50);
 
 /// A service. Constructing one must have no effect, because a reload discards the unchanged ones.
-pub trait Supervised: Send {
+pub(crate) trait Supervised: Send {
     /// Identifies the service. Two services of one name never run at once.
     fn name(&self) -> String;
     /// Returns a text that changes if the service must be replaced. It is never shown.
@@ -55,7 +55,7 @@ pub trait Supervised: Send {
     }
 }
 
-pub type Services = Vec<Box<dyn Supervised>>;
+pub(crate) type Services = Vec<Box<dyn Supervised>>;
 
 /// A service that has been launched and has not ended.
 struct Launched {
@@ -71,7 +71,7 @@ enum Event {
 }
 
 /// Runs services until the stop of the thread that has created it.
-pub struct Supervisor {
+pub(crate) struct Supervisor {
     context: Context,
     stop: Stop,
     observers: Observers,
@@ -84,7 +84,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// `observers` will always hold those of the configured services.
-    pub fn new(context: &Context, observers: Observers) -> Supervisor {
+    pub(crate) fn new(context: &Context, observers: Observers) -> Supervisor {
         Supervisor {
             context: context.clone(),
             stop: Stop::current().child(),
@@ -98,7 +98,7 @@ impl Supervisor {
     }
 
     /// Sets the services that shall run. Those with unchanged settings are not disturbed.
-    pub fn update(&mut self, services: Services) {
+    pub(crate) fn update(&mut self, services: Services) {
         let mut obsolete: HashMap<_, _> = self.launched.iter().collect();
         let mut observers = Vec::new();
         self.waiting.clear();
@@ -123,7 +123,7 @@ impl Supervisor {
 
     /// Runs until the stop, and returns the first failure to finish a service. `changes` returns new
     /// services for `update`. It is called at each check, and once more after the stop.
-    pub fn run(mut self, mut changes: impl FnMut() -> Option<Services>) -> Result {
+    pub(crate) fn run(mut self, mut changes: impl FnMut() -> Option<Services>) -> Result {
         let mut checked_at = Instant::now();
         let mut is_stopping = false;
         loop {

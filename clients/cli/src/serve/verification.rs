@@ -22,7 +22,7 @@ const START_DELAY: Duration = Duration::from_secs(60);
 /// The delay after a failure. It doubles, because each attempt downloads all backups.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(300), Duration::MAX);
 
-pub struct Schedule {
+pub(crate) struct Schedule {
     context: Context,
     config: Config,
     settings: VerifySettings,
@@ -56,7 +56,7 @@ impl Observer for Status {
 }
 
 impl Schedule {
-    pub fn new(context: &Context, config: &Config, settings: &VerifySettings) -> Schedule {
+    pub(crate) fn new(context: &Context, config: &Config, settings: &VerifySettings) -> Schedule {
         Schedule {
             context: context.clone(),
             config: config.clone(),

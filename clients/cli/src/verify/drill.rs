@@ -17,7 +17,7 @@ use crate::output::text;
 use crate::signals;
 
 /// The results of one verification. A failed check does not prevent the others.
-pub struct Drill<'a> {
+pub(crate) struct Drill<'a> {
     /// Where to restore, if not inside each store.
     directory: Option<&'a Path>,
     /// The kind, name, version and result of each subject.
@@ -25,7 +25,7 @@ pub struct Drill<'a> {
     failures: Vec<Failure>,
 }
 
-pub fn run(context: &Context, args: &Verify) -> Result {
+pub(crate) fn run(context: &Context, args: &Verify) -> Result {
     let config = args
         .store
         .extension()
@@ -66,7 +66,7 @@ pub fn run(context: &Context, args: &Verify) -> Result {
 }
 
 /// Returns the databases of a configuration, with the files that its patterns match now.
-pub fn databases(config: &Config) -> Vec<Result<DatabaseSettings>> {
+pub(crate) fn databases(config: &Config) -> Vec<Result<DatabaseSettings>> {
     let expand = |service: &DatabaseSettings| match &service.pattern {
         Some(pattern) => Vec::from_iter(
             pattern
@@ -80,7 +80,7 @@ pub fn databases(config: &Config) -> Vec<Result<DatabaseSettings>> {
 }
 
 impl<'a> Drill<'a> {
-    pub fn new(directory: Option<&'a Path>) -> Drill<'a> {
+    pub(crate) fn new(directory: Option<&'a Path>) -> Drill<'a> {
         Drill {
             directory,
             rows: Vec::new(),
@@ -89,7 +89,7 @@ impl<'a> Drill<'a> {
     }
 
     /// Checks all databases and mirrors of a running service.
-    pub fn configuration(&mut self, context: &Context, config: &Config) {
+    pub(crate) fn configuration(&mut self, context: &Context, config: &Config) {
         for service in databases(config) {
             self.attempt(|drill| {
                 let service = service?;
@@ -112,7 +112,7 @@ impl<'a> Drill<'a> {
     }
 
     /// Fails if a check has failed, or none was possible.
-    pub fn finish(self) -> Result {
+    pub(crate) fn finish(self) -> Result {
         let messages = Vec::from_iter(self.failures.iter().map(|failure| failure.message.as_str()));
         match self.failures.first() {
             Some(first) if first.is(Kind::Corrupt) => {

@@ -1,5 +1,5 @@
 //! `maniac verify`, and its schedule in `maniac serve`. See docs/design/services.md#verification.
 
-pub mod drill;
+pub(crate) mod drill;
 
-pub use drill::run;
+pub(crate) use drill::run;

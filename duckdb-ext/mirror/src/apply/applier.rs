@@ -38,7 +38,7 @@ enum InDoubt {
 
 /// Identifies the contents of a mirror. It changes whenever they may have changed.
 #[derive(Clone, Copy, PartialEq)]
-pub struct Generation(u64);
+pub(crate) struct Generation(u64);
 
 /// Applies one source to one sink. Only one thread at a time uses an applier.
 ///
@@ -105,7 +105,7 @@ impl Applier {
     }
 
     /// Returns the maintenance settings, or `None` if the sink needs no maintenance.
-    pub fn maintenance_settings(&self) -> Option<MaintenanceSettings> {
+    pub(crate) fn maintenance_settings(&self) -> Option<MaintenanceSettings> {
         self.sink.maintenance().map(|_| self.options.maintenance)
     }
 

@@ -53,7 +53,7 @@ impl<'c> RowPlan<'c> {
 }
 
 /// Lets the sink prepare for a batch before its transaction.
-pub fn prepare(
+pub(crate) fn prepare(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     commits: &[Commit],
@@ -78,7 +78,7 @@ pub fn prepare(
 }
 
 /// Writes a batch in the current transaction. `rows` are its net changes, if already computed.
-pub fn write(
+pub(crate) fn write(
     cx: &mut Context,
     commits: &[Commit],
     rows: Option<Vec<(String, NetTable)>>,
@@ -446,7 +446,11 @@ fn apply_step(
 }
 
 /// Returns the source names of the batch's tables that another client has dropped or altered.
-pub fn drifted_tables(sink: &dyn Sink, tables: &Tables, commits: &[Commit]) -> HashSet<String> {
+pub(crate) fn drifted_tables(
+    sink: &dyn Sink,
+    tables: &Tables,
+    commits: &[Commit],
+) -> HashSet<String> {
     let names = commits.iter().flat_map(Commit::changed_tables);
     let indexes: HashSet<usize> = names.filter_map(|name| tables.position(name)).collect();
     let changed = indexes.into_iter().map(|index| &tables[index]);

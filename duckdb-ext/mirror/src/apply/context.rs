@@ -15,7 +15,7 @@ use crate::load::rejects::Rejects;
 
 /// The resources of one operation. In a transaction, `state` is a draft that replaces the applier's
 /// state on commit. `rejects` and `source_views` are not rolled back.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub source: &'a dyn Source,
     pub sink: &'a mut dyn Sink,
     pub options: &'a StoredOptions,
@@ -26,7 +26,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Returns the source tables at a version that the mirror's selection includes.
-    pub fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
+    pub(crate) fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let mut tables = self.source.tables(at)?;
         tables.retain(|table| {
             self.options
@@ -37,7 +37,7 @@ impl Context<'_> {
     }
 
     /// Writes the column metadata of the tables that differ from `stored`.
-    pub fn write_tables(&self, stored: &Tables) -> Result<()> {
+    pub(crate) fn write_tables(&self, stored: &Tables) -> Result<()> {
         state::write_tables(
             self.sink.session(),
             self.sink.target(),
@@ -47,14 +47,14 @@ impl Context<'_> {
     }
 
     /// Labels the transaction with a message and the state's version.
-    pub fn set_commit_message(&self, message: &str) -> Result<()> {
+    pub(crate) fn set_commit_message(&self, message: &str) -> Result<()> {
         self.sink
             .set_commit_message(message, Some(self.state.version))
     }
 
     /// Brings the materialized views up to date. `replan` says that their inputs may have other
     /// columns now. Returns true if a view was recreated.
-    pub fn finish_views(&mut self, replan: bool) -> Result<bool> {
+    pub(crate) fn finish_views(&mut self, replan: bool) -> Result<bool> {
         // A view must not find a table that is about to be dropped.
         self.sink.drop_retired()?;
         self.state.views.finish(
@@ -66,7 +66,7 @@ impl Context<'_> {
     }
 }
 
-pub fn table_filter(options: &StoredOptions) -> TableFilter {
+pub(crate) fn table_filter(options: &StoredOptions) -> TableFilter {
     let selection = options.selection.clone();
     Arc::new(move |table, is_virtual| selection.has_table(table, is_virtual))
 }

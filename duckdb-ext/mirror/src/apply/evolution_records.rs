@@ -14,7 +14,7 @@ use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
 
 /// Returns a new record whose shadow names are not in use.
-pub fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Evolution {
+pub(crate) fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Evolution {
     let mut number = state
         .mapper
         .evolutions()
@@ -48,7 +48,11 @@ pub fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Ev
 /// Schedules the replacement of an overlay by a full copy, which is made between batches. Returns
 /// false if the caller must reload the table itself: it is not an overlay, or its last evolution
 /// has failed or can still be rolled back.
-pub fn copy_in_background(sink: &dyn Sink, state: &mut MirrorState, index: usize) -> Result<bool> {
+pub(crate) fn copy_in_background(
+    sink: &dyn Sink,
+    state: &mut MirrorState,
+    index: usize,
+) -> Result<bool> {
     let table = state.tables[index].source.clone();
     match state.mapper.evolution_of(&table) {
         _ if !is_overlay(sink, &state.tables, &table) => Ok(false),
@@ -76,7 +80,7 @@ pub fn copy_in_background(sink: &dyn Sink, state: &mut MirrorState, index: usize
 }
 
 /// Returns true if a source table is mirrored as an overlay, the only kind that cannot be altered.
-pub fn is_overlay(sink: &dyn Sink, tables: &Tables, table: &str) -> bool {
+pub(crate) fn is_overlay(sink: &dyn Sink, tables: &Tables, table: &str) -> bool {
     tables
         .position(table)
         .is_some_and(|index| !sink.can_alter(&tables[index].name))
@@ -84,7 +88,7 @@ pub fn is_overlay(sink: &dyn Sink, tables: &Tables, table: &str) -> bool {
 
 /// Ends the evolutions of renamed tables. A record identifies its table by name, and another table
 /// may have that name after this commit.
-pub fn end_for_renamed_tables(
+pub(crate) fn end_for_renamed_tables(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,
@@ -115,7 +119,7 @@ pub fn end_for_renamed_tables(
 }
 
 /// Drops the shadow, or the kept old version, of a table or view.
-pub fn drop_shadow(
+pub(crate) fn drop_shadow(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,

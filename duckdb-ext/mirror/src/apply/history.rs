@@ -36,7 +36,7 @@ const SOFT_DELETE_COLUMNS: [(&str, &str); 2] =
 const CHANGED: &str = "temp.main._maniac_versions";
 
 /// Returns the columns for the time and the version at which a row stopped being current.
-pub fn end_of(history: &History) -> (&'static str, &'static str) {
+pub(crate) fn end_of(history: &History) -> (&'static str, &'static str) {
     if history.has_versions {
         ("valid_to", "to_version")
     } else {
@@ -45,7 +45,7 @@ pub fn end_of(history: &History) -> (&'static str, &'static str) {
 }
 
 /// Returns the condition that the rows `t` and `k` have the same key.
-pub fn has_same_key(table: &MirrorTable) -> Sql {
+pub(crate) fn has_same_key(table: &MirrorTable) -> Sql {
     table
         .key_columns()
         .map(|column| sql!("t.{0} IS NOT DISTINCT FROM k.{0}", ident(&column.name)))
@@ -55,7 +55,7 @@ pub fn has_same_key(table: &MirrorTable) -> Sql {
 /// Returns the condition under which the new row `k` replaces the soft-deleted row `t` with its
 /// key. SQLite reuses rowids, so a row with such a key must repeat all non-NULL values of the
 /// deleted row.
-pub fn repeats_values(table: &MirrorTable) -> Sql {
+pub(crate) fn repeats_values(table: &MirrorTable) -> Sql {
     let columns = table
         .output_columns()
         .into_iter()
@@ -71,7 +71,7 @@ pub fn repeats_values(table: &MirrorTable) -> Sql {
 
 /// Brings a table's history, if it has one, to the version `at`. `changed` lists the keys whose
 /// rows may have changed; `None` compares all rows.
-pub fn record(
+pub(crate) fn record(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     index: usize,
@@ -131,7 +131,7 @@ pub fn record(
     let repeats = repeats_values(&table);
     let time = time_of(sink.connection(), &state.mapper, at)?;
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
-    let statements = if has_versions {
+    let statements = if *has_versions {
         vec![
             sql!(
                 "UPDATE {history} AS t SET valid_to = ifnull(t.valid_to, {time}), to_version = ifnull(t.to_version, {at}), \
@@ -173,7 +173,7 @@ pub fn record(
 }
 
 /// Closes the current history rows of dropped tables. `before` and `mapper` are the earlier state.
-pub fn close_dropped(
+pub(crate) fn close_dropped(
     connection: &Connection,
     state: &MirrorState,
     before: &Tables,
@@ -208,7 +208,7 @@ pub fn close_dropped(
 
 /// Moves the changes after `common`, which a restored store no longer has, to the version `at`.
 /// Their rows keep their times, and are valid at no version.
-pub fn abandon_versions(
+pub(crate) fn abandon_versions(
     sink: &mut dyn Sink,
     mapper: &mut Mapper,
     common: Version,
@@ -474,7 +474,7 @@ fn create_or_alter(
 
 /// Copies a history from another mirror. `earlier` has its key columns and the version of an
 /// earlier copy; then only the keys that have changed since are copied.
-pub fn copy_from(
+pub(crate) fn copy_from(
     sink: &mut dyn Sink,
     from: &Target,
     history: &History,

@@ -40,7 +40,7 @@ const ORDINAL: &str = "_maniac_ordinal";
 
 /// Returns true if a commit must have a batch of its own, because it may alter or reload a table
 /// that has a history.
-pub fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
+pub(crate) fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
     let is_irregular = |table: &Arc<MirrorTable>| {
         commit.unfollowed().any(|name| *name == table.source)
             || !narrow::candidates(table, std::slice::from_ref(commit), false).is_empty()
@@ -58,13 +58,13 @@ pub fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
 }
 
 /// Returns true if `record` can write the histories for these commits. `state` must precede them.
-pub fn is_regular(state: &MirrorState, commits: &[Commit]) -> bool {
+pub(crate) fn is_regular(state: &MirrorState, commits: &[Commit]) -> bool {
     commits.len() > 1 && !commits.iter().any(|commit| needs_own_batch(state, commit))
 }
 
 /// Records the versions of a regular batch in a table's history. Returns false if there is no history
 /// table.
-pub fn record(
+pub(crate) fn record(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &mut Rejects,

@@ -18,7 +18,11 @@ use crate::load::stats::WriteStats;
 
 /// Creates a table as of version `at`. Returns `None`, and creates nothing, if the sink is no hot
 /// tier or the table must be copied from the source.
-pub fn load_from_lake(cx: &mut Context, index: usize, at: Version) -> Result<Option<WriteStats>> {
+pub(crate) fn load_from_lake(
+    cx: &mut Context,
+    index: usize,
+    at: Version,
+) -> Result<Option<WriteStats>> {
     let Some(tier) = cx.sink.tier_mut() else {
         return Ok(None);
     };

@@ -19,11 +19,11 @@ use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
 
 /// Is called when the load of a table starts, with the table's name and its row counter.
-pub type Progress<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
+pub(crate) type Progress<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
 
 /// Creates and fills a table that does not exist in the sink or is retired, and updates its
 /// history.
-pub fn load(
+pub(crate) fn load(
     cx: &mut Context,
     index: usize,
     at: Version,
@@ -64,7 +64,7 @@ pub fn load(
 }
 
 /// Gives the rows and the rejects of a table another name.
-pub fn rename(cx: &mut Context, table: &MirrorTable, to: &str) -> Result<()> {
+pub(crate) fn rename(cx: &mut Context, table: &MirrorTable, to: &str) -> Result<()> {
     cx.source_views
         .drop_conflicting_view(cx.sink.connection(), to)?;
     cx.rejects.rename(cx.sink.connection(), &table.name, to)?;
@@ -72,7 +72,7 @@ pub fn rename(cx: &mut Context, table: &MirrorTable, to: &str) -> Result<()> {
 }
 
 /// Retires a table by its name in the mirror, and releases the name.
-pub fn drop_table(
+pub(crate) fn drop_table(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,
@@ -84,7 +84,7 @@ pub fn drop_table(
 }
 
 /// Drops the mirror table of a source table, if that table has stopped.
-pub fn drop_stopped(
+pub(crate) fn drop_stopped(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,
@@ -97,7 +97,7 @@ pub fn drop_stopped(
 }
 
 /// Drops the tables, stopped or not, that are not among `sources`.
-pub fn drop_all_but(
+pub(crate) fn drop_all_but(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,

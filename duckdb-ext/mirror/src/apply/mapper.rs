@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use crate::load::expressions::form;
 
 /// Pairs of source table names: a table, and the table that succeeds it after a schema change.
-pub type Successors = Vec<(String, String)>;
+pub(crate) type Successors = Vec<(String, String)>;
 
 /// The mappings of a mirror and their state. Clones share them until one changes.
 #[derive(Clone, Default)]
-pub struct Mapper(Arc<StoredMapper>);
+pub(crate) struct Mapper(Arc<StoredMapper>);
 
 /// The field names are part of the stored format. Skipped fields are stored separately.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ struct StoredMapper {
 
 /// A range of versions of which a history table has only the net change.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct HistoryGap {
+pub(crate) struct HistoryGap {
     /// The name of the history table.
     pub history: String,
     /// The last version that it has before the gap.
@@ -59,7 +59,7 @@ pub struct StoppedTable {
 }
 
 impl Mapper {
-    pub fn new(mappings: Mappings) -> Mapper {
+    pub(crate) fn new(mappings: Mappings) -> Mapper {
         Mapper(Arc::new(StoredMapper {
             mappings,
             ..StoredMapper::default()
@@ -67,7 +67,7 @@ impl Mapper {
     }
 
     /// Reads the stored state. Returns `None` if the mirror has never been configured.
-    pub fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
+    pub(crate) fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
         let Some((config, stopped)) = state::read_config(session, target)? else {
             return Ok(None);
         };
@@ -86,7 +86,7 @@ impl Mapper {
     }
 
     /// Writes everything except the evolutions, in the current transaction.
-    pub fn write(&self, sink: &mut dyn Sink) -> Result<()> {
+    pub(crate) fn write(&self, sink: &mut dyn Sink) -> Result<()> {
         let stopped = serde_json::to_string(&*self.0).map_err(Error::source)?;
         state::write_config(
             sink.session(),
@@ -98,7 +98,7 @@ impl Mapper {
     }
 
     /// Returns true if nothing has been modified since `earlier` was cloned from this mapper.
-    pub fn is_unchanged_since(&self, earlier: &Mapper) -> bool {
+    pub(crate) fn is_unchanged_since(&self, earlier: &Mapper) -> bool {
         Arc::ptr_eq(&self.0, &earlier.0)
     }
 
@@ -106,22 +106,22 @@ impl Mapper {
         Arc::make_mut(&mut self.0)
     }
 
-    pub fn mappings_mut(&mut self) -> &mut Mappings {
+    pub(crate) fn mappings_mut(&mut self) -> &mut Mappings {
         &mut self.edit().mappings
     }
 
-    pub fn mappings(&self) -> &Mappings {
+    pub(crate) fn mappings(&self) -> &Mappings {
         &self.0.mappings
     }
 
     /// Returns the mapping of a source table, which is empty if it has none.
-    pub fn mapping_of(&self, table: &str) -> Mapping {
+    pub(crate) fn mapping_of(&self, table: &str) -> Mapping {
         self.mappings().get(table).cloned().unwrap_or_default()
     }
 
     /// Returns the mirror table for a mapped source table, without reserving its name. Fails with
     /// `HeldBack` if the table, mapped or not, might reveal a column that a mapping conceals.
-    pub fn map(
+    pub(crate) fn map(
         &self,
         connection: &Connection,
         source: &SourceTable,
@@ -140,24 +140,24 @@ impl Mapper {
         }
     }
 
-    pub fn lineage(&self) -> &Lineage {
+    pub(crate) fn lineage(&self) -> &Lineage {
         &self.0.lineage
     }
 
-    pub fn set_lineage(&mut self, lineage: Lineage) {
+    pub(crate) fn set_lineage(&mut self, lineage: Lineage) {
         self.edit().lineage = lineage;
     }
 
     /// Records a table's definition in the lineage, which tracks how tables were renamed and
     /// altered. A mirror without mappings keeps no lineage.
-    pub fn accept(&mut self, table: &SourceTable) {
+    pub(crate) fn accept(&mut self, table: &SourceTable) {
         if !self.mappings().is_empty() {
             self.edit().lineage.accept(table);
         }
     }
 
     /// Moves mappings to the tables that succeed theirs in a schema change.
-    pub fn move_mappings(&mut self, changes: &[TableChange]) -> Successors {
+    pub(crate) fn move_mappings(&mut self, changes: &[TableChange]) -> Successors {
         if self.mappings().is_empty() {
             return Vec::new();
         }
@@ -166,15 +166,15 @@ impl Mapper {
     }
 
     /// Returns the stopped tables by their lower-case source names.
-    pub fn stopped(&self) -> &BTreeMap<String, StoppedTable> {
+    pub(crate) fn stopped(&self) -> &BTreeMap<String, StoppedTable> {
         &self.0.stopped
     }
 
-    pub fn is_stopped(&self, source: &str) -> bool {
+    pub(crate) fn is_stopped(&self, source: &str) -> bool {
         !self.0.stopped.is_empty() && self.0.stopped.contains_key(&source.to_ascii_lowercase())
     }
 
-    pub fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
+    pub(crate) fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
         tracing::error!(
             table = source,
             "stopping a table; maniac_status has the reason"
@@ -189,7 +189,7 @@ impl Mapper {
     }
 
     /// Removes a table from the stopped ones. Returns its name in the mirror, if it has one.
-    pub fn take_stopped(&mut self, source: &str) -> Option<String> {
+    pub(crate) fn take_stopped(&mut self, source: &str) -> Option<String> {
         if !self.is_stopped(source) {
             return None;
         }
@@ -199,7 +199,7 @@ impl Mapper {
             .table
     }
 
-    pub fn reserve_stopped_names(&self, tables: &mut Tables) {
+    pub(crate) fn reserve_stopped_names(&self, tables: &mut Tables) {
         for table in self
             .0
             .stopped
@@ -210,22 +210,22 @@ impl Mapper {
         }
     }
 
-    pub fn has_histories(&self) -> bool {
+    pub(crate) fn has_histories(&self) -> bool {
         self.mappings()
             .iter()
             .any(|(_, mapping)| mapping.has_history())
     }
 
-    pub fn gaps(&self) -> &[HistoryGap] {
+    pub(crate) fn gaps(&self) -> &[HistoryGap] {
         &self.0.gaps
     }
 
-    pub fn gaps_mut(&mut self) -> &mut Vec<HistoryGap> {
+    pub(crate) fn gaps_mut(&mut self) -> &mut Vec<HistoryGap> {
         &mut self.edit().gaps
     }
 
     /// Records that all histories skip the versions between two others, if there are any.
-    pub fn add_gaps(&mut self, after: Version, until: Version) {
+    pub(crate) fn add_gaps(&mut self, after: Version, until: Version) {
         let histories = self
             .mappings()
             .iter()
@@ -243,7 +243,7 @@ impl Mapper {
     }
 
     /// Records that the history of a source table, if it has one, ends at a version.
-    pub fn open_gap(&mut self, source: &str, after: Version) {
+    pub(crate) fn open_gap(&mut self, source: &str, after: Version) {
         if let Some(history) = self
             .mappings()
             .get(source)
@@ -259,7 +259,7 @@ impl Mapper {
 
     /// Records that a history continues at a version, or begins there if it `is_new`. Returns true
     /// if that has changed its gaps.
-    pub fn close_gap(&mut self, history: &str, at: Version, is_new: bool) -> bool {
+    pub(crate) fn close_gap(&mut self, history: &str, at: Version, is_new: bool) -> bool {
         let is_affected =
             |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
         let has_any = self.gaps().iter().any(is_affected);
@@ -272,16 +272,16 @@ impl Mapper {
     }
 
     /// Returns the version up to which inherited histories already contain the changes.
-    pub fn histories_at(&self) -> u64 {
+    pub(crate) fn histories_at(&self) -> u64 {
         self.0.histories_at
     }
 
     /// Returns the time of the last resync in ms since 1970. No new history row is older.
-    pub fn resynced_ms(&self) -> i64 {
+    pub(crate) fn resynced_ms(&self) -> i64 {
         self.0.resynced_ms
     }
 
-    pub fn set_history_start(&mut self, histories_at: u64, resynced_ms: i64) {
+    pub(crate) fn set_history_start(&mut self, histories_at: u64, resynced_ms: i64) {
         let stored = self.edit();
         stored.histories_at = histories_at;
         stored.resynced_ms = resynced_ms;
@@ -289,11 +289,11 @@ impl Mapper {
 
     /// Returns the latest evolution (online change of a mapping or query) of each table or view,
     /// ordered by their last update.
-    pub fn evolutions(&self) -> &[Evolution] {
+    pub(crate) fn evolutions(&self) -> &[Evolution] {
         &self.0.evolutions
     }
 
-    pub fn evolution_of(&self, table: &str) -> Option<Evolution> {
+    pub(crate) fn evolution_of(&self, table: &str) -> Option<Evolution> {
         self.0
             .evolutions
             .iter()
@@ -302,7 +302,7 @@ impl Mapper {
     }
 
     /// Replaces the evolution of a table or view, in memory and in the current transaction.
-    pub fn write_evolution(
+    pub(crate) fn write_evolution(
         &mut self,
         Connection {
             session, target, ..

@@ -11,20 +11,20 @@
 //!   rows     one table's changed rows, at once or in pieces
 //! ```
 
-pub mod applier;
+pub(crate) mod applier;
 mod batch;
-pub mod context;
-pub mod evolution_records;
-pub mod history;
-pub mod history_batch;
+pub(crate) mod context;
+pub(crate) mod evolution_records;
+pub(crate) mod history;
+pub(crate) mod history_batch;
 mod lake_load;
-pub mod loader;
-pub mod mapper;
-pub mod recovery;
-pub mod remap;
-pub mod repair;
+pub(crate) mod loader;
+pub(crate) mod mapper;
+pub(crate) mod recovery;
+pub(crate) mod remap;
+pub(crate) mod repair;
 mod rows;
-pub mod source_views;
-pub mod state;
+pub(crate) mod source_views;
+pub(crate) mod state;
 mod transaction;
-pub mod view_profiles;
+pub(crate) mod view_profiles;

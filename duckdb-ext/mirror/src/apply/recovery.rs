@@ -8,17 +8,17 @@ use maniac_model::error::Error;
 use maniac_model::source::{Commit, split_at_schema_changes};
 
 /// The errors of failed mappings, by the lower-case name of the source table after the batch.
-pub type FailedMappings = BTreeMap<String, String>;
+pub(crate) type FailedMappings = BTreeMap<String, String>;
 
 #[derive(Debug, PartialEq)]
-pub enum Decision {
+pub(crate) enum Decision {
     Retry,
     Fail,
 }
 
 /// The findings of a batch's failed attempts, which change how the next attempt writes it.
 #[derive(Default)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     changes_schema: bool,
     /// True if the batch has a schema change among several commits. The applier then splits the
     /// batch before it stops a table.
@@ -30,7 +30,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    pub fn new(commits: &[Commit]) -> Recovery {
+    pub(crate) fn new(commits: &[Commit]) -> Recovery {
         let changes_schema = commits.iter().any(|commit| commit.schema.is_some());
         Recovery {
             changes_schema,
@@ -41,7 +41,7 @@ impl Recovery {
 
     /// Decides whether to retry after `error`. `find_drifted` returns the batch's tables that
     /// another client has altered or dropped, and is called only if the answer is needed.
-    pub fn decide(
+    pub(crate) fn decide(
         &mut self,
         error: &Error,
         has_view_failed: bool,
@@ -76,28 +76,28 @@ impl Recovery {
 
     /// Returns true if DuckDB has refused a statement, so that the applier must reload the tables
     /// with schema changes instead of altering them.
-    pub fn is_alter_refused(&self) -> bool {
+    pub(crate) fn is_alter_refused(&self) -> bool {
         self.is_alter_refused
     }
 
     /// Returns true if the mirror table of this source table must be reloaded.
-    pub fn has_drifted(&self, source: &str) -> bool {
+    pub(crate) fn has_drifted(&self, source: &str) -> bool {
         self.drifted.contains(source)
     }
 
     /// Returns the tables that must stop.
-    pub fn failed_mappings(&self) -> &FailedMappings {
+    pub(crate) fn failed_mappings(&self) -> &FailedMappings {
         &self.failed_mappings
     }
 
-    pub fn repaired_views(&self) -> u64 {
+    pub(crate) fn repaired_views(&self) -> u64 {
         self.repaired_views
     }
 }
 
 /// Splits a failed batch, so that the commits before the failing one can be applied. Returns no
 /// parts if splitting cannot help.
-pub fn split<'c>(
+pub(crate) fn split<'c>(
     commits: &'c [Commit],
     error: &Error,
     has_mismatch: impl Fn(&Commit) -> bool,

@@ -27,7 +27,7 @@ use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
 /// Replaces the mappings, and reloads the tables that are missing or whose mappings differ.
-pub fn apply_mappings(
+pub(crate) fn apply_mappings(
     cx: &mut Context,
     mappings: Mappings,
     failed: &FailedMappings,
@@ -124,7 +124,7 @@ pub fn apply_mappings(
 }
 
 /// Returns true if the mapping of a stopped table binds. The rows that stopped it may be gone.
-pub fn can_restart(cx: &Context) -> Result<bool> {
+pub(crate) fn can_restart(cx: &Context) -> Result<bool> {
     let may_restart = |source: &SourceTable| {
         cx.state.tables.position(&source.name).is_none()
             && cx
@@ -141,7 +141,7 @@ pub fn can_restart(cx: &Context) -> Result<bool> {
 
 /// Returns the mirror tables for the mapped tables that a commit changes, by their new lower-case
 /// source names. Tables in `failed` stop, and are removed from `changes`.
-pub fn map_changes(
+pub(crate) fn map_changes(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,
@@ -197,7 +197,7 @@ pub fn map_changes(
 }
 
 /// Starts the lineage when a mirror gets its first mapping, and clears it after the last one.
-pub fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
+pub(crate) fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
     match (
         cx.state.mapper.mappings().is_empty(),
         cx.state.mapper.lineage().is_empty(),
@@ -214,7 +214,7 @@ pub fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
 
 /// Moves mappings for the schema changes of the commit `at`. A table that loses its mapping is
 /// added to the changes as dropped and created.
-pub fn follow_migration(
+pub(crate) fn follow_migration(
     cx: &mut Context,
     changes: &mut Vec<TableChange>,
     at: Version,
@@ -254,7 +254,7 @@ pub fn follow_migration(
 }
 
 /// Moves mappings to the tables of a version that the mirror reaches without reading its commits.
-pub fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Successors> {
+pub(crate) fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Successors> {
     start_lineage(cx, at)?;
     Ok(cx.state.mapper.move_mappings(
         &cx.state
@@ -265,7 +265,7 @@ pub fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Success
 }
 
 /// Notifies the materialized views of the tables whose names in the mirror differ from `before`.
-pub fn record_renames<S: AsRef<str>>(
+pub(crate) fn record_renames<S: AsRef<str>>(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     before: &Tables,

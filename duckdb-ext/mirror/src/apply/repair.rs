@@ -15,7 +15,7 @@ use crate::apply::loader::Progress;
 use crate::apply::recovery::FailedMappings;
 
 /// Repairs drift between two batches. Returns the number of recreated tables.
-pub fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
+pub(crate) fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
     state::write_version(cx.sink.connection(), cx.state.version)?;
     let stored = cx.state.tables.clone();
     let repaired = reload_tables(cx, drift, &|_, _| {})?;
@@ -25,7 +25,7 @@ pub fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
 }
 
 /// Reloads tables that drifted while the mirror was detached. `stored` is their stored metadata.
-pub fn on_attach(
+pub(crate) fn on_attach(
     cx: &mut Context,
     drifted: &HashSet<String>,
     failed: &FailedMappings,
@@ -60,7 +60,7 @@ fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress
 }
 
 /// Recreates the internal tables. The caller must refill the columns table.
-pub fn recreate_internal_tables(cx: &Context) -> Result<()> {
+pub(crate) fn recreate_internal_tables(cx: &Context) -> Result<()> {
     let Connection {
         session, target, ..
     } = cx.sink.connection();

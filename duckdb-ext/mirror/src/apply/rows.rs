@@ -16,7 +16,7 @@ use crate::load::whole_rows::complete;
 
 /// Describes the changes of a table that are being written.
 #[derive(Clone, Copy)]
-pub struct RowChanges {
+pub(crate) struct RowChanges {
     /// The table's index in the mirror's tables.
     pub index: usize,
     /// The version that the changes lead to.
@@ -34,7 +34,7 @@ enum Share {
 
 impl RowChanges {
     /// Writes the table's net changes, and propagates them to the views that read it.
-    pub fn write(
+    pub(crate) fn write(
         self,
         cx: &mut Context,
         changes: &mut NetTable,
@@ -45,7 +45,7 @@ impl RowChanges {
 
     /// Like [`RowChanges::write`], with only one piece in memory at a time. Unless the outcome is
     /// `Applied`, some pieces may have been written, and the caller must reload the table.
-    pub fn write_pieces(
+    pub(crate) fn write_pieces(
         self,
         cx: &mut Context,
         pieces: ChangePieces,

@@ -37,7 +37,7 @@ pub struct SourceView {
 }
 
 #[derive(Default)]
-pub struct SourceViews {
+pub(crate) struct SourceViews {
     /// The name and the comment of each translated view, by its lower-case name.
     created: BTreeMap<String, (String, String)>,
     /// The lower-case schema and the name of each alias.
@@ -49,7 +49,7 @@ pub struct SourceViews {
 
 impl SourceViews {
     /// Finds the views that an earlier applier has created. The query reads all attached databases.
-    pub fn find(session: &Session, target: &Target) -> Result<SourceViews> {
+    pub(crate) fn find(session: &Session, target: &Target) -> Result<SourceViews> {
         // The query visits every table, so it is written to be shared by all tenants.
         let rows = session.catalog_query(&sql!(
             "SELECT schema_name, view_name, comment FROM duckdb_views() WHERE lower(database_name) = lower({}) \
@@ -77,17 +77,17 @@ impl SourceViews {
         Ok(views)
     }
 
-    pub fn list(&self) -> Vec<SourceView> {
+    pub(crate) fn list(&self) -> Vec<SourceView> {
         self.statuses.clone()
     }
 
     /// Records a schema change, after which other views may be translatable.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.is_stale = true;
     }
 
     /// Reads the values of applied commits. Returns true if they change how views are translated.
-    pub fn observe(&mut self, commits: &[Commit]) -> bool {
+    pub(crate) fn observe(&mut self, commits: &[Commit]) -> bool {
         let has_changed = commits
             .iter()
             .fold(false, |any, commit| self.profiles.apply(commit) | any);
@@ -119,7 +119,12 @@ impl SourceViews {
     }
 
     /// Drops the placeholder of a view that has no translation, so that its name can be reused.
-    pub fn drop_placeholder(&mut self, sink: &mut dyn Sink, state: &MirrorState, name: &str) {
+    pub(crate) fn drop_placeholder(
+        &mut self,
+        sink: &mut dyn Sink,
+        state: &MirrorState,
+        name: &str,
+    ) {
         self.release_replaced(sink.connection());
         if self
             .statuses
@@ -131,7 +136,7 @@ impl SourceViews {
     }
 
     /// Drops the view, if any, that has the name of a table which the transaction will create.
-    pub fn drop_conflicting_view(
+    pub(crate) fn drop_conflicting_view(
         &self,
         Connection {
             session, target, ..
@@ -145,7 +150,7 @@ impl SourceViews {
     }
 
     /// Drops all translated views in the current transaction.
-    pub fn clear(
+    pub(crate) fn clear(
         &mut self,
         connection @ Connection {
             session, target, ..
@@ -159,7 +164,7 @@ impl SourceViews {
         Ok(())
     }
 
-    pub fn check_alias(
+    pub(crate) fn check_alias(
         &self,
         connection: &Connection,
         source: &str,
@@ -184,7 +189,7 @@ impl SourceViews {
     }
 
     /// Updates the views if they are stale. One that fails is retried after the next schema change.
-    pub fn refresh(
+    pub(crate) fn refresh(
         &mut self,
         sink: &mut dyn Sink,
         state: &MirrorState,

@@ -27,7 +27,7 @@ pub struct AlteredColumn {
 /// The in-memory state that must commit or roll back together with the sink. A transaction works
 /// on a clone; the tables and the mapper are copied only when they change.
 #[derive(Clone, Default)]
-pub struct MirrorState {
+pub(crate) struct MirrorState {
     /// The tables that receive changes. Stopped tables are not included, but reserve their names.
     pub tables: Tables,
     pub mapper: Mapper,
@@ -38,14 +38,14 @@ pub struct MirrorState {
 
 impl MirrorState {
     /// Reads the tables from the sink, without applying their mappings.
-    pub fn read_tables(&mut self, connection: &Connection) -> Result<()> {
+    pub(crate) fn read_tables(&mut self, connection: &Connection) -> Result<()> {
         self.tables = state::read_tables(&connection.session, &connection.target)?;
         self.mapper.reserve_stopped_names(&mut self.tables);
         Ok(())
     }
 
     /// Applies the mappings to tables that were just read. A table whose mapping fails stops.
-    pub fn apply_mappings(
+    pub(crate) fn apply_mappings(
         &mut self,
         Connection {
             session, target, ..
@@ -74,14 +74,14 @@ impl MirrorState {
         Ok(())
     }
 
-    pub fn read_views(&mut self, connection: &Connection) -> Result<()> {
+    pub(crate) fn read_views(&mut self, connection: &Connection) -> Result<()> {
         self.views = self.views.reload(connection, &mut self.tables)?;
         Ok(())
     }
 
     /// Stops a table: it keeps its rows and receives no more changes. `before` and `after` are its
     /// source names before and after the commit that stops it.
-    pub fn stop(&mut self, before: &str, after: &str, reason: &str) {
+    pub(crate) fn stop(&mut self, before: &str, after: &str, reason: &str) {
         let known = self.mapper.take_stopped(before);
         if known.is_none() {
             self.mapper.open_gap(after, self.version);
@@ -95,7 +95,7 @@ impl MirrorState {
     }
 
     /// Reserves the name that a mapping gives to its table, or fails if the name is in use.
-    pub fn claim(&mut self, form: MirrorTable) -> Result<MirrorTable> {
+    pub(crate) fn claim(&mut self, form: MirrorTable) -> Result<MirrorTable> {
         if self.tables.names().claim(&form.name) == form.name {
             Ok(form)
         } else {
@@ -104,7 +104,7 @@ impl MirrorState {
     }
 
     /// Returns the name in the mirror of a source table, which may have stopped.
-    pub fn name_of(&self, table: &str) -> Option<String> {
+    pub(crate) fn name_of(&self, table: &str) -> Option<String> {
         let stopped = || {
             self.mapper
                 .stopped()
@@ -118,7 +118,7 @@ impl MirrorState {
             .or_else(stopped)
     }
 
-    pub fn history_names(&self) -> Vec<String> {
+    pub(crate) fn history_names(&self) -> Vec<String> {
         self.tables
             .iter()
             .filter_map(|table| table.history())
@@ -126,7 +126,7 @@ impl MirrorState {
             .collect()
     }
 
-    pub fn altered_columns(&self) -> Vec<AlteredColumn> {
+    pub(crate) fn altered_columns(&self) -> Vec<AlteredColumn> {
         let columns = self.tables.iter().flat_map(|table| {
             table
                 .columns

@@ -4,7 +4,7 @@ use maniac_model::error::Result;
 use maniac_sink::Sink;
 
 /// Commits if `work` succeeds, and rolls back otherwise. A failed commit may have taken effect.
-pub fn in_transaction<T>(
+pub(crate) fn in_transaction<T>(
     sink: &mut dyn Sink,
     work: impl FnOnce(&mut dyn Sink) -> Result<T>,
 ) -> Result<T> {

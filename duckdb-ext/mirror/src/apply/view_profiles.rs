@@ -18,7 +18,7 @@ use maniac_translate::{ColumnFacts, Outcome, Untranslatable, relation_of, transl
 use crate::load::rejects::Rejects;
 
 /// The tables that views may read.
-pub struct ViewInputs<'a> {
+pub(crate) struct ViewInputs<'a> {
     pub source: &'a dyn Source,
     pub version: Version,
     pub schema: &'a Schema,
@@ -29,7 +29,7 @@ pub struct ViewInputs<'a> {
 }
 
 #[derive(Default)]
-pub struct ViewProfiles {
+pub(crate) struct ViewProfiles {
     version: Version,
     /// The profiles by the source table's name and the column's index.
     columns: HashMap<(String, usize), ColumnProfile>,
@@ -39,7 +39,7 @@ pub struct ViewProfiles {
 
 impl ViewProfiles {
     /// Translates a view. If the types do not suffice, scans the ambiguous columns that views name.
-    pub fn translate(&mut self, statement: &str, inputs: &ViewInputs<'_>) -> Outcome<Sql> {
+    pub(crate) fn translate(&mut self, statement: &str, inputs: &ViewInputs<'_>) -> Outcome<Sql> {
         let profiles = RefCell::new(self);
         let attempt = |scanned: &str| {
             let describe = |definition: &Table| {
@@ -104,7 +104,7 @@ impl ViewProfiles {
     }
 
     /// Adds the values of a commit. Returns true if a representation may have changed.
-    pub fn apply(&mut self, commit: &Commit) -> bool {
+    pub(crate) fn apply(&mut self, commit: &Commit) -> bool {
         let count = self.columns.len();
         self.version = commit.version;
         self.columns.retain(|(table, index), profile| {

@@ -12,14 +12,14 @@ use crate::apply::applier::Applier;
 use crate::load::copy::CopyJob;
 
 #[derive(Debug)]
-pub enum Subject {
+pub(crate) enum Subject {
     /// A table, by its name in the source.
     Table(String),
     /// A materialized view.
     View(String),
 }
 
-pub struct Comparison {
+pub(crate) struct Comparison {
     /// The subject's name in the mirror.
     pub name: String,
     /// The number of rows that it should have.
@@ -29,7 +29,7 @@ pub struct Comparison {
 
 impl Subject {
     /// Returns `None` if the subject has been dropped, or is a view that cannot be compared.
-    pub fn compare(&self, applier: &Applier) -> Result<Option<Comparison>> {
+    pub(crate) fn compare(&self, applier: &Applier) -> Result<Option<Comparison>> {
         match self {
             Subject::Table(source) => {
                 find_table(applier, source).map(|table| compare_table(applier, table))
@@ -42,7 +42,7 @@ impl Subject {
     }
 
     /// Reloads the table, or recomputes the view. Returns the word for what it has done.
-    pub fn repair(&self, applier: &mut Applier) -> Result<&'static str> {
+    pub(crate) fn repair(&self, applier: &mut Applier) -> Result<&'static str> {
         match self {
             Subject::Table(source) => applier
                 .repair(&Drift::from([source.clone()]))
@@ -55,14 +55,14 @@ impl Subject {
     }
 }
 
-pub fn find_table<'a>(applier: &'a Applier, source: &str) -> Option<&'a MirrorTable> {
+pub(crate) fn find_table<'a>(applier: &'a Applier, source: &str) -> Option<&'a MirrorTable> {
     let table: &MirrorTable = &applier.state().tables[applier.state().tables.position(source)?];
     Some(table)
 }
 
 /// Returns `None` for a view that has stopped, that its refreshes recompute anyway, or that reads a
 /// stale one.
-pub fn comparable_view(applier: &Applier, name: &str) -> Option<MaterializedView> {
+pub(crate) fn comparable_view(applier: &Applier, name: &str) -> Option<MaterializedView> {
     let view = applier
         .materialized_views()
         .into_iter()
@@ -95,7 +95,7 @@ fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
 }
 
 /// Returns a query for the number of rows, and a checksum that does not depend on their order.
-pub fn digest(table: &MirrorTable, rows: &Sql) -> Sql {
+pub(crate) fn digest(table: &MirrorTable, rows: &Sql) -> Sql {
     let columns = table.output_columns();
     let names = (0..columns.len())
         .map(|index| sql!("c{index}"))

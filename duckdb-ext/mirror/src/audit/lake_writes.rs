@@ -8,7 +8,7 @@ use maniac_sink::{AUTHOR, Connection};
 
 /// Returns the tables of the mirror's schema that a snapshot of another author has created, or
 /// whose rows it has changed. A reloaded table has a new id, so it is not returned again.
-pub fn by_clients(
+pub(crate) fn by_clients(
     Connection {
         session, target, ..
     }: &Connection,

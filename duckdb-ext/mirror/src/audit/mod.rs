@@ -7,7 +7,7 @@
 //!            large tables, views ── Probe, in the background ──┘
 //! ```
 
-pub mod compare;
+pub(crate) mod compare;
 mod lake_writes;
 mod probe;
 
@@ -35,7 +35,7 @@ type Repairs = HashMap<String, &'static str>;
 
 /// The comparisons that an attach has left to the background.
 #[derive(Default)]
-pub struct Audit {
+pub(crate) struct Audit {
     /// The last one is next, or is being probed.
     pending: Vec<Subject>,
     probe: Option<Probe>,
@@ -47,7 +47,7 @@ pub struct Audit {
 
 impl Audit {
     /// Audits a resumed mirror whose tables have these `sizes`, as far as that is cheap.
-    pub fn begin(applier: &mut Applier, sizes: &[LoadedTable]) -> Result<Audit> {
+    pub(crate) fn begin(applier: &mut Applier, sizes: &[LoadedTable]) -> Result<Audit> {
         if std::env::var_os("MANIAC_COMPARE_AT_ATTACH").is_some_and(|value| value == "off") {
             return Ok(Audit::default());
         }
@@ -115,7 +115,7 @@ impl Audit {
     }
 
     /// Returns the time until [`Audit::step`] is due, or `None` if the audit has ended.
-    pub fn next_due(&self) -> Option<Duration> {
+    pub(crate) fn next_due(&self) -> Option<Duration> {
         let left = self.wait.map_or(Duration::ZERO, |(_, next)| {
             next.saturating_duration_since(Instant::now())
         });
@@ -123,7 +123,7 @@ impl Audit {
     }
 
     /// Starts or ends one probe, between two batches. Returns true after a repair.
-    pub fn step(&mut self, applier: &mut Applier) -> Result<bool> {
+    pub(crate) fn step(&mut self, applier: &mut Applier) -> Result<bool> {
         let Some(subject) = self.pending.last() else {
             return Ok(false);
         };
@@ -158,7 +158,7 @@ impl Audit {
     }
 
     /// Cancels the running probe, so that other mirrors can have its slot. It starts again later.
-    pub fn suspend(&mut self) {
+    pub(crate) fn suspend(&mut self) {
         self.probe = None;
         self.wait = None;
     }

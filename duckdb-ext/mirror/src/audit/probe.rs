@@ -19,11 +19,11 @@ const DIGEST: &str = "temp.main._maniac_digest";
 static IS_PROBING: AtomicBool = AtomicBool::new(false);
 
 /// The right to run a probe. A process has one, however many mirrors it attaches.
-pub struct Slot(());
+pub(crate) struct Slot(());
 
 impl Slot {
     /// Returns the slot and another connection, if both are free.
-    pub fn take(session: &Lease) -> Option<(Slot, Lease)> {
+    pub(crate) fn take(session: &Lease) -> Option<(Slot, Lease)> {
         if IS_PROBING.swap(true, Ordering::AcqRel) {
             return None;
         }
@@ -38,7 +38,7 @@ impl Drop for Slot {
 }
 
 /// A running comparison. Dropping it cancels it.
-pub struct Probe {
+pub(crate) struct Probe {
     statement: BackgroundStatement,
     _rows: Option<Handle>,
     _slot: Slot,
@@ -46,7 +46,7 @@ pub struct Probe {
 
 impl Probe {
     /// Starts to compare at the applier's version. Returns `None` if there is nothing to compare.
-    pub fn start(
+    pub(crate) fn start(
         (slot, session): (Slot, Lease),
         applier: &Applier,
         subject: &Subject,
@@ -108,12 +108,12 @@ impl Probe {
         }))
     }
 
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.statement.is_finished()
     }
 
     /// Returns true if the rows differ or could not be compared.
-    pub fn has_failed(self) -> bool {
+    pub(crate) fn has_failed(self) -> bool {
         let error = self.statement.take_error();
         error
             .inspect(

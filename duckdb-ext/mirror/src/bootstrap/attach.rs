@@ -9,7 +9,7 @@ use maniac_iceberg::prepare_lake;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, OnMismatch, Tables};
 use maniac_model::sql::sql;
-use maniac_sink::state::{State, StoredOptions};
+use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
     Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target,
     new_owner, prepare_catalog, state,
@@ -178,7 +178,7 @@ pub fn attach(
 
 /// Fails if the lake tier would apply versions under another `on_mismatch` than the hot tier did.
 /// Under `Error`, all applied values have fitted, so every policy gives the same rows.
-fn check_flushed(session: &Lease, hot: &Target, lake: &State) -> Result<()> {
+fn check_flushed(session: &Lease, hot: &Target, lake: &StateRow) -> Result<()> {
     let (_, hot) = session.with_lakes_paused(|session| state::find(session, hot))?;
     if lake.on_mismatch == OnMismatch::Error || hot.is_none_or(|hot| hot.version <= lake.version) {
         return Ok(());
@@ -192,7 +192,7 @@ fn check_flushed(session: &Lease, hot: &Target, lake: &State) -> Result<()> {
 
 /// Resumes a running mirror from what its lake has now. Of its `former` state, only the definitions
 /// of mappings and views are kept. The caller holds the lake's lock.
-pub fn reattach(
+pub(crate) fn reattach(
     pipeline: &mut Pipeline,
     mirror: &Mirror,
     former: &MirrorState,

@@ -19,7 +19,7 @@ use crate::predecessor::{Definition, Predecessor};
 
 /// Gives a new mirror its predecessor's views and, with `takes_mappings`, its mappings. Returns
 /// the version of the initial load, which is `start` unless the histories need another one.
-pub fn definition(
+pub(crate) fn definition(
     sink: &dyn Sink,
     state: &mut MirrorState,
     definition: &Definition,
@@ -72,7 +72,7 @@ pub fn definition(
 }
 
 /// Fails if the mirror has moved to another database, and has excluded a column there.
-pub fn check_not_superseded(
+pub(crate) fn check_not_superseded(
     connection: &Connection,
     mapper: &Mapper,
     version: Version,
@@ -111,7 +111,7 @@ fn inherit_views(sink: &dyn Sink, state: &mut MirrorState, views: &ViewDefinitio
 }
 
 /// Copies the predecessor's histories in the transaction of the initial load.
-pub fn histories(
+pub(crate) fn histories(
     sink: &mut dyn Sink,
     mapper: &Mapper,
     Predecessor {
@@ -132,7 +132,7 @@ pub fn histories(
 }
 
 /// In a lake that is no longer attached as a tier, continues the hot tier's histories and views.
-pub fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
+pub(crate) fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
     let Context { sink, state, .. } = applier.context();
     let Some(backup) = Definition::backup(sink.session(), sink.target())? else {
         return Ok(());

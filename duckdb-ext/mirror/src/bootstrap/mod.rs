@@ -6,12 +6,12 @@
 //!                                 └───── salvage, if a lake has lost files
 //! ```
 
-pub mod attach;
+pub(crate) mod attach;
 mod inherit;
-pub mod named_tables;
-pub mod overlay;
-pub mod reload;
+pub(crate) mod named_tables;
+pub(crate) mod overlay;
+pub(crate) mod reload;
 mod resume;
 mod salvage;
-pub mod summary;
+pub(crate) mod summary;
 mod upgrade;

@@ -15,7 +15,7 @@ use crate::load::rejects::Rejects;
 use crate::options::MirrorOptions;
 
 /// Checks the selection and the mappings of an attach. `stored` is an existing mirror's selection.
-pub fn check_options(
+pub(crate) fn check_options(
     source: &dyn Source,
     options: &MirrorOptions,
     stored: Option<&Selection>,

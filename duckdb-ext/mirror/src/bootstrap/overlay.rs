@@ -97,7 +97,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
 }
 
 /// A forked base mirror, and the changes that lead from it to the branch.
-pub struct Overlay {
+pub(crate) struct Overlay {
     forked: ForkedMirror,
     differing: Commit,
 }
@@ -105,7 +105,7 @@ pub struct Overlay {
 impl Overlay {
     /// Adopts the base mirror's options, mappings and views, and compares the branches. Returns
     /// `None` if the tables should be loaded in full.
-    pub fn begin(
+    pub(crate) fn begin(
         applier: &mut Applier,
         forked: ForkedMirror,
         asked: Option<OnMismatch>,
@@ -150,12 +150,12 @@ impl Overlay {
     }
 
     /// Returns the version of the branch that was compared.
-    pub fn at(&self) -> Version {
+    pub(crate) fn at(&self) -> Version {
         self.differing.version
     }
 
     /// Creates a table as an overlay. Returns `None` if the base mirror has no compatible table.
-    pub fn create_table(
+    pub(crate) fn create_table(
         &self,
         sink: &mut dyn Sink,
         tables: &mut Tables,

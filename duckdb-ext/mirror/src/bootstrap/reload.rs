@@ -18,7 +18,7 @@ use crate::load::stats::LoadedTable;
 
 /// Fails with the error for a selection that matches nothing, unless the source has no ordinary
 /// tables.
-pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
+pub(crate) fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
     let names: Vec<String> = source
         .tables(at)?
         .into_iter()
@@ -38,7 +38,7 @@ pub fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
 
 /// Returns the selected tables as the mirror creates them. A table whose mapping fails stops, and a
 /// name that is in use gets a numeric suffix. With `is_strict`, both are errors.
-pub fn plan_tables(
+pub(crate) fn plan_tables(
     cx: &mut Context,
     at: Version,
     failed: &FailedMappings,
@@ -90,7 +90,7 @@ pub fn plan_tables(
 }
 
 /// Creates and fills `tables`, which become the mirror's tables at the version `at`.
-pub fn load_tables(
+pub(crate) fn load_tables(
     cx: &mut Context,
     tables: Tables,
     at: Version,
@@ -128,7 +128,7 @@ pub fn load_tables(
 
 /// Replaces all tables with those at the source's head. If the source has diverged from the mirror,
 /// `common` is the last version that they share.
-pub fn replace_tables(
+pub(crate) fn replace_tables(
     cx: &mut Context,
     common: Option<Version>,
     failed: &FailedMappings,
@@ -173,7 +173,7 @@ pub fn replace_tables(
 }
 
 /// Runs `replace_tables` in its own transaction.
-pub fn start_over(
+pub(crate) fn start_over(
     applier: &mut Applier,
     common: Option<Version>,
     progress: Progress,
@@ -186,14 +186,14 @@ pub fn start_over(
 }
 
 /// Reloads the tables and views of a running mirror at the source's head.
-pub fn catch_up(applier: &mut Applier) -> Result<()> {
+pub(crate) fn catch_up(applier: &mut Applier) -> Result<()> {
     start_over(applier, None, &|_, _| ()).inspect_err(|_| applier.mark_in_doubt())?;
     let cx = applier.context();
     cx.sink.reload(&cx.state.tables)?;
     refresh_all_views(applier)
 }
 
-pub fn refresh_all_views(applier: &mut Applier) -> Result<()> {
+pub(crate) fn refresh_all_views(applier: &mut Applier) -> Result<()> {
     applier.recompute_stale_views(true)?;
     applier.context().source_views.invalidate();
     applier.refresh_source_views();

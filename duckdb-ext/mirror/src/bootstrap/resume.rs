@@ -7,7 +7,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
 use maniac_model::sql::literal;
-use maniac_sink::state::{self, State};
+use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
 use maniac_sink::{Connection, Drift, MaintenanceChange, Owner, Target, indexes, is_alive, upsert};
 use maniac_views::Functions;
@@ -26,7 +26,7 @@ use crate::load::stats::LoadedTable;
 /// How often a takeover is tried while batches of the previous owner commit first.
 const TAKEOVER_ATTEMPTS: u32 = 10;
 
-pub fn resume(
+pub(crate) fn resume(
     applier: &mut Applier,
     found: &Inspection,
     maintenance: MaintenanceChange,
@@ -126,7 +126,7 @@ pub fn resume(
 
 /// Returns the applied version, and whether the source has that commit. Fails if it does not,
 /// unless `resync` is set.
-fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Version, Presence)> {
+fn check_source(applier: &Applier, state: &StateRow, resync: bool) -> Result<(Version, Presence)> {
     let Connection {
         session,
         target,
@@ -162,7 +162,7 @@ fn check_source(applier: &Applier, state: &State, resync: bool) -> Result<(Versi
 }
 
 /// Reads the mirror's metadata, and fences its previous owner.
-fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
+fn take_ownership(applier: &mut Applier, state: &StateRow) -> Result<()> {
     let cx = applier.context();
     check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
     cx.state.read_tables(cx.sink.connection())?;
@@ -185,7 +185,7 @@ fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
     Ok(())
 }
 
-fn claim(applier: &mut Applier, state: &State) -> Result<()> {
+fn claim(applier: &mut Applier, state: &StateRow) -> Result<()> {
     applier.transaction(|cx| {
         let Connection {
             session,
@@ -247,7 +247,7 @@ fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
     }
 }
 
-pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
+pub(crate) fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
     count_rows(
         applier.sink().session(),
         applier.sink().target(),
@@ -261,7 +261,7 @@ pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
 /// - a table whose mapping fits only the newer schema stops;
 /// - a table that will be dropped or renamed keeps its mapping;
 /// - a table that will be altered continues to exclude the columns that it excludes now.
-pub fn configure_ahead(
+pub(crate) fn configure_ahead(
     applier: &mut Applier,
     mut mappings: Mappings,
     progress: Progress,
@@ -320,7 +320,7 @@ fn divergence(
         source,
         ..
     }: &Connection,
-    state: &State,
+    state: &StateRow,
     version: Version,
 ) -> Result<String> {
     if state.store == identity.store && state.branch_id == identity.branch_id {
@@ -359,7 +359,7 @@ fn divergence(
 }
 
 /// Fails if a running local process owns the mirror.
-fn check_other_owner(target: &Target, state: &State, owner: &Owner) -> Result<()> {
+fn check_other_owner(target: &Target, state: &StateRow, owner: &Owner) -> Result<()> {
     let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner && is_alive(other))
     else {
         return Ok(());

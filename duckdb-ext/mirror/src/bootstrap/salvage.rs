@@ -10,7 +10,7 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE};
 use maniac_model::sql::sql;
-use maniac_sink::state::{self, State};
+use maniac_sink::state::{self, StateRow};
 use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target};
 use maniac_views::Functions;
 
@@ -32,9 +32,9 @@ const VIEW_PREFIXES: [&str; 4] = [
 
 /// The condition in which a target is found.
 #[derive(Default)]
-pub struct Inspection {
+pub(crate) struct Inspection {
     pub schema_exists: bool,
-    pub state: Option<State>,
+    pub state: Option<StateRow>,
     /// The mirror exists, but its state row cannot be read.
     pub has_lost_state: bool,
     /// The missing files of the tables that are yet to be repaired.
@@ -44,7 +44,7 @@ pub struct Inspection {
 impl Inspection {
     /// Checks the files of a mirror in a lake, and reads the state row of any mirror. A mirror that
     /// `is_running` knows the options in that row, and so can do without it.
-    pub fn run(
+    pub(crate) fn run(
         session: &Lease,
         target: &Target,
         continuity: Option<&mut Continuity>,
@@ -137,12 +137,12 @@ impl Inspection {
         Ok(found)
     }
 
-    pub fn has_mirror(&self) -> bool {
+    pub(crate) fn has_mirror(&self) -> bool {
         self.state.is_some() || self.has_lost_state
     }
 
     /// Returns true if the repair needs a reload of all tables.
-    pub fn needs_rebuild(&self) -> bool {
+    pub(crate) fn needs_rebuild(&self) -> bool {
         self.has_lost_state
             || [COLUMNS_TABLE, REJECTS_TABLE]
                 .iter()
@@ -160,7 +160,7 @@ fn lost(target: &Target, table: &str, options: &str) -> Error {
 }
 
 /// Recreates the metadata tables and reloads all tables, in one transaction.
-pub fn rebuild(
+pub(crate) fn rebuild(
     applier: &mut Applier,
     found: &Inspection,
     progress: Progress,
@@ -191,7 +191,7 @@ pub fn rebuild(
 }
 
 /// Drops the auxiliary tables that lack files, such as those of views. They are computed again.
-pub fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles) -> Result<()> {
+pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles) -> Result<()> {
     let views = applier.state().views.tables();
     let is_derived = |table: &&String| {
         views.contains(table) || (table.starts_with("_maniac_") && *table != STATE_TABLE)

@@ -4,14 +4,14 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::Tables;
 use maniac_sink::Target;
-use maniac_sink::state::{self, State};
+use maniac_sink::state::{self, StateRow};
 
 use crate::load::stats::{LoadedTable, WriteStats};
 
 /// A consistent snapshot of a mirror's stored options, version and table sizes.
 pub struct MirrorSummary {
     /// The state row, which has the options and the applied version.
-    pub state: State,
+    pub state: StateRow,
     /// The tables and their row counts, ordered by name.
     pub tables: Vec<LoadedTable>,
 }
@@ -34,7 +34,11 @@ impl MirrorSummary {
     }
 }
 
-pub fn count_rows(session: &Session, target: &Target, tables: &Tables) -> Result<Vec<LoadedTable>> {
+pub(crate) fn count_rows(
+    session: &Session,
+    target: &Target,
+    tables: &Tables,
+) -> Result<Vec<LoadedTable>> {
     let mut counted = Vec::new();
     for table in tables.iter() {
         let rows = session.count(&target.table(&table.name))?;

@@ -11,7 +11,7 @@ use crate::tiers::backup;
 
 /// Replaces each history, view and metadata table that has inlined rows with a copy in files.
 /// Returns the schema's other inlined tables. The caller reloads those that it mirrors.
-pub fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<String>> {
+pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<String>> {
     let mut inlined = upgrade::inlined_tables(applier.connection())?;
     if inlined.is_empty() {
         return Ok(inlined);

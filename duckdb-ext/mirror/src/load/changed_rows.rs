@@ -16,7 +16,7 @@ use crate::load::whole_rows::look_up;
 /// Returns FROM clauses for the old and the new rows, which are valid while their handles live. The
 /// table's columns must be unchanged since `before`. Returns `None` if the rows must be read from
 /// the mirror's table.
-pub fn register(
+pub(crate) fn register(
     session: &Session,
     source: &dyn Source,
     table: &MirrorTable,

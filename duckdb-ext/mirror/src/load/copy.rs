@@ -206,7 +206,7 @@ impl CopyJob {
 }
 
 /// Widens `columns` to types that hold all their values, and binds the mapping again.
-pub fn widen(
+pub(crate) fn widen(
     session: &Session,
     target: &Target,
     source: &dyn Source,
@@ -249,7 +249,7 @@ pub fn widen(
 
 /// Creates and fills a table in the current transaction, and records widened columns in `table`.
 /// The table must have no rejects. `progress` receives the row counter of each pass.
-pub fn copy_table(
+pub(crate) fn copy_table(
     writer: &mut dyn RowWriter,
     source: &dyn Source,
     rejects: &mut Rejects,
@@ -373,7 +373,7 @@ fn widen_before_reuse(
 }
 
 /// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.
-pub fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
+pub(crate) fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
     match session
         .value("SELECT current_setting('lock_configuration')::VARCHAR")?
         .as_deref()

@@ -113,7 +113,7 @@ fn nondeterministic(session: &Lease, uses: &Uses) -> Result<Option<String>> {
 
 /// Returns the mirror table for a mapped source table, without reserving its name. Columns that
 /// were widened in `former` stay widened.
-pub fn form(
+pub(crate) fn form(
     session: &Session,
     target: &Target,
     mappings: &Mappings,
@@ -142,7 +142,7 @@ pub fn form(
 }
 
 /// Sets a table's projection from its mapping.
-pub fn project(
+pub(crate) fn project(
     session: &Session,
     target: &Target,
     mapping: &Mapping,
@@ -167,7 +167,7 @@ pub fn project(
 }
 
 /// Infers the types of a mapped table's columns, and checks that the target supports them.
-pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Result<()> {
+pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Result<()> {
     let Some(projection) = &table.projection else {
         return Ok(());
     };
@@ -255,7 +255,7 @@ fn table_error(table: &str, MappingError { key, message }: MappingError) -> Erro
 }
 
 /// Returns the error for a mapping whose table name is in use.
-pub fn name_taken(form: MirrorTable) -> Error {
+pub(crate) fn name_taken(form: MirrorTable) -> Error {
     let message = format!(
         "the mirror has a table {} already: choose another name",
         form.name

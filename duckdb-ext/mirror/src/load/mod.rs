@@ -4,11 +4,11 @@
 //! rows ── whole_rows ── rejects (type mismatches) ── transform (mappings) ──> sink
 //! ```
 
-pub mod changed_rows;
-pub mod copy;
-pub mod expressions;
-pub mod narrow;
-pub mod rejects;
-pub mod stats;
-pub mod transform;
-pub mod whole_rows;
+pub(crate) mod changed_rows;
+pub(crate) mod copy;
+pub(crate) mod expressions;
+pub(crate) mod narrow;
+pub(crate) mod rejects;
+pub(crate) mod stats;
+pub(crate) mod transform;
+pub(crate) mod whole_rows;

@@ -8,7 +8,7 @@ use maniac_model::source::{Commit, RowChange, Source, Value};
 /// Returns the indexes of the widened VARCHAR columns from which the commits may have removed a
 /// mismatched value. A column that an expression reads keeps the type that it was written for.
 /// With `of_any_type`, other widened columns count too.
-pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
+pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
     let is_candidate = |(index, column): &(usize, &MirrorColumn)| {
         let Some(&declared) = column.narrower.first() else {
             return false;
@@ -55,7 +55,7 @@ pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) ->
 
 /// Returns the column with its declared type, unless its values at a version still need its type.
 /// The scan ends at the first value that does.
-pub fn narrowed(
+pub(crate) fn narrowed(
     source: &dyn Source,
     at: Version,
     table: &MirrorTable,

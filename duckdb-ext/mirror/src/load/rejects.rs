@@ -24,7 +24,7 @@ const RESOLVED_TABLE: &str = "_maniac_settled";
 /// The mirror tables that may have rejects; other tables need no statements. Names are never
 /// removed, because a transaction that deletes rejects may roll back.
 #[derive(Debug, Default)]
-pub struct Rejects {
+pub(crate) struct Rejects {
     tables: HashSet<String>,
     /// The columns of each table that had rejected values at the last refresh.
     columns: HashMap<String, HashSet<String>>,
@@ -34,7 +34,7 @@ pub struct Rejects {
 }
 
 /// The result of applying the mismatch policy to a table's changes.
-pub enum Resolution {
+pub(crate) enum Resolution {
     /// All values fit their columns' types now. The fields count the rounded and rejected values.
     Fitting { rounded: u64, rejected: u64 },
     /// These columns must be widened. Nothing was written.
@@ -43,7 +43,7 @@ pub enum Resolution {
 
 impl Rejects {
     /// Creates the rejects table, unless it exists.
-    pub fn create_table(&mut self, session: &Session, target: &Target) -> Result<()> {
+    pub(crate) fn create_table(&mut self, session: &Session, target: &Target) -> Result<()> {
         if exists(session, target)? {
             return Ok(());
         }
@@ -57,12 +57,12 @@ impl Rejects {
     }
 
     /// Returns true once after the table was created, which a batch must treat as a schema change.
-    pub fn take_created(&mut self) -> bool {
+    pub(crate) fn take_created(&mut self) -> bool {
         std::mem::take(&mut self.is_created)
     }
 
     /// Reads which tables have rejects.
-    pub fn open(session: &Session, target: &Target) -> Result<Rejects> {
+    pub(crate) fn open(session: &Session, target: &Target) -> Result<Rejects> {
         if !exists(session, target)? {
             return Ok(Rejects::default());
         }
@@ -80,7 +80,7 @@ impl Rejects {
     }
 
     /// Reads which columns have rejected values, between transactions. Returns true if they differ.
-    pub fn refresh(
+    pub(crate) fn refresh(
         &mut self,
         Connection {
             session, target, ..
@@ -109,24 +109,24 @@ impl Rejects {
     }
 
     /// Returns true if a column had rejected values at the last refresh.
-    pub fn has(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn has(&self, table: &str, column: &str) -> bool {
         self.columns
             .get(table)
             .is_some_and(|columns| columns.contains(column))
     }
 
-    pub fn may_have(&self, table: &str) -> bool {
+    pub(crate) fn may_have(&self, table: &str) -> bool {
         self.tables.contains(table)
     }
 
     /// Records that a table may have rejects.
-    pub fn mark(&mut self, table: &str) {
+    pub(crate) fn mark(&mut self, table: &str) {
         self.tables.insert(table.to_string());
         self.is_stale.set(true);
     }
 
     /// Deletes the rejects of a table that is dropped or reloaded.
-    pub fn delete(
+    pub(crate) fn delete(
         &self,
         Connection {
             session, target, ..
@@ -145,7 +145,7 @@ impl Rejects {
     }
 
     /// Moves the rejects of a renamed table to its new name.
-    pub fn rename(
+    pub(crate) fn rename(
         &mut self,
         Connection {
             session, target, ..
@@ -167,7 +167,7 @@ impl Rejects {
 
     /// Rounds or rejects the mismatched values in `changes`, as the policy says, and deletes the
     /// earlier rejects of the changed rows.
-    pub fn resolve_mismatches(
+    pub(crate) fn resolve_mismatches(
         &mut self,
         Connection {
             session, target, ..
@@ -243,7 +243,7 @@ fn exists(session: &Session, target: &Target) -> Result<bool> {
 }
 
 /// Converts inserted rows to the values that the table would store, without writing rejects.
-pub fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatch) {
+pub(crate) fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatch) {
     round(table, rows, on_mismatch);
     for (change, column) in mismatches(table, rows) {
         if let (_, Net::Insert(row)) = &mut rows.changes[change] {
@@ -253,7 +253,7 @@ pub fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatc
 }
 
 /// Returns the statement that inserts the mismatches in `from` into the rejects table.
-pub fn fill(target: &Target, table: &MirrorTable, at: Version, from: &Sql) -> Sql {
+pub(crate) fn fill(target: &Target, table: &MirrorTable, at: Version, from: &Sql) -> Sql {
     sql!(
         "INSERT INTO {} SELECT {at}, {}, * FROM {from}",
         target.table(REJECTS_TABLE),
@@ -262,7 +262,7 @@ pub fn fill(target: &Target, table: &MirrorTable, at: Version, from: &Sql) -> Sq
 }
 
 /// Returns the error for a mismatched value under the policy `error`.
-pub fn mismatch_error<'v>(
+pub(crate) fn mismatch_error<'v>(
     table: &MirrorTable,
     column: usize,
     value: &BorrowedValue<'_>,
@@ -280,7 +280,7 @@ pub fn mismatch_error<'v>(
 
 /// Returns true if the changes contain a value that does not fit its column in the mirror.
 /// `counts` selects the columns.
-pub fn has_mismatch(
+pub(crate) fn has_mismatch(
     tables: &Tables,
     changes: &TableChanges,
     counts: fn(&MirrorColumn) -> bool,

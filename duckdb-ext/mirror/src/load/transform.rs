@@ -11,11 +11,11 @@ use maniac_sink::{Connection, RowsJob};
 use crate::load::rejects::Rejects;
 
 /// Returns a FROM clause for the input rows. Each statement needs a new one.
-pub type Rows<'a> = &'a dyn Fn() -> Result<(Handle, Sql)>;
+pub(crate) type Rows<'a> = &'a dyn Fn() -> Result<(Handle, Sql)>;
 
 /// Replaces the complete rows in `changes` with a query that maps them. Returns a handle that must
 /// live until they are written, and the number of failed evaluations.
-pub fn transform(
+pub(crate) fn transform(
     connection @ Connection { session, .. }: &Connection,
     table: &MirrorTable,
     rejects: &mut Rejects,
@@ -37,7 +37,7 @@ pub fn transform(
 
 /// Writes a reject for each failed evaluation and returns their number. Under the policy `error`,
 /// fails instead.
-pub fn reject_failed_rows(
+pub(crate) fn reject_failed_rows(
     Connection {
         session, target, ..
     }: &Connection,

@@ -15,7 +15,7 @@ const ROWS_PER_SEEK: usize = 50;
 
 /// Reads the unchanged columns of updated rows from the source, which avoids a scan of the mirror.
 /// Rows that cannot be looked up are left to the sink, unless the table is mapped or composite.
-pub fn complete(
+pub(crate) fn complete(
     source: &dyn Source,
     table: &MirrorTable,
     is_composite: bool,
@@ -43,7 +43,7 @@ pub fn complete(
 
 /// Returns the source's row for each key. A row is `None` if it does not exist, or if only a scan can
 /// find it or would be faster.
-pub fn look_up(
+pub(crate) fn look_up(
     source: &dyn Source,
     table: &MirrorTable,
     keys: &[&[Value]],

@@ -6,5 +6,5 @@
 //!
 //! Only the request and its stage are stored. After a restart, a shadow table is filled again.
 
-pub mod driver;
+pub(crate) mod driver;
 mod shadow;

@@ -30,7 +30,7 @@ const MAX_ROWS: usize = 122_880;
 /// instead of updated incrementally.
 const MAX_FOLLOWED_BYTES: u64 = 64 << 20;
 
-pub struct Shadow {
+pub(crate) struct Shadow {
     pub table: MirrorTable,
     /// The version that the shadow contains or is being filled from.
     pub version: Version,
@@ -56,7 +56,7 @@ enum Phase {
 struct Checksum(u128, u128);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum StepOutcome {
+pub(crate) enum StepOutcome {
     /// Rows were written, or only read.
     Advanced,
     /// The shadow table was created.
@@ -69,7 +69,7 @@ pub enum StepOutcome {
 
 impl Shadow {
     /// Creates a shadow. `exists` says that its table already has the rows of `version`.
-    pub fn new(
+    pub(crate) fn new(
         table: MirrorTable,
         version: Version,
         exists: bool,
@@ -91,7 +91,7 @@ impl Shadow {
         }
     }
 
-    pub fn phase_name(&self) -> &'static str {
+    pub(crate) fn phase_name(&self) -> &'static str {
         match self.phase {
             Phase::Empty | Phase::Filling(_) => "Filling",
             Phase::Following { .. } => "CatchingUp",
@@ -101,7 +101,7 @@ impl Shadow {
 
     /// Runs one step in the current transaction. `applied` is the mirror's version. After a
     /// failure, the shadow must be discarded.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         sink: &mut dyn Sink,
         rejects: &mut Rejects,

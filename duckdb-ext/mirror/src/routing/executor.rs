@@ -16,10 +16,10 @@ use super::profiles::Profiles;
 use super::snapshot::MirrorSnapshot;
 use crate::mirror::Mirror;
 
-pub const PROFILING: &str = "the mirror is behind: it is checking changed values";
+pub(crate) const PROFILING: &str = "the mirror is behind: it is checking changed values";
 
 /// The state that the routed queries of one mirror share.
-pub struct Executor {
+pub(crate) struct Executor {
     mirror: Arc<Mirror>,
     sessions: Weak<Sessions>,
     /// A snapshot begins under this lock, so that the profiles are never ahead of it.
@@ -27,7 +27,7 @@ pub struct Executor {
 }
 
 /// A translated query, and the transaction in which it is valid.
-pub struct PreparedQuery {
+pub(crate) struct PreparedQuery {
     query: RoutedQuery,
     snapshot: MirrorSnapshot,
     empty: Answer,
@@ -35,7 +35,7 @@ pub struct PreparedQuery {
 
 impl Executor {
     /// Scans the source's tables, so that the first queries need not wait for that.
-    pub fn new(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<Executor, Error> {
+    pub(crate) fn new(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<Executor, Error> {
         let (version, tables) = mirror
             .with_applier(|applier| Ok((applier.version(), applier.state().tables.clone())))?;
         let mut profiles = Profiles::default();
@@ -55,7 +55,7 @@ impl Executor {
     }
 
     /// Brings the profiles up to the mirror's version, unless a query is using them.
-    pub fn advance_profiles(&self) {
+    pub(crate) fn advance_profiles(&self) {
         if let Some(mut profiles) = self.profiles.try_lock() {
             let version = self.mirror.report().applied.max(profiles.version());
             profiles.advance(&*self.mirror.source, version);
@@ -64,7 +64,11 @@ impl Executor {
 
     /// Waits for the request's version, and translates its query. Only a table scan for a missing
     /// profile continues after `deadline`.
-    pub fn prepare(&self, request: &Request, deadline: Instant) -> Result<PreparedQuery, Refusal> {
+    pub(crate) fn prepare(
+        &self,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<PreparedQuery, Refusal> {
         let mirror = &*self.mirror;
         let version = Version(request.version);
         let start = Instant::now();
@@ -137,12 +141,12 @@ impl Executor {
 
 impl PreparedQuery {
     /// Returns the answer without its rows.
-    pub fn describe(self) -> Answer {
+    pub(crate) fn describe(self) -> Answer {
         self.empty
     }
 
     /// Runs the query. SQLite decides whether a failure is also an error there.
-    pub fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
+    pub(crate) fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
         let values = self
             .snapshot
             .query(&self.query.sql, activity)

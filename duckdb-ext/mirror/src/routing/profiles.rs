@@ -69,18 +69,18 @@ impl TableProfile {
 
 /// The profiles of a mirror's tables. Each covers all values that its table has at `version`.
 #[derive(Default)]
-pub struct Profiles {
+pub(crate) struct Profiles {
     version: Version,
     tables: HashMap<String, TableProfile>,
 }
 
 impl Profiles {
-    pub fn version(&self) -> Version {
+    pub(crate) fn version(&self) -> Version {
         self.version
     }
 
     /// Adds the changes up to a version. It discards the profiles that it cannot update.
-    pub fn advance(&mut self, source: &dyn Source, to: Version) {
+    pub(crate) fn advance(&mut self, source: &dyn Source, to: Version) {
         let from = std::mem::replace(&mut self.version, to);
         if from == to || self.tables.is_empty() {
             return;
@@ -109,7 +109,7 @@ impl Profiles {
     }
 
     /// Returns a profile for each column of the table, and scans the table if necessary.
-    pub fn of(
+    pub(crate) fn of(
         &mut self,
         source: &dyn Source,
         table: &MirrorTable,

@@ -10,15 +10,15 @@ const LIMIT_FACTOR: u32 = 2;
 
 /// For each shape of query, how long it ran and when it was cancelled.
 #[derive(Default)]
-pub struct SlowQueries(HashMap<u64, (Duration, Instant)>);
+pub(crate) struct SlowQueries(HashMap<u64, (Duration, Instant)>);
 
 impl SlowQueries {
-    pub fn record(&mut self, shape: u64, wasted: Duration, now: Instant) {
+    pub(crate) fn record(&mut self, shape: u64, wasted: Duration, now: Instant) {
         self.0.insert(shape, (wasted, now));
     }
 
     /// Returns true if the query would probably exceed `limit`.
-    pub fn would_exceed(&mut self, shape: u64, limit: Duration, now: Instant) -> bool {
+    pub(crate) fn would_exceed(&mut self, shape: u64, limit: Duration, now: Instant) -> bool {
         self.0
             .retain(|_, (wasted, cancelled)| now < *cancelled + *wasted * RETRY_FACTOR);
         self.0

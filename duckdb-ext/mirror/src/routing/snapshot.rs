@@ -16,7 +16,7 @@ use crate::mirror::Mirror;
 use crate::pipeline::Pipeline;
 
 /// A read transaction, which ends when it is dropped.
-pub struct MirrorSnapshot {
+pub(crate) struct MirrorSnapshot {
     session: Lease,
     pub version: Version,
     pub tables: Tables,
@@ -24,7 +24,7 @@ pub struct MirrorSnapshot {
 
 impl MirrorSnapshot {
     /// Has the mirror's worker begin the transaction between two batches, before `deadline`.
-    pub fn begin(
+    pub(crate) fn begin(
         mirror: &Mirror,
         sessions: &Arc<Sessions>,
         deadline: Instant,
@@ -55,7 +55,7 @@ impl MirrorSnapshot {
     }
 
     /// Runs a query that `activity` can interrupt, and returns its values row by row.
-    pub fn query(&mut self, sql: &Sql, activity: Arc<Activity>) -> Result<Vec<Value>> {
+    pub(crate) fn query(&mut self, sql: &Sql, activity: Arc<Activity>) -> Result<Vec<Value>> {
         let _busy = busy().ok_or_else(|| {
             Error::with_kind(Kind::Unavailable, "the mirror's process is exiting")
         })?;

@@ -5,7 +5,7 @@ use maniac_duckdb_host::{Session, table_exists};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_sink::Target;
-use maniac_sink::state::{self, State};
+use maniac_sink::state::{self, StateRow};
 use parking_lot::Mutex;
 
 /// An attached database or lake that can hold mirrors.
@@ -77,7 +77,7 @@ pub struct StoredMirror {
     /// The schema, which is the mirror's name.
     pub name: String,
     /// The state row, or the reason why it is unreadable.
-    pub state: Result<State>,
+    pub state: Result<StateRow>,
 }
 
 impl StoredMirror {

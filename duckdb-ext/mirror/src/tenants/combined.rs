@@ -24,7 +24,7 @@ const MARK: &str = "the rows of all tenants";
 const MAX_UNION_INPUTS: usize = 64;
 
 /// A tenant whose tables belong in the views.
-pub struct Member {
+pub(crate) struct Member {
     pub tenant: String,
     pub target: Target,
     /// Differs from its earlier value if the tenant's tables or columns may have changed.

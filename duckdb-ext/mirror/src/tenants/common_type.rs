@@ -4,7 +4,7 @@ use maniac_model::schema::ColumnType;
 
 /// Returns the type that holds the values of two of DuckDB's types, if they are equal, or both are
 /// numbers, or both are times. A DOUBLE holds only some values of a wider integer or DECIMAL.
-pub fn common_type(one: &str, other: &str) -> Option<String> {
+pub(crate) fn common_type(one: &str, other: &str) -> Option<String> {
     use ColumnType as T;
     if one == other {
         return Some(one.to_owned());

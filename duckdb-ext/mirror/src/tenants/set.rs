@@ -16,7 +16,7 @@ use maniac_sink::Target;
 use parking_lot::{Condvar, Mutex};
 
 use crate::mirror::Mirror;
-use crate::report::{State, TABLE_CHANGES};
+use crate::report::{MirrorState, TABLE_CHANGES};
 use crate::tenants::combined::{CombinedViews, Member};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -320,7 +320,7 @@ impl TenantSet {
         for tenant in self.tenants() {
             if let TenantMirror::Attached(mirror) = &tenant.mirror
                 && let report = mirror.report()
-                && (report.state == State::Detached || report.has_given_up())
+                && (report.state == MirrorState::Detached || report.has_given_up())
             {
                 drop(self.attach(&tenant, false, &CatalogCache::default()));
             }
@@ -362,7 +362,7 @@ impl TenantSet {
                 tenant.is_released = false;
             }
             // A resync can fail before it has stopped the mirror.
-            Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) =>
+            Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != MirrorState::Detached) =>
                 {}
             Err(error) => {
                 if !matches!(tenant.mirror, TenantMirror::Failed(..)) {

@@ -13,7 +13,7 @@ use crate::apply::history;
 use crate::apply::state::MirrorState;
 use crate::predecessor::Definition;
 
-pub fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
+pub(crate) fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
     applier.reconcile()?;
     if hot.columns(applier.sink().session(), STATE_TABLE).is_none() {
         return Ok(());
@@ -78,7 +78,7 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
 }
 
 /// Returns the tables that make up the backup.
-pub fn table_names(
+pub(crate) fn table_names(
     Connection {
         session, target, ..
     }: &Connection,

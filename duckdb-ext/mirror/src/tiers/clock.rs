@@ -22,7 +22,7 @@ const CLOCKS: [(&str, &[&str]); 3] = [
 
 /// Replaces each reading of the clock with a Unix time in milliseconds. A condition with a syntax
 /// error is returned unchanged, so that its execution reports the error.
-pub fn condition_at(session: &Session, condition: &str, time_ms: i64) -> Result<Sql> {
+pub(crate) fn condition_at(session: &Session, condition: &str, time_ms: i64) -> Result<Sql> {
     let times = CLOCKS
         .map(|(data_type, _)| format!("epoch_ms({time_ms})::{data_type}"))
         .join(", ");

@@ -23,7 +23,7 @@ pub enum InventoryTrigger {
     Call,
 }
 
-pub struct LakeTier {
+pub(crate) struct LakeTier {
     link: Arc<TierLink>,
     /// Files with this id or a higher one were written after the last inventory.
     next_file: i64,
@@ -31,7 +31,7 @@ pub struct LakeTier {
 }
 
 impl LakeTier {
-    pub fn new(link: Arc<TierLink>) -> LakeTier {
+    pub(crate) fn new(link: Arc<TierLink>) -> LakeTier {
         LakeTier {
             link,
             next_file: i64::MAX,
@@ -39,11 +39,11 @@ impl LakeTier {
         }
     }
 
-    pub fn hot_target(&self) -> &Target {
+    pub(crate) fn hot_target(&self) -> &Target {
         &self.link.hot
     }
 
-    pub fn publish_inventory(
+    pub(crate) fn publish_inventory(
         &mut self,
         applier: &mut Applier,
         trigger: InventoryTrigger,
@@ -109,7 +109,7 @@ impl LakeTier {
     }
 
     /// Adopts the hot tier's mappings. If the lake has changed, updates the backup and inventory.
-    pub fn sync(&mut self, applier: &mut Applier) -> Result<()> {
+    pub(crate) fn sync(&mut self, applier: &mut Applier) -> Result<()> {
         let link = &self.link;
         let mut has_changed = link
             .inventory()

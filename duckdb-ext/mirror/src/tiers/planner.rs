@@ -17,7 +17,7 @@ const WARM_UP_CACHE_MS: i64 = 60 * 60 * 1000;
 
 /// Decides which rows may leave the hot tier, and caches ranges between two inventories.
 #[derive(Default)]
-pub struct TierPlanner {
+pub(crate) struct TierPlanner {
     /// For each table, the ranges of its active warm-up rule and the time when they were computed.
     warm_ranges: HashMap<String, (Ranges, i64)>,
 }
@@ -25,7 +25,7 @@ pub struct TierPlanner {
 impl TierPlanner {
     /// Sets each table's `old` ranges, whose rows may leave the hot tier. A table whose rules fail
     /// gets none and stays as it is; the first such error is returned.
-    pub fn decide(
+    pub(crate) fn decide(
         &mut self,
         connection: &Connection,
         source: &dyn Source,

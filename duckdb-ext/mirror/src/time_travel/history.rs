@@ -9,7 +9,7 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// Returns a FROM clause for the history at `at`. `applied` is the mirror's current version.
-pub fn rows_at(
+pub(crate) fn rows_at(
     target: &Target,
     table: &MirrorTable,
     history: &History,
@@ -43,7 +43,7 @@ pub fn rows_at(
 }
 
 /// Fails if `name` is a history whose table or mapping is gone, because its key is then unknown.
-pub fn refuse_ended(session: &Session, target: &Target, name: &str) -> Result<()> {
+pub(crate) fn refuse_ended(session: &Session, target: &Target, name: &str) -> Result<()> {
     let found = target.columns(session, name).unwrap_or_default();
     let has = |names: [&str; 2]| {
         names

@@ -19,7 +19,7 @@ use crate::load::expressions::form;
 use crate::mirror::Mirror;
 use crate::time_travel::history;
 
-pub struct PastTables {
+pub(crate) struct PastTables {
     source: Arc<dyn Source>,
     target: Target,
     pub at: Version,
@@ -59,7 +59,7 @@ impl PastTable {
 impl PastTables {
     /// Applies the mirror's current column types and mappings to the source tables at `at`. Omits
     /// the tables that their mappings do not fit.
-    pub fn of(session: &Session, mirror: &Mirror, at: Version) -> Result<PastTables> {
+    pub(crate) fn of(session: &Session, mirror: &Mirror, at: Version) -> Result<PastTables> {
         let source = &mirror.source;
         let target = &mirror.target;
         let report = mirror.report();
@@ -175,12 +175,12 @@ impl PastTables {
     }
 
     /// Returns true if the mirror currently has a table or view with this name.
-    pub fn is_present(&self, name: &str) -> bool {
+    pub(crate) fn is_present(&self, name: &str) -> bool {
         self.present.contains(&name.to_ascii_lowercase())
     }
 
     /// Finds a table by its name in the mirror, or else by a source name that no history has.
-    pub fn table(&self, name: &str) -> Option<Arc<PastTable>> {
+    pub(crate) fn table(&self, name: &str) -> Option<Arc<PastTable>> {
         let named = |of: fn(&MirrorTable) -> &str| {
             self.tables
                 .iter()
@@ -207,7 +207,7 @@ impl PastTables {
     }
 
     /// Returns a FROM clause for the history with this name, if there is one.
-    pub fn history(&self, session: &Session, name: &str) -> Result<Option<Sql>> {
+    pub(crate) fn history(&self, session: &Session, name: &str) -> Result<Option<Sql>> {
         match self.history_named(name) {
             Some((history, table)) => {
                 history::rows_at(&self.target, table, history, self.at, self.applied).map(Some)
@@ -216,7 +216,7 @@ impl PastTables {
         }
     }
 
-    pub fn names(&self) -> String {
+    pub(crate) fn names(&self) -> String {
         let mut names: Vec<&str> = self
             .tables
             .iter()
@@ -232,7 +232,7 @@ impl PastTables {
 
     /// Widens the columns in which the scans of `read` found mismatches. Returns true if the query
     /// must run again.
-    pub fn widen(&mut self, session: &Session, read: &PastTable) -> Result<bool> {
+    pub(crate) fn widen(&mut self, session: &Session, read: &PastTable) -> Result<bool> {
         let Some(index) = self.tables.position(&read.table.source) else {
             return Ok(false);
         };

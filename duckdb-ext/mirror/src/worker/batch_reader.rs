@@ -26,14 +26,14 @@ const CATCH_UP_COMMITS: usize = 20_000;
 const MAX_IGNORED_BYTES: u64 = 64 << 10;
 
 #[derive(Default)]
-pub struct BatchReader {
+pub(crate) struct BatchReader {
     copy_costs: CopyCosts,
 }
 
 impl BatchReader {
     /// Returns the next batch, and whether more commits follow it. Unreadable commits are skipped
     /// if a readable one follows, because that one includes their changes.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         applier: &Applier,
         batch_size: usize,
@@ -143,7 +143,7 @@ impl BatchReader {
 
     /// Records that a batch has failed. Returns true if it should be read again row by row, so that
     /// the mirror stops exactly before the transaction that introduced a bad value.
-    pub fn should_reread(&mut self, commits: &[Commit], error: &Error) -> bool {
+    pub(crate) fn should_reread(&mut self, commits: &[Commit], error: &Error) -> bool {
         let squashed = commits.iter().find(|commit| commit.transactions > 1);
         if let Some(commit) = squashed {
             self.copy_costs.each = commit.version;

@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Checkpoints after a batch if necessary. Waits while another mirror of the database does so.
-pub fn run_if_overdue(
+pub(crate) fn run_if_overdue(
     sessions: &Weak<Sessions>,
     mirror: &Mirror,
     session: &Session,
@@ -94,7 +94,7 @@ pub fn run_if_overdue(
 
 /// Protects the secondary indexes of an idle or stopping mirror
 /// (docs/design/mappings.md#secondary-indexes).
-pub fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
+pub(crate) fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
     let state = applier.state();
     let has_indexes =
         state.views.has_indexes() || state.tables.iter().any(|table| table.has_indexes());

@@ -19,7 +19,7 @@ const FIRST_FILE_CHECK: Duration = Duration::from_secs(60);
 const FILE_PERIOD: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Default)]
-pub struct LakeWatch {
+pub(crate) struct LakeWatch {
     /// The time of the last successful check, unless something has failed since.
     checked: Option<Instant>,
     files_due: Option<Instant>,
@@ -31,11 +31,11 @@ pub struct LakeWatch {
 
 impl LakeWatch {
     /// Makes the next check due at once.
-    pub fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         self.checked = None;
     }
 
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.publish_at.is_some()
             || self
                 .checked
@@ -43,7 +43,7 @@ impl LakeWatch {
     }
 
     /// Checks the lake. Returns the reason for a repair, if one is needed.
-    pub fn check(&mut self, pipeline: &mut Pipeline) -> Result<Option<Discontinuity>> {
+    pub(crate) fn check(&mut self, pipeline: &mut Pipeline) -> Result<Option<Discontinuity>> {
         self.expire();
         let connection = pipeline.applier.connection();
         let now = Instant::now();
@@ -76,7 +76,7 @@ impl LakeWatch {
 
     /// Resumes from the lake's state. Like an attach, it pauses other mirrors at times, so the
     /// caller must hold the lake's lock but not the sessions' work guard.
-    pub fn repair(
+    pub(crate) fn repair(
         &mut self,
         pipeline: &mut Pipeline,
         mirror: &Mirror,

@@ -6,7 +6,7 @@ mod checkpoints;
 mod lake_watch;
 mod launch;
 mod pool;
-pub mod scheduler;
+pub(crate) mod scheduler;
 mod thread;
 mod tier_loads;
 mod turn;

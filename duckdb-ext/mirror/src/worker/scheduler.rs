@@ -10,13 +10,13 @@ use maniac_base::{Backoff, Version};
 use maniac_model::error::Error;
 
 use crate::options::MAX_BATCH_INTERVAL;
-use crate::report::State;
+use crate::report::MirrorState;
 
 /// The longest time for which a worker does not poll its source. Commits and commands wake it at
 /// once, except on a file system that does not share memory between machines.
 pub const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a lake tier checks whether a flush is due.
-pub const LAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const LAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The median time from a commit's arrival to the end of its batch. A mirror promises a median age
 /// of 50 ms, of which the remainder is left for the way from the writer to the mirror.
 const MEDIAN_DELAY: Duration = Duration::from_millis(40);
@@ -31,8 +31,8 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// The part of a mirror's status that affects scheduling.
 #[derive(Clone, Copy)]
-pub struct Health {
-    pub state: State,
+pub(crate) struct Health {
+    pub state: MirrorState,
     /// The number of consecutive failures that are being retried.
     pub failures: u32,
     /// The next commit is unreadable, and only a later commit can change that.
@@ -43,7 +43,7 @@ pub struct Health {
 
 /// Pending work other than new commits.
 #[derive(Clone, Copy, Default)]
-pub struct PendingWork {
+pub(crate) struct PendingWork {
     /// The time until the next flush. Only a lake tier has one.
     pub flush_in: Option<Duration>,
     /// The time until a view is refreshed, a stopped table is restarted, or the audit continues.
@@ -54,7 +54,7 @@ pub struct PendingWork {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Action {
+pub(crate) enum Action {
     Maintain,
     /// Run only the steps of maintenance that compact files.
     Compact,
@@ -69,7 +69,7 @@ pub enum Action {
 
 /// The worker's reaction to a failed action.
 #[derive(Debug, PartialEq)]
-pub enum Reaction {
+pub(crate) enum Reaction {
     /// Wait for a commit newer than this version.
     AwaitCommit(Version),
     RetryNow,
@@ -78,7 +78,7 @@ pub enum Reaction {
     GiveUp,
 }
 
-pub struct Scheduler {
+pub(crate) struct Scheduler {
     /// The store's version up to which nothing is pending. Zero makes the next poll return at once.
     seen: Version,
     /// The start and the CPU time of the last batch.
@@ -91,7 +91,7 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    pub fn new(maintenance_interval: Duration, now: Instant) -> Scheduler {
+    pub(crate) fn new(maintenance_interval: Duration, now: Instant) -> Scheduler {
         Scheduler {
             seen: Version(0),
             last_batch: None,
@@ -101,7 +101,7 @@ impl Scheduler {
         }
     }
 
-    pub fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
+    pub(crate) fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
         if !self.maintenance_interval.is_zero()
             && now - self.last_maintenance >= self.maintenance_interval
         {
@@ -111,7 +111,7 @@ impl Scheduler {
         if work.needs_compaction && may_compact {
             return Action::Compact;
         }
-        let may_sleep = !health.is_urgent && health.state == State::Streaming;
+        let may_sleep = !health.is_urgent && health.state == MirrorState::Streaming;
         if let Some(left) = work.flush_in.filter(|left| may_sleep && !left.is_zero()) {
             return Action::Sleep(left.min(LAKE_POLL_INTERVAL));
         }
@@ -130,18 +130,20 @@ impl Scheduler {
 
     /// Returns the time until which commits should accumulate, or `None` to apply them at once.
     /// `interval` is the batch interval of the user or of a lake.
-    pub fn batch_deadline(
+    pub(crate) fn batch_deadline(
         &self,
-        state: State,
+        state: MirrorState,
         interval: Option<Duration>,
         now: Instant,
     ) -> Option<Instant> {
-        let (start, cpu_time) = self.last_batch.filter(|_| state != State::CatchingUp)?;
+        let (start, cpu_time) = self
+            .last_batch
+            .filter(|_| state != MirrorState::CatchingUp)?;
         Some(start + batch_interval(interval, cpu_time)).filter(|deadline| *deadline > now)
     }
 
     /// Chooses the reaction to an error. `failures` counts consecutive failures including this one.
-    pub fn on_error(&mut self, error: &Error, failures: u32, has_request: bool) -> Reaction {
+    pub(crate) fn on_error(&mut self, error: &Error, failures: u32, has_request: bool) -> Reaction {
         match error {
             Error::Unreadable { .. } => Reaction::AwaitCommit(self.seen),
             // A caller's request has interrupted the batch. The worker retries the batch right
@@ -155,13 +157,13 @@ impl Scheduler {
         }
     }
 
-    pub fn is_idle(&self, now: Instant) -> bool {
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
         self.last_batch
             .is_none_or(|(start, _)| now - start >= IDLE_AFTER)
     }
 
     /// Returns how much longer a worker in a pool may wait for a commit on its thread.
-    pub fn linger(&self, now: Instant) -> Duration {
+    pub(crate) fn linger(&self, now: Instant) -> Duration {
         self.last_batch.map_or(Duration::ZERO, |(start, _)| {
             (start + LINGER).saturating_duration_since(now)
         })
@@ -169,7 +171,7 @@ impl Scheduler {
 
     /// Returns the time at which a worker has work even without a commit. `has_idle_work` says that
     /// it has not been idle since its last batch.
-    pub fn next_timer(
+    pub(crate) fn next_timer(
         &self,
         work: PendingWork,
         has_idle_work: bool,
@@ -187,27 +189,27 @@ impl Scheduler {
             .min()
     }
 
-    pub fn poll_at_once(&mut self) {
+    pub(crate) fn poll_at_once(&mut self) {
         self.seen = Version(0);
     }
 
-    pub fn record_seen(&mut self, version: Version) {
+    pub(crate) fn record_seen(&mut self, version: Version) {
         self.seen = version;
     }
 
-    pub fn record_batch(&mut self, start: Instant, cpu_time: Duration) {
+    pub(crate) fn record_batch(&mut self, start: Instant, cpu_time: Duration) {
         self.last_batch = Some((start, cpu_time));
     }
 
     /// Records a maintenance run, successful or not, and returns the time until the next one.
-    pub fn record_maintenance(&mut self, now: Instant) -> Duration {
+    pub(crate) fn record_maintenance(&mut self, now: Instant) -> Duration {
         self.last_maintenance = now;
         self.has_compaction_failed = false;
         self.maintenance_interval
     }
 
     /// Leaves further compactions to the next scheduled maintenance.
-    pub fn record_failed_compaction(&mut self) {
+    pub(crate) fn record_failed_compaction(&mut self) {
         self.has_compaction_failed = true;
     }
 }
@@ -229,7 +231,7 @@ mod tests {
     use crate::fixtures::interrupt_error;
 
     const STREAMING: Health = Health {
-        state: State::Streaming,
+        state: MirrorState::Streaming,
         failures: 0,
         is_stuck: false,
         is_urgent: false,
@@ -327,7 +329,7 @@ mod tests {
         assert_eq!(
             next(
                 Health {
-                    state: State::CatchingUp,
+                    state: MirrorState::CatchingUp,
                     ..STREAMING
                 },
                 300
@@ -337,7 +339,7 @@ mod tests {
         assert_eq!(
             next(
                 Health {
-                    state: State::Error,
+                    state: MirrorState::Error,
                     is_stuck: true,
                     ..STREAMING
                 },
@@ -361,17 +363,23 @@ mod tests {
     #[test]
     fn commits_accumulate_only_after_a_recent_batch() {
         let (mut scheduler, now) = at_version_7(0);
-        assert_eq!(scheduler.batch_deadline(State::Streaming, None, now), None);
+        assert_eq!(
+            scheduler.batch_deadline(MirrorState::Streaming, None, now),
+            None
+        );
         scheduler.record_batch(now, ms(10));
         assert_eq!(
-            scheduler.batch_deadline(State::Streaming, None, now),
+            scheduler.batch_deadline(MirrorState::Streaming, None, now),
             Some(now + ms(60))
         );
         assert_eq!(
-            scheduler.batch_deadline(State::Streaming, None, now + ms(60)),
+            scheduler.batch_deadline(MirrorState::Streaming, None, now + ms(60)),
             None
         );
-        assert_eq!(scheduler.batch_deadline(State::CatchingUp, None, now), None);
+        assert_eq!(
+            scheduler.batch_deadline(MirrorState::CatchingUp, None, now),
+            None
+        );
         assert_eq!(
             [3_999, 4_000].map(|at| scheduler.is_idle(now + ms(at))),
             [false, true]

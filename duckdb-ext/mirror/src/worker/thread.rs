@@ -19,7 +19,7 @@ use crate::maintenance;
 use crate::migration::driver::Migration;
 use crate::mirror::{DesiredState, Mirror, TierRole};
 use crate::pipeline::Pipeline;
-use crate::report::{Retry, State, report_tables};
+use crate::report::{MirrorState, Retry, report_tables};
 use crate::tiers;
 use crate::tiers::lake_tier::InventoryTrigger;
 use crate::worker::batch_reader::BatchReader;
@@ -66,7 +66,7 @@ impl From<Error> for Abort {
 
 type ActionResult<T = ()> = std::result::Result<T, Abort>;
 
-pub struct Worker {
+pub(crate) struct Worker {
     sessions: Weak<Sessions>,
     mirror: Arc<Mirror>,
     pipeline: Pipeline,
@@ -88,7 +88,7 @@ pub struct Worker {
 
 impl Worker {
     /// Publishes the status of a mirror that has just been attached.
-    pub fn new(
+    pub(crate) fn new(
         sessions: &Arc<Sessions>,
         mirror: &Arc<Mirror>,
         pipeline: Pipeline,
@@ -135,12 +135,12 @@ impl Worker {
     }
 
     /// Takes the worker's connection. It must not run until it has been given another.
-    pub fn take_session(&mut self) -> Lease {
+    pub(crate) fn take_session(&mut self) -> Lease {
         self.pipeline.applier.context().sink.session_mut().take()
     }
 
     /// Moves a connection to the worker.
-    pub fn give_session(&mut self, session: &mut Lease) {
+    pub(crate) fn give_session(&mut self, session: &mut Lease) {
         let sink = self.pipeline.applier.context().sink;
         let mut session = session.take();
         session.set_activity(self.mirror.activity.get_or_init(Arc::default).clone());
@@ -149,7 +149,7 @@ impl Worker {
 
     /// Runs until the turn ends, and returns the events that call for the next one. Returns `None`
     /// when the mirror has stopped, after which the caller must call `finish`.
-    pub fn run(&mut self, turn: Option<Turn>) -> Option<Wakeup> {
+    pub(crate) fn run(&mut self, turn: Option<Turn>) -> Option<Wakeup> {
         let _span = span(&self.mirror).entered();
         self.turn = turn;
         let outcome = threads::catch(|| self.run_until_parked());
@@ -336,7 +336,7 @@ impl Worker {
         self.report_reload();
         if !self.is_paused {
             self.mirror
-                .update(|report| report.record_success(State::CatchingUp));
+                .update(|report| report.record_success(MirrorState::CatchingUp));
         }
         Ok(true)
     }
@@ -390,7 +390,7 @@ impl Worker {
                     if report.stuck.replace(seen).is_none() {
                         report.errors += 1;
                     }
-                    report.state = State::Error;
+                    report.state = MirrorState::Error;
                     report.set_last_error(error);
                 });
             }
@@ -471,7 +471,7 @@ impl Worker {
         let batch = self.reader.read(
             &self.pipeline.applier,
             mirror.settings().batch_size,
-            state == State::CatchingUp,
+            state == MirrorState::CatchingUp,
         );
         if mirror.source.timeline() != self.timeline {
             return self.reload();
@@ -544,7 +544,7 @@ impl Worker {
         self.scheduler.record_seen(head);
         mirror.update(|report| {
             report.complete = report.complete.max(head);
-            report.record_success(State::Streaming);
+            report.record_success(MirrorState::Streaming);
         });
         if self.scheduler.is_idle(Instant::now()) {
             self.has_idle_work = false;
@@ -626,9 +626,9 @@ impl Worker {
                 stats,
             );
             report.record_success(if has_more {
-                State::CatchingUp
+                MirrorState::CatchingUp
             } else {
-                State::Streaming
+                MirrorState::Streaming
             });
         });
         Ok(())
@@ -775,7 +775,7 @@ impl Worker {
 
     /// Detaches, and moves the connection to `returned` if it belongs to a pool. If the process is
     /// exiting, DuckDB must not be called, and a connection of the worker's own leaks.
-    pub fn finish(self, returned: Option<&mut Lease>) {
+    pub(crate) fn finish(self, returned: Option<&mut Lease>) {
         let Worker {
             sessions,
             mirror,
@@ -816,7 +816,7 @@ impl Worker {
         }
         drop((work, lake, reopen_guard));
         mirror.update(|report| {
-            report.state = State::Detached;
+            report.state = MirrorState::Detached;
             if has_panicked {
                 report.record_error(&Error::source(
                     "the mirror's thread panicked; this is a defect",

@@ -11,7 +11,7 @@ use crate::mirror::{DesiredState, Mirror};
 use crate::tiers::lake_tier::InventoryTrigger;
 
 /// Runs `work` while a hot tier loads large tables from `source`.
-pub fn with_load_source<T>(
+pub(crate) fn with_load_source<T>(
     applier: &mut Applier,
     source: LoadSource,
     work: impl FnOnce(&mut Applier) -> T,
@@ -32,7 +32,7 @@ pub fn with_load_source<T>(
 ///
 /// # Errors
 /// Fails if the lake tier fails, hangs or is paused, or if the hot tier is being detached.
-pub fn await_lake(hot: &Mirror, lake: &Mirror, version: Version) -> Result<()> {
+pub(crate) fn await_lake(hot: &Mirror, lake: &Mirror, version: Version) -> Result<()> {
     const CHECK_INTERVAL: Duration = Duration::from_secs(5);
     while let Err(error) = lake.wait(version, CHECK_INTERVAL) {
         let is_working = error.kind() == Kind::Busy && lake.stall().is_none();

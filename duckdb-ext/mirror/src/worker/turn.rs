@@ -11,7 +11,7 @@ use crate::mirror::Mirror;
 
 /// The events that end a worker's time without a thread. A caller's request always does.
 #[derive(Clone, Copy, Default)]
-pub struct Wakeup {
+pub(crate) struct Wakeup {
     /// A time.
     pub at: Option<Instant>,
     /// A commit after this version.
@@ -19,14 +19,14 @@ pub struct Wakeup {
 }
 
 impl Wakeup {
-    pub fn at(time: Instant) -> Wakeup {
+    pub(crate) fn at(time: Instant) -> Wakeup {
         Wakeup {
             at: Some(time),
             after: None,
         }
     }
 
-    pub fn is_due(&self, mirror: &Mirror, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, mirror: &Mirror, now: Instant) -> bool {
         self.at.is_some_and(|at| at <= now)
             || self
                 .after
@@ -35,28 +35,28 @@ impl Wakeup {
 }
 
 /// A period in which a worker has a thread of a pool.
-pub struct Turn {
+pub(crate) struct Turn {
     /// True while another worker is waiting for a thread.
     is_contended: Arc<AtomicBool>,
     has_polled: bool,
 }
 
 impl Turn {
-    pub fn new(is_contended: Arc<AtomicBool>) -> Turn {
+    pub(crate) fn new(is_contended: Arc<AtomicBool>) -> Turn {
         Turn {
             is_contended,
             has_polled: false,
         }
     }
 
-    pub fn is_contended(&self) -> bool {
+    pub(crate) fn is_contended(&self) -> bool {
         self.is_contended.load(Ordering::SeqCst)
     }
 
     /// Returns `None` if the worker should poll its source now, and otherwise ends the turn. Waits
     /// up to `linger` for `wakeup` while no other worker needs the thread. Every turn may poll
     /// once.
-    pub fn next_poll(
+    pub(crate) fn next_poll(
         &mut self,
         mirror: &Mirror,
         wakeup: Wakeup,

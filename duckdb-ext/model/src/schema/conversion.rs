@@ -28,7 +28,7 @@ const FUNCTIONS: [&str; 12] = [
 const MAX_PARENTHESES: usize = 64;
 
 /// Returns true if the expression consists of the column, casts and conversion functions.
-pub fn is_conversion(expression: &str, column: &str) -> bool {
+pub(crate) fn is_conversion(expression: &str, column: &str) -> bool {
     let expression = expression.to_ascii_lowercase();
     let column = column.to_ascii_lowercase();
     expression.matches('(').count() <= MAX_PARENTHESES

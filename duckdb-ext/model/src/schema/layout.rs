@@ -105,7 +105,7 @@ pub fn partition_keys(terms: &[String], columns: &[(&str, Sql)]) -> Result<Sql, 
 }
 
 /// Formats the terms as a list. `name` maps a column index to its name.
-pub fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
+pub(crate) fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
     terms
         .iter()
         .map(|term| term.sql(&name(term.column)))

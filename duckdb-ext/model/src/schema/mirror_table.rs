@@ -301,7 +301,7 @@ impl MirrorTable {
 }
 
 /// Returns the names that are in use in a mirror without tables.
-pub fn metadata_names() -> Names {
+pub(crate) fn metadata_names() -> Names {
     let mut names = Names::default();
     for name in [
         STATE_TABLE,

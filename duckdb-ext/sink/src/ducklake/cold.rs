@@ -10,7 +10,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_model::sql::{literal, sql};
 
-pub fn move_file(
+pub(crate) fn move_file(
     Connection {
         session, target, ..
     }: &Connection,

@@ -28,14 +28,14 @@ use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, literals, sql};
 
 /// The minimum number of small files for a merge.
-pub const MANY_FILES: usize = 8;
+pub(crate) const MANY_FILES: usize = 8;
 /// The commit message of every compaction has this text between its table and its version.
-pub const COMPACTED: &str = " compacted at version ";
+pub(crate) const COMPACTED: &str = " compacted at version ";
 const STAGING_TABLE: &str = "temp.main._maniac_compacted";
 
 /// A set of rows to be rewritten into one or a few files.
 #[derive(Debug, PartialEq)]
-pub enum Compaction {
+pub(crate) enum Compaction {
     /// An inclusive key range, and the number of base files in it.
     Keys((i64, i64), usize),
     /// The paths of whole files. Their key range, if known, lets DuckLake skip other files.
@@ -46,7 +46,7 @@ pub enum Compaction {
 }
 
 /// Returns true if a mapping specifies the table's partitions or sort order.
-pub fn has_layout(table: &MirrorTable) -> bool {
+pub(crate) fn has_layout(table: &MirrorTable) -> bool {
     table
         .projection
         .as_ref()
@@ -54,7 +54,7 @@ pub fn has_layout(table: &MirrorTable) -> bool {
 }
 
 /// Returns true if the table is compacted by rowid ranges.
-pub fn is_by_rowids(table: &MirrorTable) -> bool {
+pub(crate) fn is_by_rowids(table: &MirrorTable) -> bool {
     table.key_is_rowid && !has_layout(table)
 }
 
@@ -77,7 +77,7 @@ fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
 }
 
 /// Returns the ORDER BY clause for `order`, with a leading space.
-pub fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
+pub(crate) fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
     let numbers: Vec<usize> = order(rules, table).iter().map(|index| index + 1).collect();
     if numbers.is_empty() {
         Sql::default()
@@ -87,7 +87,7 @@ pub fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
 }
 
 /// Plans a rewrite of each base file in which the share of deleted rows exceeds `ratio`.
-pub fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
+pub(crate) fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
     let dirty = bases_and_deltas(files)
         .0
         .into_iter()
@@ -99,7 +99,7 @@ pub fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
 
 /// Plans the rewrites for a table without a rowid key, largest file first. A file's deltas are the
 /// files with less than half its rows.
-pub fn dirty_around(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
+pub(crate) fn dirty_around(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
     let mut dirty: Vec<&DataFile> = files.iter().filter(|file| is_dirty(file, ratio)).collect();
     dirty.sort_by_key(|file| Reverse(file.rows));
     let deltas = |base: &DataFile| {
@@ -117,7 +117,7 @@ pub fn dirty_around(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
 
 /// Plans the rewrites for a table with its own partitions or sort order: one for each file with too
 /// many deleted rows.
-pub fn dirty_files(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
+pub(crate) fn dirty_files(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
     files
         .iter()
         .filter(|file| is_dirty(file, ratio))
@@ -131,7 +131,7 @@ fn is_dirty(file: &DataFile, ratio: f64) -> bool {
 
 /// Plans merges of adjacent small base files, and of deltas that are numerous or mostly deleted.
 /// Cold and warm files are merged separately.
-pub fn small(files: &[DataFile]) -> Vec<Compaction> {
+pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
     let (bases, deltas) = bases_and_deltas(files);
     let of_bases = bases
         .chunk_by(|one, other| one.is_cold() == other.is_cold())
@@ -151,7 +151,7 @@ pub fn small(files: &[DataFile]) -> Vec<Compaction> {
 }
 
 /// Plans merges of small files within each partition and tier, ignoring their keys.
-pub fn small_files(files: &[DataFile]) -> Vec<Compaction> {
+pub(crate) fn small_files(files: &[DataFile]) -> Vec<Compaction> {
     small_runs(files.iter())
         .iter()
         .map(|run| Compaction::of(run))
@@ -159,7 +159,7 @@ pub fn small_files(files: &[DataFile]) -> Vec<Compaction> {
 }
 
 /// Returns the groups of small files that are worth merging, within each partition and tier.
-pub fn small_runs<'f>(files: impl Iterator<Item = &'f DataFile>) -> Vec<Vec<&'f DataFile>> {
+pub(crate) fn small_runs<'f>(files: impl Iterator<Item = &'f DataFile>) -> Vec<Vec<&'f DataFile>> {
     let group = |file: &DataFile| (file.is_cold(), file.partition.clone());
     let mut files: Vec<&DataFile> = files.collect();
     files.sort_by_cached_key(|file| (group(file), Reverse(file.bytes)));
@@ -225,7 +225,7 @@ impl Compaction {
         )
     }
 
-    pub fn files(&self) -> u64 {
+    pub(crate) fn files(&self) -> u64 {
         match self {
             Compaction::Keys(_, files) => *files as u64,
             Compaction::Files(paths, _) => paths.len() as u64,
@@ -265,7 +265,7 @@ impl Compaction {
     }
 
     /// Runs the compaction in its own transaction. `version` is the applied version.
-    pub fn run(
+    pub(crate) fn run(
         &self,
         lake: &mut LakeConnection,
         rules: &TierRules,
@@ -280,7 +280,7 @@ impl Compaction {
 
 /// Rewrites whole files that DuckLake's own compaction cannot select, by deleting and inserting
 /// their rows.
-pub fn reinsert_files(
+pub(crate) fn reinsert_files(
     lake: &mut LakeConnection,
     table: &str,
     paths: &[String],

@@ -21,7 +21,7 @@ use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{literal, sql};
 
-pub struct LakeConnection {
+pub(crate) struct LakeConnection {
     pub connection: Connection,
     /// True if DuckLake may retry the commit of the current transaction. `begin` resets it.
     pub is_insert_only: bool,
@@ -35,7 +35,7 @@ pub struct LakeConnection {
 }
 
 impl LakeConnection {
-    pub fn new(connection: Connection) -> LakeConnection {
+    pub(crate) fn new(connection: Connection) -> LakeConnection {
         LakeConnection {
             connection,
             is_insert_only: false,
@@ -47,13 +47,13 @@ impl LakeConnection {
     }
 
     /// Discards the results of earlier checks of the catalog.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.may_have_stats = true;
         self.foreign_stats = None;
         self.placed_until = 0;
     }
 
-    pub fn begin(&mut self) -> Result<()> {
+    pub(crate) fn begin(&mut self) -> Result<()> {
         settings::check(&self.connection)?;
         self.delete_column_stats()?;
         self.is_insert_only = false;
@@ -63,7 +63,7 @@ impl LakeConnection {
 
     /// Commits or rolls back. Nothing has changed after the error `Starved`, or after an error with
     /// the cause `SnapshotTaken`.
-    pub fn end(&mut self, commit: bool) -> Result<()> {
+    pub(crate) fn end(&mut self, commit: bool) -> Result<()> {
         let prepared = if commit && !self.is_insert_only {
             self.connection.session.set("ducklake_max_retry_count", 0)
         } else {
@@ -96,7 +96,7 @@ impl LakeConnection {
     }
 
     /// Runs `work` in a transaction that is fenced and labelled, and repeats it after a conflict.
-    pub fn transaction<T>(
+    pub(crate) fn transaction<T>(
         &mut self,
         message: &str,
         version: Option<Version>,
@@ -115,7 +115,11 @@ impl LakeConnection {
     }
 
     /// Labels the transaction's snapshot with a description and the resulting version.
-    pub fn set_commit_message(&self, description: &str, version: Option<Version>) -> Result<()> {
+    pub(crate) fn set_commit_message(
+        &self,
+        description: &str,
+        version: Option<Version>,
+    ) -> Result<()> {
         let Connection {
             session,
             target,
@@ -172,7 +176,7 @@ impl LakeConnection {
     }
 
     /// Moves the mirror's tables back that DuckLake has created in another schema.
-    pub fn repair_misplaced_tables(&mut self) -> Result<()> {
+    pub(crate) fn repair_misplaced_tables(&mut self) -> Result<()> {
         let Connection {
             session,
             target,

@@ -43,7 +43,7 @@ pub fn starvation_advice(lake: &Target) -> String {
 
 /// The lost commits of the transaction that is being repeated.
 #[derive(Default)]
-pub struct Contention {
+pub(crate) struct Contention {
     losses: u32,
     /// The start of the first attempt that has lost.
     losing_since: Option<Instant>,
@@ -57,7 +57,7 @@ impl Contention {
     ///
     /// # Errors
     /// Fails if the catalog cannot be read.
-    pub fn begin_attempt(&mut self, connection: &Connection) -> Result<()> {
+    pub(crate) fn begin_attempt(&mut self, connection: &Connection) -> Result<()> {
         if self.losses > 0 {
             thread::sleep(random_share(PAUSES.delay_after(self.losses)));
         }
@@ -80,7 +80,7 @@ impl Contention {
     ///
     /// # Errors
     /// Returns [`Error::Starved`] if the caller should give up for now.
-    pub fn record_loss(&mut self, connection: &Connection) -> Result<()> {
+    pub(crate) fn record_loss(&mut self, connection: &Connection) -> Result<()> {
         let began = self.attempt_began.unwrap_or_else(Instant::now);
         let losing_since = *self.losing_since.get_or_insert(began);
         self.losses += 1;
@@ -95,7 +95,7 @@ impl Contention {
     }
 
     /// Records that the transaction has committed, or has failed for another reason.
-    pub fn record_end(&mut self, connection: &Connection) {
+    pub(crate) fn record_end(&mut self, connection: &Connection) {
         *self = Contention::default();
         connection.session.activity().set_losing_commits(false);
     }

@@ -45,7 +45,7 @@ struct Snapshot {
 
 /// The progress of thinning. Resetting it is safe, and only makes the next run read more.
 #[derive(Clone, Copy, Default)]
-pub struct Expiry {
+pub(crate) struct Expiry {
     /// The first snapshot that each of `THINNINGS` must still examine.
     cursors: [i64; THINNINGS.len()],
 }
@@ -53,7 +53,7 @@ pub struct Expiry {
 impl Expiry {
     /// Returns the snapshots to expire, and the progress that holds once they have expired. Those
     /// `in_use` and the lake's newest one stay. `older_than` replaces all other rules.
-    pub fn plan(
+    pub(crate) fn plan(
         mut self,
         connection: &Connection,
         MaintenanceSettings {

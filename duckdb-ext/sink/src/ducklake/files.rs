@@ -127,12 +127,12 @@ fn key_of(table: &MirrorTable) -> Option<&str> {
 }
 
 /// Returns a column of a row as an integer.
-pub fn number(row: &TextRow, index: usize) -> Option<i64> {
+pub(crate) fn number(row: &TextRow, index: usize) -> Option<i64> {
     row[index].as_ref()?.parse().ok()
 }
 
 /// Returns the integers of a query's first column.
-pub fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
+pub(crate) fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
     Ok(session
         .query(query)?
         .iter()

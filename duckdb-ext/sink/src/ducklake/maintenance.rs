@@ -39,7 +39,7 @@ const DELETED_SHARE: f64 = 0.25;
 const OWN_TABLES: [&str; 2] = [COLUMNS_TABLE, REJECTS_TABLE];
 
 /// Tracks pending maintenance work.
-pub struct MaintenanceState {
+pub(crate) struct MaintenanceState {
     /// True if batches were applied since the last complete run.
     pub is_due: bool,
     /// The number of batches that have deleted rows since the last compaction.
@@ -51,7 +51,7 @@ pub struct MaintenanceState {
 }
 
 impl MaintenanceState {
-    pub fn new(link: Option<Arc<TierLink>>) -> MaintenanceState {
+    pub(crate) fn new(link: Option<Arc<TierLink>>) -> MaintenanceState {
         MaintenanceState {
             is_due: true,
             deleting_batches: 0,
@@ -63,12 +63,12 @@ impl MaintenanceState {
     /// Returns true if the small files should be compacted before the next scheduled run. A batch
     /// writes a delete file for each data file with a changed row, so every small file that an
     /// earlier batch has left makes it more expensive. The flushes of a tier are too rare for that.
-    pub fn needs_compaction(&self) -> bool {
+    pub(crate) fn needs_compaction(&self) -> bool {
         self.link.is_none() && self.deleting_batches >= MANY_FILES
     }
 
     /// Returns all steps if batches were applied, and otherwise only the time-based steps.
-    pub fn due(&self) -> MaintenanceRequest {
+    pub(crate) fn due(&self) -> MaintenanceRequest {
         let steps = if self.is_due {
             MaintenanceStep::ALL.to_vec()
         } else {
@@ -87,7 +87,7 @@ impl MaintenanceState {
 }
 
 /// Implements [`crate::Maintain::maintain`].
-pub fn run(
+pub(crate) fn run(
     lake: &mut LakeConnection,
     MaintenanceState {
         is_due,

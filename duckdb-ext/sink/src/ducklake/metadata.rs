@@ -21,7 +21,7 @@ const MOVED_ID_OFFSET: i64 = 1 << 62;
 
 /// A row of `ducklake_snapshot`.
 #[derive(Clone, Copy, Default)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub id: i64,
     pub time_us: i64,
     pub schema_version: i64,
@@ -30,7 +30,7 @@ pub struct Snapshot {
 }
 
 /// Fails unless `format` is the known version of a catalog.
-pub fn check_format(format: Option<&str>) -> Result<()> {
+pub(crate) fn check_format(format: Option<&str>) -> Result<()> {
     if format == Some(FORMAT) {
         return Ok(());
     }
@@ -43,14 +43,14 @@ pub fn check_format(format: Option<&str>) -> Result<()> {
 }
 
 /// Writes to a catalog whose format has just been checked.
-pub struct MetadataWriter<'w> {
+pub(crate) struct MetadataWriter<'w> {
     session: &'w Session,
     catalog: Sql,
 }
 
 impl<'w> MetadataWriter<'w> {
     /// Checks the format. `catalog` is the qualified name of the schema that has the tables.
-    pub fn open(session: &'w Session, catalog: &Sql) -> Result<MetadataWriter<'w>> {
+    pub(crate) fn open(session: &'w Session, catalog: &Sql) -> Result<MetadataWriter<'w>> {
         let format = sql!(
             "SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL"
         );
@@ -66,7 +66,7 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake 1.5.5 applies these bounds to all snapshots, but narrows them in a rewrite (its
     /// issue 1377), and after a file without bounds. Queries then miss rows or return wrong values.
-    pub fn delete_column_stats(&self, tables: &[i64]) -> Result<()> {
+    pub(crate) fn delete_column_stats(&self, tables: &[i64]) -> Result<()> {
         let catalog = &self.catalog;
         let tables = tables.iter().joined(", ");
         self.run(&sql!(
@@ -79,7 +79,7 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake reads the statistics of all of a table's files, also of superseded ones, for each
     /// query with a filter. It deletes them only when the last snapshot with the file expires.
-    pub fn delete_file_stats(&self, files: &Sql) -> Result<()> {
+    pub(crate) fn delete_file_stats(&self, files: &Sql) -> Result<()> {
         let stats = sql!(
             "{}.ducklake_file_column_stats WHERE data_file_id IN ({files})",
             self.catalog
@@ -94,7 +94,7 @@ impl<'w> MetadataWriter<'w> {
     /// Sets the number of rows that the planner assumes for a table.
     ///
     /// DuckLake 1.5.5 adds inserted rows to that number, and never subtracts deleted ones.
-    pub fn set_row_count(&self, table: i64, rows: i64) -> Result<()> {
+    pub(crate) fn set_row_count(&self, table: i64, rows: i64) -> Result<()> {
         self.run(&sql!(
             "UPDATE {}.ducklake_table_stats SET record_count = {rows} WHERE table_id = {table}",
             self.catalog
@@ -105,7 +105,7 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248,
     /// docs/design/lakes.md#schema-pins), and has no statement that moves a table.
-    pub fn move_tables(&self, tables: &[i64], schema: &Sql) -> Result<()> {
+    pub(crate) fn move_tables(&self, tables: &[i64], schema: &Sql) -> Result<()> {
         let catalog = &self.catalog;
         let tables = tables.iter().joined(", ");
         self.run(&sql!(
@@ -118,7 +118,13 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake cannot move a file. Adding the copy as a new file would lose its deletions and row
     /// ids, and earlier snapshots would still need the original.
-    pub fn move_file(&self, id: i64, stored_path: &str, original: &Sql, copy: &Sql) -> Result<()> {
+    pub(crate) fn move_file(
+        &self,
+        id: i64,
+        stored_path: &str,
+        original: &Sql,
+        copy: &Sql,
+    ) -> Result<()> {
         let catalog = &self.catalog;
         let updated = self.session.run(&sql!(
             "UPDATE {catalog}.ducklake_data_file SET path = {copy}, path_is_relative = false \
@@ -137,7 +143,7 @@ impl<'w> MetadataWriter<'w> {
     /// Removes missing data files from the newest snapshot. The caller must replace their table.
     ///
     /// DuckLake cannot read the rest of a table, or delete from it, while one file is missing.
-    pub fn abandon_files(&self, files: &[i64]) -> Result<()> {
+    pub(crate) fn abandon_files(&self, files: &[i64]) -> Result<()> {
         let catalog = &self.catalog;
         let files = files.iter().joined(", ");
         let newest = sql!("(SELECT max(snapshot_id) FROM {catalog}.ducklake_snapshot)");
@@ -149,7 +155,7 @@ impl<'w> MetadataWriter<'w> {
     /// Schedules Iceberg's files for deletion. `files` is a query with the column `path`.
     ///
     /// DuckLake's cleanup is the only way to delete a file through DuckDB.
-    pub fn schedule_deletion(&self, files: &Sql) -> Result<()> {
+    pub(crate) fn schedule_deletion(&self, files: &Sql) -> Result<()> {
         let id = sql!("{FIRST_ICEBERG_ID} + (hash(uuid()) % {FIRST_ICEBERG_ID})::BIGINT");
         self.run(&sql!(
             "INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})",
@@ -160,7 +166,7 @@ impl<'w> MetadataWriter<'w> {
     /// Sets the time of the scheduled deletions that match `condition`.
     ///
     /// DuckLake's cleanup cannot be asked to spare a file that an Iceberg snapshot needs.
-    pub fn reschedule_deletions(&self, condition: &Sql, time: &Sql) -> Result<()> {
+    pub(crate) fn reschedule_deletions(&self, condition: &Sql, time: &Sql) -> Result<()> {
         // A catalog in SQLite would take its write lock even for an update of no rows.
         if self
             .session
@@ -182,7 +188,7 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake 1.5.5 compares them with that form as text, and would delete the files of running
     /// queries (findings/ducklake-sqlite-cleanup-ignores-time.sh).
-    pub fn normalize_deletion_times(&self) -> Result<()> {
+    pub(crate) fn normalize_deletion_times(&self) -> Result<()> {
         let is_local = Sql::new("schedule_start NOT LIKE '%T%'");
         let time = "strftime(make_timestamp(epoch_us(schedule_start::TIMESTAMPTZ)), '%Y-%m-%dT%H:%M:%S.%f+00')";
         self.reschedule_deletions(&is_local, &Sql::new(time))
@@ -193,7 +199,12 @@ impl<'w> MetadataWriter<'w> {
     /// After a failover the mirror must take one particular id, and skip the ids that processes
     /// have cached (docs/design/lakes.md#catalog-failures). DuckLake chooses all ids itself, and
     /// makes no snapshot for a transaction without changes.
-    pub fn add_snapshot(&self, snapshot: Snapshot, message: &str, extra_info: &str) -> Result<()> {
+    pub(crate) fn add_snapshot(
+        &self,
+        snapshot: Snapshot,
+        message: &str,
+        extra_info: &str,
+    ) -> Result<()> {
         let Snapshot {
             id,
             schema_version,

@@ -27,7 +27,7 @@ mod contention;
 mod expiry;
 mod files;
 mod maintenance;
-pub mod metadata;
+pub(crate) mod metadata;
 mod pins;
 mod process_lock;
 pub mod reuse;
@@ -44,7 +44,7 @@ pub use files::CatalogFiles;
 pub use metadata::AUTHOR;
 pub use pins::Pins;
 #[cfg(test)]
-pub use sink::COSTS;
-pub use sink::DuckLakeSink;
+pub(crate) use sink::COSTS;
+pub(crate) use sink::DuckLakeSink;
 pub use snapshots::{history, own_snapshot_filter, snapshot_at_version};
 pub use sqlite_catalog::prepare_catalog;

@@ -17,7 +17,7 @@ static LOCKS: Mutex<BTreeMap<PathBuf, Weak<File>>> = Mutex::new(BTreeMap::new())
 
 /// Locks a file beside the catalog until the result is dropped. Returns `None` for a catalog that
 /// is not a SQLite file.
-pub fn acquire(
+pub(crate) fn acquire(
     Connection {
         session, target, ..
     }: &Connection,

@@ -12,7 +12,7 @@ use super::sqlite_catalog;
 use crate::Connection;
 
 /// The target size of a base file.
-pub const FILE_BYTES: u64 = 256_000_000;
+pub(crate) const FILE_BYTES: u64 = 256_000_000;
 
 /// An option of DuckLake to which a mirror gives a fixed value in its own schema.
 struct Override {
@@ -38,7 +38,7 @@ const OVERRIDES: [Override; 2] = [
 
 /// Fails if a write would be unsafe, and overrides harmful options that a user has set again. Call
 /// it before each transaction, because all of this can change under a running mirror.
-pub fn check(connection: &Connection) -> Result<()> {
+pub(crate) fn check(connection: &Connection) -> Result<()> {
     let Connection {
         session, target, ..
     } = connection;
@@ -99,7 +99,7 @@ fn check_default_order(session: &Session) -> Result<()> {
 }
 
 /// Sets the options of the mirror's schema, which must exist.
-pub fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
+pub(crate) fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
     for fixed in &OVERRIDES {
         fixed.apply(connection, None)?;
     }
@@ -130,7 +130,7 @@ impl Override {
 
 /// Returns the longest value that an option with an interval has for the lake, the mirror's schema
 /// or one of its tables. The result is zero if the option is not set.
-pub fn interval(connection: &Connection, option: &'static str) -> Result<Duration> {
+pub(crate) fn interval(connection: &Connection, option: &'static str) -> Result<Duration> {
     let seconds = connection.session.value(&sql!(
         "SELECT max(epoch(TRY_CAST(value AS INTERVAL)))::BIGINT::VARCHAR FROM {}() WHERE option_name = '{option}' \
          AND (scope = 'GLOBAL' OR starts_with(lower(scope_entry) || '.', lower({}) || '.'))",
@@ -145,7 +145,7 @@ pub fn interval(connection: &Connection, option: &'static str) -> Result<Duratio
 }
 
 /// Sets an option for the mirror's schema, unless it is already set there or globally.
-pub fn set_default(
+pub(crate) fn set_default(
     Connection {
         session, target, ..
     }: &Connection,

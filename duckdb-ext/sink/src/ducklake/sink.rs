@@ -35,7 +35,7 @@ type DeleteKeys<'f> = &'f mut dyn FnMut(&Connection, &[&[Value]]) -> Result<u64>
 /// The interval between checks of forks and overlays, each of which takes milliseconds in a lake.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub const COSTS: Costs = Costs {
+pub(crate) const COSTS: Costs = Costs {
     decode: 1_000,
     write: 4_500,
     copy: 300,
@@ -49,7 +49,7 @@ static CAPABILITIES: Capabilities = Capabilities {
 };
 
 /// The sink for a DuckLake, including the lake tier of a tiered mirror.
-pub struct DuckLakeSink {
+pub(crate) struct DuckLakeSink {
     lake: LakeConnection,
     maintenance: MaintenanceState,
     shared: SharedTables,
@@ -74,7 +74,7 @@ pub struct DuckLakeSink {
 
 impl DuckLakeSink {
     /// Opens the sink. With a `link` it is a lake tier.
-    pub fn new(connection: Connection, link: Option<Arc<TierLink>>) -> Result<DuckLakeSink> {
+    pub(crate) fn new(connection: Connection, link: Option<Arc<TierLink>>) -> Result<DuckLakeSink> {
         let mut sink = DuckLakeSink {
             _process_lock: process_lock::acquire(&connection)?,
             lake: LakeConnection::new(connection),

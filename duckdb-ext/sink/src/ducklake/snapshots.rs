@@ -76,7 +76,7 @@ pub fn own_snapshot_filter(target: &Target, identity: &Identity, info: &'static 
 }
 
 /// Returns the snapshot that the session reads.
-pub fn current_snapshot(session: &Session, target: &Target) -> Result<i64> {
+pub(crate) fn current_snapshot(session: &Session, target: &Target) -> Result<i64> {
     let sql = sql!(
         "SELECT id::VARCHAR FROM {}()",
         target.function("current_snapshot")

@@ -27,7 +27,7 @@ pub fn prepare_catalog(session: &Session, target: &Target) -> Result<()> {
 /// overlaps a commit then finds no delete file for a data file, and returns the deleted rows
 /// (findings/ducklake-sqlite-scan-leaves-transaction.sh). The setting must be global, because
 /// DuckLake reads its catalog on connections of its own.
-pub fn require_single_threaded_scans(session: &Session, target: &Target) -> Result<()> {
+pub(crate) fn require_single_threaded_scans(session: &Session, target: &Target) -> Result<()> {
     if !target.is_in_sqlite() {
         return Ok(());
     }

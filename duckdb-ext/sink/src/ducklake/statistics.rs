@@ -27,7 +27,7 @@ fn own_tables(connection: &Connection) -> Sql {
 }
 
 /// Deletes the column statistics of the small files that only earlier snapshots have.
-pub fn delete_those_of_superseded_files(connection: &Connection) -> Result<()> {
+pub(crate) fn delete_those_of_superseded_files(connection: &Connection) -> Result<()> {
     let catalog = connection.target.metadata();
     let files = sql!(
         "SELECT data_file_id FROM {catalog}.ducklake_data_file SEMI JOIN {} USING (table_id) \
@@ -38,7 +38,7 @@ pub fn delete_those_of_superseded_files(connection: &Connection) -> Result<()> {
 }
 
 /// Corrects the planner's row counts that are far too high. `version` is the applied version.
-pub fn correct_row_counts(lake: &mut LakeConnection, version: Version) -> Result<()> {
+pub(crate) fn correct_row_counts(lake: &mut LakeConnection, version: Version) -> Result<()> {
     let connection = &lake.connection;
     let catalog = connection.target.metadata();
     // No query joins the state table, and the commit below would always give it another row.

@@ -23,10 +23,10 @@ const LIST_WRITES: u64 = 256;
 
 /// The current data files of a table.
 #[derive(Default)]
-pub struct TableFiles(Vec<DataFile>);
+pub(crate) struct TableFiles(Vec<DataFile>);
 
 /// A compaction in one table.
-pub struct Job {
+pub(crate) struct Job {
     /// DuckLake's function and its named argument, if they can select the files.
     pub call: Option<(&'static str, Sql)>,
     /// The paths of the files, in groups that each become one file.
@@ -45,7 +45,7 @@ impl Job {
 
 impl TableFiles {
     /// Returns the files of the tables in the mirror's schema, by table name in ASCII lowercase.
-    pub fn read(
+    pub(crate) fn read(
         Connection {
             session, target, ..
         }: &Connection,
@@ -89,7 +89,7 @@ impl TableFiles {
 
     /// Plans to rewrite the files of which `share` is deleted, those with an expensive list of
     /// deleted rows, and many small files with deletions.
-    pub fn rewrites(&self, share: f64) -> Vec<Job> {
+    pub(crate) fn rewrites(&self, share: f64) -> Vec<Job> {
         let call = |share: f64| {
             Some((
                 "ducklake_rewrite_data_files",
@@ -142,7 +142,7 @@ impl TableFiles {
     }
 
     /// Plans to merge many small files without deletions.
-    pub fn merge(&self) -> Option<Job> {
+    pub(crate) fn merge(&self) -> Option<Job> {
         let mut partitions: BTreeMap<&str, Vec<&DataFile>> = BTreeMap::new();
         for file in self.0.iter().filter(|file| file.deleted == 0) {
             partitions.entry(&file.partition).or_default().push(file);

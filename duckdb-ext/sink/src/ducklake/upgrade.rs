@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use maniac_base::Version;
 
 use super::snapshots::{history, own_snapshot_filter};
-use crate::state::State;
+use crate::state::StateRow;
 use crate::{Connection, Target};
 use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
@@ -25,7 +25,7 @@ pub fn applied_version(
     session: &Session,
     target: &Target,
     identity: &Identity,
-    state: &State,
+    state: &StateRow,
 ) -> Result<Option<Version>> {
     let Some(since) = state.open_since else {
         return Ok(Some(state.version));
@@ -58,7 +58,7 @@ pub fn applied_time(
     session: &Session,
     target: &Target,
     identity: &Identity,
-    state: &State,
+    state: &StateRow,
 ) -> Result<Option<i64>> {
     let Some(since) = state.open_since else {
         return Ok(state.committed_ms);

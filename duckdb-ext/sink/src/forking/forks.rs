@@ -20,7 +20,7 @@ use maniac_model::source::Value;
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
 #[derive(Clone, Debug, Default)]
-pub struct Forks {
+pub(crate) struct Forks {
     list: Vec<ForkEntry>,
     /// Fork numbers with guards that stay alive while the reading mirror is being created.
     guards: Vec<(i64, Weak<()>)>,
@@ -39,7 +39,7 @@ struct ForkEntry {
 
 impl Forks {
     /// Loads the list of forks from the mirror's schema.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         Connection {
             session, target, ..
@@ -75,7 +75,7 @@ impl Forks {
     }
 
     /// Forks a table. The fork is kept at least until `guard` is dropped.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         connection @ Connection {
             session, target, ..
@@ -148,13 +148,13 @@ impl Forks {
         Ok(fork)
     }
 
-    pub fn has(&self, table: &str) -> bool {
+    pub(crate) fn has(&self, table: &str) -> bool {
         self.list
             .iter()
             .any(|entry| entry.table.as_deref() == Some(table))
     }
 
-    pub fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         let filled = self
             .list
             .iter()
@@ -168,7 +168,7 @@ impl Forks {
     }
 
     /// Returns the forks that no mirror reads any more.
-    pub fn idle(
+    pub(crate) fn idle(
         &mut self,
         Connection {
             session, target, ..
@@ -191,7 +191,7 @@ impl Forks {
             .collect()
     }
 
-    pub fn remove(&mut self, connection: &Connection, forks: &[Fork]) -> Result<()> {
+    pub(crate) fn remove(&mut self, connection: &Connection, forks: &[Fork]) -> Result<()> {
         let mut removed = self
             .list
             .extract_if(.., |entry| forks.contains(&entry.fork));
@@ -199,7 +199,7 @@ impl Forks {
     }
 
     /// Saves the rows that are about to change in each fork of the table.
-    pub fn preserve_rows(
+    pub(crate) fn preserve_rows(
         &self,
         connection: &Connection,
         table: &MirrorTable,
@@ -215,7 +215,12 @@ impl Forks {
 
     /// Makes the forks independent of a table that is about to be dropped or altered. If its rows
     /// cannot be trusted (`is_valid` is false), removes the forks instead.
-    pub fn detach(&mut self, connection: &Connection, table: &str, is_valid: bool) -> Result<()> {
+    pub(crate) fn detach(
+        &mut self,
+        connection: &Connection,
+        table: &str,
+        is_valid: bool,
+    ) -> Result<()> {
         let mut left = Vec::new();
         for mut entry in std::mem::take(&mut self.list) {
             if entry.table.as_deref() == Some(table) {

@@ -11,5 +11,5 @@ mod overlays;
 mod tables;
 
 pub use fork::Fork;
-pub use overlays::catalog_fingerprint;
-pub use tables::SharedTables;
+pub(crate) use overlays::catalog_fingerprint;
+pub(crate) use tables::SharedTables;

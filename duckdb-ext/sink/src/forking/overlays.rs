@@ -27,7 +27,7 @@ const TOLERATED: u64 = 100_000;
 const ROWS_PER_DIFFERING: u64 = 10;
 
 #[derive(Clone, Debug, Default)]
-pub struct Overlays {
+pub(crate) struct Overlays {
     /// The fork under each overlay, by mirror table name.
     forks: HashMap<String, Fork>,
     /// Whether all keys of an overlay are plain (see `plain_keys`), once that has been checked.
@@ -36,7 +36,7 @@ pub struct Overlays {
 
 impl Overlays {
     /// Loads the list of overlays from the mirror's schema.
-    pub fn read(
+    pub(crate) fn read(
         Connection {
             session, target, ..
         }: &Connection,
@@ -66,21 +66,21 @@ impl Overlays {
     }
 
     /// Returns the fork under a table, if the table is an overlay.
-    pub fn fork(&self, table: &str) -> Option<&Fork> {
+    pub(crate) fn fork(&self, table: &str) -> Option<&Fork> {
         self.forks.get(table)
     }
 
-    pub fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         self.forks.values().map(Fork::own).collect()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.forks.is_empty()
     }
 
     /// Returns the overlays whose forks no longer exist. With `bind_views`, also returns those
     /// whose views are unreadable.
-    pub fn lost(
+    pub(crate) fn lost(
         &self,
         connection @ Connection {
             session, target, ..
@@ -123,7 +123,7 @@ impl Overlays {
     }
 
     /// Creates an overlay on a fork.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         connection @ Connection {
             session, target, ..
@@ -155,7 +155,7 @@ impl Overlays {
     }
 
     /// Drops a table if it is an overlay, and returns whether it was.
-    pub fn remove(
+    pub(crate) fn remove(
         &mut self,
         Connection {
             session,
@@ -182,7 +182,7 @@ impl Overlays {
 
     /// Writes the changes of a batch that ends with version `at`. Returns `None` unless the table is
     /// an overlay.
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,
@@ -236,7 +236,7 @@ fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable
 }
 
 /// Returns a value that changes whenever a schema or view is created or dropped in any database.
-pub fn catalog_fingerprint(session: &Session) -> Result<Option<String>> {
+pub(crate) fn catalog_fingerprint(session: &Session) -> Result<Option<String>> {
     session.value(
         "SELECT concat((SELECT sum(hash(database_name, oid)) FROM duckdb_schemas()), ' ', \
          (SELECT sum(hash(database_name, view_oid)) FROM duckdb_views()))",
@@ -244,7 +244,7 @@ pub fn catalog_fingerprint(session: &Session) -> Result<Option<String>> {
 }
 
 /// Returns true if the overlay's view and everything it depends on exist.
-pub fn is_readable(
+pub(crate) fn is_readable(
     Connection {
         session, target, ..
     }: &Connection,
@@ -254,7 +254,7 @@ pub fn is_readable(
 }
 
 /// Returns true if so many rows differ that a full copy should replace the overlay.
-pub fn is_worth_copying(
+pub(crate) fn is_worth_copying(
     Connection {
         session, target, ..
     }: &Connection,

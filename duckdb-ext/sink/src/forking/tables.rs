@@ -13,7 +13,7 @@ use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::sql::sql;
 
 #[derive(Clone, Default)]
-pub struct SharedTables {
+pub(crate) struct SharedTables {
     pub forks: Forks,
     pub overlays: Overlays,
     /// The last version of the newest batch.
@@ -21,26 +21,26 @@ pub struct SharedTables {
 }
 
 impl SharedTables {
-    pub fn read(&mut self, connection: &Connection) -> Result<()> {
+    pub(crate) fn read(&mut self, connection: &Connection) -> Result<()> {
         self.forks.read(connection)?;
         self.overlays = Overlays::read(connection)?;
         Ok(())
     }
 
-    pub fn is_overlay(&self, table: &str) -> bool {
+    pub(crate) fn is_overlay(&self, table: &str) -> bool {
         self.overlays.fork(table).is_some()
     }
 
-    pub fn has(&self, table: &str) -> bool {
+    pub(crate) fn has(&self, table: &str) -> bool {
         self.is_overlay(table) || self.forks.has(table)
     }
 
     /// Returns the names of the auxiliary tables of all forks and overlays.
-    pub fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         [self.forks.tables(), self.overlays.tables()].concat()
     }
 
-    pub fn is_intact(&self, connection: &Connection, table: &MirrorTable) -> bool {
+    pub(crate) fn is_intact(&self, connection: &Connection, table: &MirrorTable) -> bool {
         if self.is_overlay(&table.name) {
             overlays::is_readable(connection, &table.name)
         } else {
@@ -49,7 +49,7 @@ impl SharedTables {
     }
 
     /// Returns the source names of the overlays whose forks are missing or unreadable.
-    pub fn lost(
+    pub(crate) fn lost(
         &self,
         connection: &Connection,
         tables: &Tables,
@@ -64,14 +64,14 @@ impl SharedTables {
     }
 
     /// Returns true if the table is an overlay that a full copy should replace.
-    pub fn is_worth_copying(&self, connection: &Connection, table: &str) -> Result<bool> {
+    pub(crate) fn is_worth_copying(&self, connection: &Connection, table: &str) -> Result<bool> {
         self.overlays.fork(table).map_or(Ok(false), |fork| {
             overlays::is_worth_copying(connection, fork)
         })
     }
 
     /// Executes a schema change step, whether or not the table is shared.
-    pub fn alter(&mut self, connection: &Connection, step: &Step) -> Result<()> {
+    pub(crate) fn alter(&mut self, connection: &Connection, step: &Step) -> Result<()> {
         connection.locators.forget(step.table());
         match step {
             Step::Drop { table } => return self.drop_table(connection, table, true),
@@ -90,7 +90,7 @@ impl SharedTables {
     }
 
     /// Drops a table or overlay. Its forks survive only if `is_valid` is true.
-    pub fn drop_table(
+    pub(crate) fn drop_table(
         &mut self,
         connection: &Connection,
         table: &str,
@@ -113,7 +113,7 @@ impl SharedTables {
 
     /// Saves the affected rows for the table's forks. For an overlay, also writes the changes and
     /// returns the outcome. Otherwise the caller must write them.
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,

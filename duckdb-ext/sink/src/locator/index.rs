@@ -11,7 +11,7 @@ const TOMBSTONE: u64 = 1 << LOW_BITS;
 
 /// A row of the table, with the hash of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HashedRow {
+pub(crate) struct HashedRow {
     pub rowid: i64,
     pub hash: u32,
 }
@@ -63,7 +63,7 @@ impl Run {
 
 /// Has exactly one entry for each live row up to the last anchor.
 #[derive(Default)]
-pub struct RowIndex {
+pub(crate) struct RowIndex {
     /// In ascending order of rowids.
     runs: Vec<Run>,
     /// Live rows, by ascending rowid.
@@ -72,12 +72,12 @@ pub struct RowIndex {
 
 impl RowIndex {
     /// Returns the first rowid that is not covered.
-    pub fn end(&self) -> i64 {
+    pub(crate) fn end(&self) -> i64 {
         self.anchors.last().map_or(0, |last| last.rowid + 1)
     }
 
     /// Returns the covered rows whose keys have one of the hashes.
-    pub fn candidates(&self, hashes: impl Iterator<Item = u32>) -> Vec<HashedRow> {
+    pub(crate) fn candidates(&self, hashes: impl Iterator<Item = u32>) -> Vec<HashedRow> {
         let mut rows = Vec::new();
         for hash in hashes {
             for run in &self.runs {
@@ -91,14 +91,14 @@ impl RowIndex {
     }
 
     /// Returns up to `count` anchors at doubling distances from the end, newest first.
-    pub fn sample_anchors(&self, count: u32) -> Vec<HashedRow> {
+    pub(crate) fn sample_anchors(&self, count: u32) -> Vec<HashedRow> {
         (0..count)
             .map_while(|n| Some(self.anchors[self.anchors.len().checked_sub(1 << n)?]))
             .collect()
     }
 
     /// Stops covering the rows after the last anchor that precedes the rowid `end`.
-    pub fn truncate(&mut self, end: i64) {
+    pub(crate) fn truncate(&mut self, end: i64) {
         self.anchors
             .truncate(self.anchors.partition_point(|anchor| anchor.rowid < end));
         let end = self.end();
@@ -111,7 +111,7 @@ impl RowIndex {
     }
 
     /// Removes the entries of deleted rows, which must be sorted.
-    pub fn remove(&mut self, rows: &[HashedRow]) {
+    pub(crate) fn remove(&mut self, rows: &[HashedRow]) {
         for row in rows {
             let number = self.runs.partition_point(|run| run.last < row.rowid);
             let Some(run) = self.runs.get_mut(number) else {
@@ -138,7 +138,7 @@ impl RowIndex {
     }
 
     /// Covers more rows. They must be sorted, and be all live rows from `end` up to the last of them.
-    pub fn extend(&mut self, rows: &[HashedRow]) {
+    pub(crate) fn extend(&mut self, rows: &[HashedRow]) {
         let rows = &rows[..rows.len() - rows.len() % ROWS_PER_ANCHOR];
         self.anchors.extend(
             rows.iter()

@@ -27,7 +27,7 @@ pub static ROW_FILTER: FilterFunction<dyn RowFilter> = FilterFunction {
 };
 
 /// Returns an expression that encodes the key of alias `t` as a BLOB. Equal keys have equal BLOBs.
-pub fn encoded_key(table: &MirrorTable) -> Sql {
+pub(crate) fn encoded_key(table: &MirrorTable) -> Sql {
     encoded(
         table
             .key_columns()
@@ -36,7 +36,7 @@ pub fn encoded_key(table: &MirrorTable) -> Sql {
 }
 
 /// Like [`encoded_key`], for the expressions of a key's columns.
-pub fn encoded(key_columns: impl Iterator<Item = Sql>) -> Sql {
+pub(crate) fn encoded(key_columns: impl Iterator<Item = Sql>) -> Sql {
     let parts = key_columns.map(|column| sql!("{column}, 'ASC NULLS LAST'"));
     // Without the empty string, DuckDB would encode a short key of fixed length as a BIGINT.
     sql!(
@@ -46,7 +46,7 @@ pub fn encoded(key_columns: impl Iterator<Item = Sql>) -> Sql {
 }
 
 /// Lets DuckDB encode the keys to look for.
-pub fn encode_keys(
+pub(crate) fn encode_keys(
     session: &Session,
     table: &MirrorTable,
     keys: &[&[Value]],

@@ -28,13 +28,13 @@ use crate::{KeyFilter, Target};
 
 /// The indexes of one connection's tables in a lake, by mirror table name.
 #[derive(Default)]
-pub struct LakeLocator {
+pub(crate) struct LakeLocator {
     tables: RefCell<HashMap<String, IndexedTable>>,
 }
 
 /// Says whether the caller knows that the table has a row for each key that it looks up.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Keys {
+pub(crate) enum Keys {
     Exist,
     MayBeAbsent,
 }
@@ -59,16 +59,16 @@ struct IndexedTable {
 }
 
 impl LakeLocator {
-    pub fn forget(&self, table: &str) {
+    pub(crate) fn forget(&self, table: &str) {
         self.tables.borrow_mut().remove(table);
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.tables.borrow_mut().clear();
     }
 
     /// Removes the entries of the rows that a committed transaction has deleted.
-    pub fn commit(&self) {
+    pub(crate) fn commit(&self) {
         for table in self.tables.borrow_mut().values_mut() {
             let mut deleted = RowidSet::default();
             for rowid in std::mem::take(&mut table.deleted) {
@@ -79,7 +79,7 @@ impl LakeLocator {
     }
 
     /// Keeps the entries of the rows that a transaction had deleted before it was rolled back.
-    pub fn roll_back(&self) {
+    pub(crate) fn roll_back(&self) {
         for table in self.tables.borrow_mut().values_mut() {
             table.deleted = Vec::new();
         }
@@ -87,7 +87,7 @@ impl LakeLocator {
 
     /// Returns the rowids of the rows with these keys, in the caller's transaction. If another
     /// client has deleted a row, its rowid may be among them, and deleting it finds no row.
-    pub fn find(
+    pub(crate) fn find(
         &self,
         session: &Session,
         target: &Target,
@@ -111,7 +111,7 @@ impl LakeLocator {
     }
 
     /// Deletes rows without reading any column, and returns their number.
-    pub fn delete_rowids(
+    pub(crate) fn delete_rowids(
         &self,
         session: &Session,
         target: &Target,

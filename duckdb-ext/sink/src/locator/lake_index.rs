@@ -12,10 +12,10 @@ const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
 
 /// The part of a key's hash that an entry stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyHash(u64);
+pub(crate) struct KeyHash(u64);
 
 impl KeyHash {
-    pub fn new(hash: u64) -> KeyHash {
+    pub(crate) fn new(hash: u64) -> KeyHash {
         KeyHash(hash & !OFFSET_MASK)
     }
 }
@@ -30,7 +30,7 @@ fn offset_of(entry_or_rowid: u64) -> usize {
 
 /// A set of rowids, as one bitmap for each block.
 #[derive(Default)]
-pub struct RowidSet {
+pub(crate) struct RowidSet {
     blocks: BTreeMap<i64, Bitmap>,
 }
 
@@ -51,7 +51,7 @@ impl Bitmap {
 }
 
 impl RowidSet {
-    pub fn insert(&mut self, rowid: i64) {
+    pub(crate) fn insert(&mut self, rowid: i64) {
         let bitmap = self
             .blocks
             .entry(block_of(rowid))
@@ -62,12 +62,12 @@ impl RowidSet {
 
 /// Entries in any order, which have yet to be added to an index.
 #[derive(Default)]
-pub struct NewEntries {
+pub(crate) struct NewEntries {
     blocks: BTreeMap<i64, Vec<u64>>,
 }
 
 impl NewEntries {
-    pub fn push(&mut self, rowid: i64, hash: KeyHash) {
+    pub(crate) fn push(&mut self, rowid: i64, hash: KeyHash) {
         let entry = hash.0 | (rowid as u64 & OFFSET_MASK);
         self.blocks.entry(block_of(rowid)).or_default().push(entry);
     }
@@ -75,17 +75,17 @@ impl NewEntries {
 
 /// Has at most one entry for each rowid.
 #[derive(Default)]
-pub struct LakeIndex {
+pub(crate) struct LakeIndex {
     blocks: BTreeMap<i64, Vec<u64>>,
 }
 
 impl LakeIndex {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.blocks.values().map(Vec::len).sum()
     }
 
     /// Adds entries, which replace those with the same rowids.
-    pub fn add(&mut self, new: NewEntries) {
+    pub(crate) fn add(&mut self, new: NewEntries) {
         for (number, mut entries) in new.blocks {
             let mut replaced = Bitmap::new();
             for entry in &entries {
@@ -104,7 +104,7 @@ impl LakeIndex {
     }
 
     /// Removes the entries of all other rowids.
-    pub fn retain(&mut self, live: &RowidSet) {
+    pub(crate) fn retain(&mut self, live: &RowidSet) {
         self.blocks.retain(|number, block| {
             let Some(bitmap) = live.blocks.get(number) else {
                 return false;
@@ -116,7 +116,7 @@ impl LakeIndex {
     }
 
     /// Removes the entries of these rowids.
-    pub fn remove(&mut self, deleted: &RowidSet) {
+    pub(crate) fn remove(&mut self, deleted: &RowidSet) {
         for (number, bitmap) in &deleted.blocks {
             if let Some(block) = self.blocks.get_mut(number) {
                 block.retain(|entry| !bitmap.contains(offset_of(*entry)));
@@ -125,7 +125,7 @@ impl LakeIndex {
     }
 
     /// Returns the rowids of the entries that have one of the sorted hashes, by hash.
-    pub fn candidates(&self, hashes: &[KeyHash]) -> BTreeMap<KeyHash, Vec<i64>> {
+    pub(crate) fn candidates(&self, hashes: &[KeyHash]) -> BTreeMap<KeyHash, Vec<i64>> {
         let mut candidates: BTreeMap<KeyHash, Vec<i64>> = BTreeMap::new();
         for (number, block) in &self.blocks {
             let mut rest = block.as_slice();

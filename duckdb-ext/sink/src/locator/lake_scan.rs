@@ -10,7 +10,7 @@ use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 
 /// The reason for which a statement reads rows.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// Collect entries for the index, and compare the keys with the wanted ones.
     Index,
     /// Only compare the keys.
@@ -20,7 +20,7 @@ pub enum Purpose {
 }
 
 #[derive(Default)]
-pub struct ScannedRows {
+pub(crate) struct ScannedRows {
     /// The rows with wanted keys.
     pub matches: Vec<i64>,
     pub entries: NewEntries,
@@ -28,14 +28,14 @@ pub struct ScannedRows {
 }
 
 /// Receives the rows of one statement from DuckDB's threads.
-pub struct LakeScan {
+pub(crate) struct LakeScan {
     purpose: Purpose,
     wanted: Arc<WantedKeys>,
     rows: Mutex<ScannedRows>,
 }
 
 impl LakeScan {
-    pub fn new(purpose: Purpose, wanted: Arc<WantedKeys>) -> LakeScan {
+    pub(crate) fn new(purpose: Purpose, wanted: Arc<WantedKeys>) -> LakeScan {
         LakeScan {
             purpose,
             wanted,
@@ -44,7 +44,7 @@ impl LakeScan {
     }
 
     /// Returns what the finished statement has read.
-    pub fn finish(&self) -> ScannedRows {
+    pub(crate) fn finish(&self) -> ScannedRows {
         std::mem::take(&mut *self.rows.lock())
     }
 }

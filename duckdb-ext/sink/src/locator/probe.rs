@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use super::index::HashedRow;
 
 /// DuckDB and DuckLake give uncommitted rows temporary rowids above this one.
-pub const MAX_COMMITTED_ROWID: i64 = 1 << 54;
+pub(crate) const MAX_COMMITTED_ROWID: i64 = 1 << 54;
 /// One statement indexes between this many rows and twice as many, which bounds its memory.
 const MAX_NEW_ROWS: usize = 4 << 20;
 
 /// Hashes an encoded key.
-pub fn wide_hash(key: &[u8]) -> u64 {
+pub(crate) fn wide_hash(key: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(key);
     hasher.finish()
@@ -25,19 +25,19 @@ fn hash(key: &[u8]) -> u32 {
 }
 
 /// Encoded keys with their hashes, sorted.
-pub struct WantedKeys(Vec<(u32, Box<[u8]>)>);
+pub(crate) struct WantedKeys(Vec<(u32, Box<[u8]>)>);
 
 impl WantedKeys {
-    pub fn hashes(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = u32> {
         self.0.iter().map(|(hash, _)| *hash)
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().map(|(_, key)| &**key)
     }
 
     /// Returns true if `key` is wanted. Its `wide_hash` is passed so that it is computed only once.
-    pub fn contains(&self, wide_hash: u64, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, wide_hash: u64, key: &[u8]) -> bool {
         self.has(wide_hash as u32, key)
     }
 
@@ -50,10 +50,10 @@ impl WantedKeys {
 
 /// Receives the wanted keys from DuckDB, so that they are encoded exactly like the table's.
 #[derive(Default)]
-pub struct KeyCollector(Mutex<Vec<(u32, Box<[u8]>)>>);
+pub(crate) struct KeyCollector(Mutex<Vec<(u32, Box<[u8]>)>>);
 
 impl KeyCollector {
-    pub fn finish(&self) -> WantedKeys {
+    pub(crate) fn finish(&self) -> WantedKeys {
         let mut keys = std::mem::take(&mut *self.0.lock());
         keys.sort_unstable();
         WantedKeys(keys)
@@ -69,7 +69,7 @@ impl RowFilter for KeyCollector {
 }
 
 /// Matches the rows with wanted keys, verifies the index, and collects the rows that it lacks.
-pub struct Probe {
+pub(crate) struct Probe {
     wanted: Arc<WantedKeys>,
     /// The candidates and anchors that the index predicts, sorted.
     expected: Vec<HashedRow>,
@@ -80,7 +80,7 @@ pub struct Probe {
 
 /// The rows that a statement has passed to a probe.
 #[derive(Default)]
-pub struct Seen {
+pub(crate) struct Seen {
     /// The rows with wanted keys.
     pub matches: Vec<HashedRow>,
     /// The expected rows that are still at their rowids.
@@ -91,13 +91,13 @@ pub struct Seen {
 }
 
 impl Seen {
-    pub fn confirms(&self, row: &HashedRow) -> bool {
+    pub(crate) fn confirms(&self, row: &HashedRow) -> bool {
         self.confirmed.binary_search(row).is_ok()
     }
 }
 
 impl Probe {
-    pub fn new(wanted: Arc<WantedKeys>, mut expected: Vec<HashedRow>, end: i64) -> Probe {
+    pub(crate) fn new(wanted: Arc<WantedKeys>, mut expected: Vec<HashedRow>, end: i64) -> Probe {
         expected.sort_unstable();
         Probe {
             wanted,
@@ -108,7 +108,7 @@ impl Probe {
     }
 
     /// Returns what the finished statement has seen, sorted by rowid.
-    pub fn finish(&self) -> Seen {
+    pub(crate) fn finish(&self) -> Seen {
         let mut seen = std::mem::take(&mut *self.seen.lock());
         // The rows arrive in long ascending runs, which the stable sort exploits.
         for rows in [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows] {

@@ -25,7 +25,7 @@ const SAMPLE_ROWS: u64 = 20_000;
 
 /// The estimates of each table, by its name in the mirror.
 #[derive(Debug, Default)]
-pub struct Bloat {
+pub(crate) struct Bloat {
     tables: HashMap<String, Usage>,
 }
 
@@ -80,7 +80,7 @@ fn bytes_of(value: &Value) -> u64 {
 
 impl Bloat {
     /// Accounts for pending changes. Returns true if the table should be rebuilt instead.
-    pub fn count(
+    pub(crate) fn count(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,
@@ -101,26 +101,30 @@ impl Bloat {
     }
 
     /// Counts rows of a table whose long texts are overwritten.
-    pub fn overwrite(&mut self, table: &str, rows: u64) {
+    pub(crate) fn overwrite(&mut self, table: &str, rows: u64) {
         if let Some(usage) = self.tables.get_mut(table) {
             usage.overwritten += rows;
         }
     }
 
     /// Discards the estimates and counts the table. Returns its live rows if it is bloated.
-    pub fn recount(&mut self, connection: &Connection, table: &MirrorTable) -> Result<Option<u64>> {
+    pub(crate) fn recount(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+    ) -> Result<Option<u64>> {
         let estimate = self.tables.remove(&table.name).unwrap_or_default();
         let usage = measure(connection, table, estimate)?;
         Ok(usage.is_bloated().then_some(usage.live))
     }
 
     /// Returns the estimated live rows, or 0 if no update or deletion has caused a count yet.
-    pub fn rows(&self, table: &str) -> u64 {
+    pub(crate) fn rows(&self, table: &str) -> u64 {
         self.tables.get(table).map_or(0, |usage| usage.live)
     }
 
     /// Discards the counts of a table that was recreated.
-    pub fn forget(&mut self, table: &str) {
+    pub(crate) fn forget(&mut self, table: &str) {
         self.tables.remove(table);
     }
 }

@@ -26,7 +26,7 @@ const MIN_AVERAGE_BYTES: usize = 12;
 const WITH_FSST: [&str; 3] = ["v1.0.0+", "v1.1.0+", "v1.2.0+"];
 
 /// Returns the indexes of the columns that should use FSST, if the database supports it.
-pub fn fsst_columns(
+pub(crate) fn fsst_columns(
     Connection {
         session, target, ..
     }: &Connection,

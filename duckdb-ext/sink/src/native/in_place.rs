@@ -25,7 +25,7 @@ const VALUES_PER_TEXT: u64 = 25;
 const SHORT_TEXT: usize = 12;
 
 /// An in-place update of one table.
-pub struct Update<'c> {
+pub(crate) struct Update<'c> {
     table: &'c MirrorTable,
     changes: &'c NetTable,
     keys: Vec<&'c [Value]>,
@@ -42,7 +42,11 @@ struct Column<'c> {
 impl<'c> Update<'c> {
     /// Plans the update for a table with `rows` rows. Returns `None` if no row is updated, or if
     /// the rows should be deleted and reinserted instead.
-    pub fn of(table: &'c MirrorTable, rows: u64, changes: &'c NetTable) -> Option<Update<'c>> {
+    pub(crate) fn of(
+        table: &'c MirrorTable,
+        rows: u64,
+        changes: &'c NetTable,
+    ) -> Option<Update<'c>> {
         let has_numbers = table
             .key_columns()
             .map(|column| column.column_type)
@@ -94,7 +98,7 @@ impl<'c> Update<'c> {
     }
 
     /// Estimates how many rows leave an overwritten long string as garbage.
-    pub fn long_text_rows(&self) -> u64 {
+    pub(crate) fn long_text_rows(&self) -> u64 {
         let of_texts = self
             .columns
             .iter()
@@ -110,7 +114,7 @@ impl<'c> Update<'c> {
     }
 
     /// Applies all changes of the table, inside the session's transaction.
-    pub fn apply(
+    pub(crate) fn apply(
         self,
         connection @ Connection {
             session, target, ..

@@ -17,5 +17,5 @@ mod sink;
 mod triggers;
 
 #[cfg(test)]
-pub use sink::COSTS;
-pub use sink::NativeSink;
+pub(crate) use sink::COSTS;
+pub(crate) use sink::NativeSink;

@@ -41,7 +41,7 @@ const DESCRIBE_KEY: usize = 3;
 
 /// Tracks which native tables still lack their primary key.
 #[derive(Clone, Debug)]
-pub struct PrimaryKeys {
+pub(crate) struct PrimaryKeys {
     eager_key_rows: u64,
     /// The tables that could have a key but have none, by mirror name.
     unindexed: HashMap<String, Unindexed>,
@@ -67,7 +67,7 @@ impl Unindexed {
 }
 
 impl PrimaryKeys {
-    pub fn new(low_lag: bool) -> PrimaryKeys {
+    pub(crate) fn new(low_lag: bool) -> PrimaryKeys {
         let eager_key_rows = if low_lag {
             LOW_LAG_EAGER_KEY_ROWS
         } else {
@@ -81,7 +81,7 @@ impl PrimaryKeys {
 
     /// Reads which tables lack a key, and their sizes, keeping the accumulated costs. Each table is
     /// queried by name, because listing tables would access every attached database.
-    pub fn refresh(
+    pub(crate) fn refresh(
         &mut self,
         Connection {
             session, target, ..
@@ -123,7 +123,7 @@ impl PrimaryKeys {
 
     /// Adds the key to a newly loaded table if it is small, and otherwise starts tracking it.
     /// A table with secondary indexes gets it at any size, because DuckDB cannot add it later.
-    pub fn filled(
+    pub(crate) fn filled(
         &mut self,
         Connection {
             session, target, ..
@@ -149,14 +149,14 @@ impl PrimaryKeys {
     }
 
     /// Records that a table was renamed, or dropped if `to` is `None`.
-    pub fn renamed(&mut self, from: &str, to: Option<&str>) {
+    pub(crate) fn renamed(&mut self, from: &str, to: Option<&str>) {
         if let (Some(unindexed), Some(to)) = (self.unindexed.remove(from), to) {
             self.unindexed.insert(to.to_string(), unindexed);
         }
     }
 
     /// Chooses how to find `keys` keys among `rows` rows. `rows` is 0 if unknown.
-    pub fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
+    pub(crate) fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
         let has_key = key_column(table).is_some() && !self.unindexed.contains_key(&table.name);
         match rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST {
             _ if (1..=ROWS_PER_PLAN).contains(&rows) => Search::Recurring,
@@ -167,7 +167,7 @@ impl PrimaryKeys {
     }
 
     /// Counts the lookups of `batch` towards the keys of its tables.
-    pub fn record_lookups(&mut self, batch: &Batch<'_>) {
+    pub(crate) fn record_lookups(&mut self, batch: &Batch<'_>) {
         if self.unindexed.is_empty() {
             return;
         }
@@ -193,7 +193,7 @@ impl PrimaryKeys {
     ///
     /// DuckDB may refuse a key, for example while a reader still sees deleted rows. It is then
     /// retried after more lookups.
-    pub fn add_due(
+    pub(crate) fn add_due(
         &mut self,
         Connection {
             session, target, ..
@@ -230,7 +230,7 @@ impl PrimaryKeys {
 
     /// Returns false if an inserted key already exists in an unindexed table, which indicates
     /// drift. In an indexed table, DuckDB detects the duplicate itself.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,

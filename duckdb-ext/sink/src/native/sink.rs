@@ -20,7 +20,7 @@ use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::TableScan;
 use maniac_model::sql::{Sql, sql};
 
-pub const COSTS: Costs = Costs {
+pub(crate) const COSTS: Costs = Costs {
     decode: 1_000,
     write: 3_500,
     copy: 350,
@@ -33,7 +33,7 @@ static CAPABILITIES: Capabilities = Capabilities {
 };
 
 /// The sink for a DuckDB database.
-pub struct NativeSink {
+pub(crate) struct NativeSink {
     connection: Connection,
     state: TableState,
     /// The value of `state` to restore on rollback.
@@ -52,7 +52,7 @@ struct TableState {
 }
 
 impl NativeSink {
-    pub fn new(connection: Connection, low_lag: bool) -> Result<NativeSink> {
+    pub(crate) fn new(connection: Connection, low_lag: bool) -> Result<NativeSink> {
         let state = TableState {
             keys: PrimaryKeys::new(low_lag),
             shared: SharedTables::default(),
@@ -70,12 +70,12 @@ impl NativeSink {
     }
 
     /// Returns true if the table has forks or is an overlay.
-    pub fn is_shared(&self, table: &str) -> bool {
+    pub(crate) fn is_shared(&self, table: &str) -> bool {
         self.state.shared.has(table)
     }
 
     /// Rebuilds a table from its own rows if it is bloated. The transaction must do nothing else.
-    pub fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
+    pub(crate) fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
         let Some(rows) = self.bloat.recount(&self.connection, table)? else {
             return Ok(());
         };

@@ -8,7 +8,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
-pub struct Triggers {
+pub(crate) struct Triggers {
     /// DuckDB 1.5 has no triggers.
     are_supported: bool,
     /// The name, the schema and the statement of each trigger that the transaction has dropped.
@@ -16,7 +16,7 @@ pub struct Triggers {
 }
 
 impl Triggers {
-    pub fn new(session: &Session) -> Triggers {
+    pub(crate) fn new(session: &Session) -> Triggers {
         Triggers {
             are_supported: !session
                 .catalog_value("SELECT version()")
@@ -26,7 +26,7 @@ impl Triggers {
     }
 
     /// Drops the triggers on other tables whose statements mention `table`.
-    pub fn suspend(
+    pub(crate) fn suspend(
         &mut self,
         Connection {
             session, target, ..
@@ -50,7 +50,7 @@ impl Triggers {
     }
 
     /// Ends the transaction. Before a commit, it creates the suspended triggers again.
-    pub fn end(&mut self, connection: &Connection, commit: bool) -> Result<()> {
+    pub(crate) fn end(&mut self, connection: &Connection, commit: bool) -> Result<()> {
         let suspended = std::mem::take(&mut self.suspended);
         let session = &connection.session;
         if suspended.is_empty() || !commit {

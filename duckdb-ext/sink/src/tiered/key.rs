@@ -60,10 +60,10 @@ impl TieringKey {
 }
 
 /// The position of rows without a time.
-pub const NULL_TIME: i64 = i64::MAX;
+pub(crate) const NULL_TIME: i64 = i64::MAX;
 
 /// Returns the expression for the position in a time column. It is never NULL.
-pub fn time_position(column: &Sql, data_type: &str) -> Sql {
+pub(crate) fn time_position(column: &Sql, data_type: &str) -> Sql {
     sql!(
         "coalesce(epoch_ms({}), {NULL_TIME})",
         time_of(column, data_type)
@@ -98,7 +98,7 @@ pub fn time_in(table: &MirrorTable, index: usize) -> Sql {
 
 /// Returns a predicate that is true if the column's time is in `ranges`. Its constants have the
 /// column's type, which allows file pruning and is independent of the time zone.
-pub fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql {
+pub(crate) fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql {
     let time = time_of(column, data_type);
     let constant = |ms: i64| match data_type {
         "DATE" => sql!(

@@ -16,12 +16,12 @@ use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
-pub fn create(connection: &Connection, table: &MirrorTable, marks: &str) -> Result<()> {
+pub(crate) fn create(connection: &Connection, table: &MirrorTable, marks: &str) -> Result<()> {
     delta::create_with(connection, table, marks, ColumnType::BigInt)
 }
 
 /// Applies the changes of a batch that ends with version `at`.
-pub fn write(
+pub(crate) fn write(
     connection: &Connection,
     hot: &MirrorTable,
     marks: &str,
@@ -59,7 +59,7 @@ pub fn write(
 }
 
 /// Removes the marks up to `version`. Recreates the table, because DELETE would not free space.
-pub fn forget_up_to(
+pub(crate) fn forget_up_to(
     Connection {
         session, target, ..
     }: &Connection,
@@ -74,7 +74,7 @@ pub fn forget_up_to(
 }
 
 /// Deletes the hot rows that meet a condition and have no mark.
-pub fn evict(
+pub(crate) fn evict(
     Connection {
         session,
         target,

@@ -34,7 +34,7 @@ pub const PROBE: &str = "_maniac_probe";
 
 /// The definition of a merged table. It is stored as JSON, so the field names must not change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct MergedTable {
+pub(crate) struct MergedTable {
     /// The suffix of the native tables' names.
     number: i64,
     /// The first key column.
@@ -69,7 +69,7 @@ struct MarkedKey {
 
 impl MergedTable {
     /// Reads the mirror's merged tables, by name.
-    pub fn read(
+    pub(crate) fn read(
         Connection {
             session, target, ..
         }: &Connection,
@@ -91,7 +91,11 @@ impl MergedTable {
     }
 
     /// Creates the delta of a new merged table, which has no ranges and must be pinned next.
-    pub fn begin(connection: &Connection, table: &MirrorTable, number: i64) -> Result<MergedTable> {
+    pub(crate) fn begin(
+        connection: &Connection,
+        table: &MirrorTable,
+        number: i64,
+    ) -> Result<MergedTable> {
         let key: Vec<String> = table
             .key_columns()
             .map(|column| column.name.clone())
@@ -114,7 +118,7 @@ impl MergedTable {
     }
 
     /// Returns the tiering key, or `None` if its column has been dropped.
-    pub fn tiering_key(&self) -> Option<TieringKey> {
+    pub(crate) fn tiering_key(&self) -> Option<TieringKey> {
         match &self.marked {
             None => Some(TieringKey::Rowid),
             Some(MarkedKey { time: None, .. }) => Some(TieringKey::Whole),
@@ -128,19 +132,19 @@ impl MergedTable {
         }
     }
 
-    pub fn number(&self) -> i64 {
+    pub(crate) fn number(&self) -> i64 {
         self.number
     }
 
-    pub fn hot(&self) -> String {
+    pub(crate) fn hot(&self) -> String {
         format!("_maniac_hot_{}", self.number)
     }
 
-    pub fn delta(&self) -> String {
+    pub(crate) fn delta(&self) -> String {
         format!("_maniac_delta_{}", self.number)
     }
 
-    pub fn column_names(&self) -> Vec<String> {
+    pub(crate) fn column_names(&self) -> Vec<String> {
         self.columns
             .iter()
             .map(|column| column.name.clone())
@@ -148,7 +152,7 @@ impl MergedTable {
     }
 
     /// Returns the definition of the hot table.
-    pub fn hot_table(&self, table: &MirrorTable) -> MirrorTable {
+    pub(crate) fn hot_table(&self, table: &MirrorTable) -> MirrorTable {
         MirrorTable {
             name: self.hot(),
             ..table.clone()
@@ -158,7 +162,7 @@ impl MergedTable {
     /// Switches to the inventory's snapshot, at which the lake's table must have the same columns.
     /// `changed` lists the keys changed after its version. The tiering key may change only while
     /// there are no ranges.
-    pub fn pin(
+    pub(crate) fn pin(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,
@@ -201,7 +205,7 @@ impl MergedTable {
 
     /// Removes `ranges` from the hot table and reads them from the lake instead. The table must
     /// have been pinned with its current columns. `changed` is as for `pin`.
-    pub fn evict(
+    pub(crate) fn evict(
         &mut self,
         connection @ Connection {
             session, target, ..
@@ -237,7 +241,7 @@ impl MergedTable {
     }
 
     /// Copies `ranges` from the lake to the hot table. Returns the number of rows.
-    pub fn fetch(
+    pub(crate) fn fetch(
         &mut self,
         Connection {
             session,
@@ -264,7 +268,7 @@ impl MergedTable {
     }
 
     /// Applies a column change to the definition. Returns the steps for the two native tables.
-    pub fn alter(&mut self, step: &Step) -> [Step; 2] {
+    pub(crate) fn alter(&mut self, step: &Step) -> [Step; 2] {
         match step {
             Step::RenameColumn { from, to, .. } => {
                 let names = self
@@ -298,7 +302,7 @@ impl MergedTable {
 
     /// Returns true if the pinned snapshot is unused, or still holds the expected version. A user
     /// may have expired it or replaced the lake.
-    pub fn has_valid_snapshot(
+    pub(crate) fn has_valid_snapshot(
         &self,
         Connection {
             session, branch, ..
@@ -318,7 +322,7 @@ impl MergedTable {
 
     /// Stores the definition and creates or replaces the view. `reads` is the handle of the read
     /// counter, if any.
-    pub fn create_view(
+    pub(crate) fn create_view(
         &self,
         connection @ Connection {
             session, target, ..
@@ -383,7 +387,7 @@ impl MergedTable {
     }
 
     /// Drops the view and deletes the stored definition.
-    pub fn drop_view(
+    pub(crate) fn drop_view(
         Connection {
             session, target, ..
         }: &Connection,

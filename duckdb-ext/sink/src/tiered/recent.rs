@@ -16,7 +16,7 @@ const MAX_KEYS: usize = 4_000_000;
 
 /// The changed keys, by mirror table name.
 #[derive(Default)]
-pub struct RecentChanges {
+pub(crate) struct RecentChanges {
     tables: HashMap<String, ChangedKeys>,
     knows_all: bool,
     /// Versions that were coalesced with a later one. The keys changed after them are unknown,
@@ -32,7 +32,7 @@ struct ChangedKeys {
 
 impl RecentChanges {
     /// Starts tracking the untracked tables, which are at `version`.
-    pub fn watch(&mut self, tables: &Tables, version: Version) {
+    pub(crate) fn watch(&mut self, tables: &Tables, version: Version) {
         if !std::mem::replace(&mut self.knows_all, true) {
             for table in tables.iter() {
                 self.tables
@@ -46,12 +46,12 @@ impl RecentChanges {
     }
 
     /// Stops tracking a table, for example because it was altered or reloaded.
-    pub fn forget(&mut self, table: &str) {
+    pub(crate) fn forget(&mut self, table: &str) {
         self.tables.remove(table);
         self.knows_all = false;
     }
 
-    pub fn add(&mut self, table: &str, version: Version, keys: impl Iterator<Item = i64>) {
+    pub(crate) fn add(&mut self, table: &str, version: Version, keys: impl Iterator<Item = i64>) {
         let Some(changed) = self.tables.get_mut(table) else {
             return;
         };
@@ -67,13 +67,13 @@ impl RecentChanges {
     }
 
     /// Records versions that were coalesced with the following version.
-    pub fn skip(&mut self, versions: Range<Version>) {
+    pub(crate) fn skip(&mut self, versions: Range<Version>) {
         self.skipped
             .extend((!versions.is_empty()).then_some(versions));
     }
 
     /// Discards the changes up to and including `version`.
-    pub fn forget_up_to(&mut self, version: Version) {
+    pub(crate) fn forget_up_to(&mut self, version: Version) {
         self.skipped.retain(|skipped| skipped.end > version);
         for changed in self.tables.values_mut() {
             changed
@@ -84,7 +84,7 @@ impl RecentChanges {
     }
 
     /// Returns the keys that may have changed after `version`, or `None` if they are unknown.
-    pub fn changed_after(&self, table: &str, version: Version) -> Option<Vec<i64>> {
+    pub(crate) fn changed_after(&self, table: &str, version: Version) -> Option<Vec<i64>> {
         let was_seen = !self
             .skipped
             .iter()

@@ -26,7 +26,7 @@ use maniac_model::source::{Commit, Row, RowChange, Source, TableScan, now_ms};
 use maniac_model::sql::{Sql, sql};
 
 /// The sink for a hot tier. Tables that are not merged with the lake are plain native tables.
-pub struct TieredSink {
+pub(crate) struct TieredSink {
     native: NativeSink,
     link: Arc<TierLink>,
     /// The merged tables by mirror name. `before` is the value to restore on rollback.
@@ -51,7 +51,7 @@ pub struct TieredSink {
 }
 
 impl TieredSink {
-    pub fn new(
+    pub(crate) fn new(
         native: NativeSink,
         merged: BTreeMap<String, MergedTable>,
         link: Arc<TierLink>,

@@ -216,7 +216,7 @@ impl AccessTracker {
         }
     }
 
-    pub fn count_column(&mut self, table: &str, column: &str, is_change: bool, now_ms: i64) {
+    pub(crate) fn count_column(&mut self, table: &str, column: &str, is_change: bool, now_ms: i64) {
         if let Some(table) = self.tables.get_mut(table) {
             table
                 .columns

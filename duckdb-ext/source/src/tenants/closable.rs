@@ -24,7 +24,7 @@ use crate::store::{LocalSource, replaced};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The arguments with which a source is opened.
-pub struct Opener {
+pub(crate) struct Opener {
     pub location: String,
     pub keyfile: Option<String>,
     /// The plain file that the store follows.
@@ -54,7 +54,7 @@ enum State {
 }
 
 /// A branch of a local store. The lock order is `transition`, then `state`.
-pub struct ClosableSource {
+pub(crate) struct ClosableSource {
     opener: Opener,
     identity: Identity,
     /// Held while the source is being opened or closed.
@@ -63,7 +63,7 @@ pub struct ClosableSource {
 }
 
 impl ClosableSource {
-    pub fn open(opener: Opener, branch: &str) -> Result<ClosableSource> {
+    pub(crate) fn open(opener: Opener, branch: &str) -> Result<ClosableSource> {
         (opener.before_open)();
         let location = &opener.location;
         let keyfile = opener.keyfile.as_deref();
@@ -88,7 +88,7 @@ impl ClosableSource {
     }
 
     /// Returns the time of the last read, or `None` if the source is closed.
-    pub fn last_use(&self) -> Option<Instant> {
+    pub(crate) fn last_use(&self) -> Option<Instant> {
         match &*self.state.lock() {
             State::Open { last_use, .. } => Some(*last_use),
             State::Closed(_) => None,
@@ -97,7 +97,7 @@ impl ClosableSource {
 
     /// Closes the source unless it is in use, and returns true if it did. A file that is being
     /// written or cannot be followed is closed only if `is_forced`, and then counts as changed.
-    pub fn close(&self, is_forced: bool) -> bool {
+    pub(crate) fn close(&self, is_forced: bool) -> bool {
         let Some(_transition) = self.transition.try_lock() else {
             return false;
         };
@@ -135,7 +135,7 @@ impl ClosableSource {
     }
 
     /// Finds out whether a closed source has changed. It costs a few system calls.
-    pub fn check_fingerprint(&self) {
+    pub(crate) fn check_fingerprint(&self) {
         let Some(Some(known)) = self.if_closed(|closed| closed.fingerprint.clone()) else {
             return;
         };

@@ -35,7 +35,11 @@ const MAX_SHADOW_BYTES: u64 = 128 << 20;
 type Wanted<'w> = &'w dyn Fn(&str, bool) -> bool;
 
 /// Returns the name under which a filter decides on a table's changes, or `None` to skip them.
-pub fn filtered_name<'t>(table: &'t Table, extent: Extent, wanted: Wanted<'_>) -> Option<&'t str> {
+pub(crate) fn filtered_name<'t>(
+    table: &'t Table,
+    extent: Extent,
+    wanted: Wanted<'_>,
+) -> Option<&'t str> {
     match table.kind {
         TableKind::Shadow { .. } => {
             owner_of_rows(table).filter(|of| wanted(of, true) && extent.bytes <= MAX_SHADOW_BYTES)
@@ -54,14 +58,14 @@ fn owner_of_rows(table: &Table) -> Option<&str> {
 
 /// The wanted virtual tables of a schema, and all its shadow tables.
 #[derive(Default)]
-pub struct VirtualTables {
+pub(crate) struct VirtualTables {
     pub schema: Arc<Schema>,
     tables: Vec<Arc<VirtualTable>>,
     shadows: HashMap<String, Arc<Table>>,
 }
 
 impl VirtualTables {
-    pub fn of(schema: &Arc<Schema>, wanted: Wanted<'_>) -> VirtualTables {
+    pub(crate) fn of(schema: &Arc<Schema>, wanted: Wanted<'_>) -> VirtualTables {
         let mut tables = Vec::new();
         let mut shadows = HashMap::new();
         for table in &schema.tables {
@@ -80,7 +84,7 @@ impl VirtualTables {
         }
     }
 
-    pub fn shadow(&self, name: &str) -> Option<&Table> {
+    pub(crate) fn shadow(&self, name: &str) -> Option<&Table> {
         self.shadows.get(name).map(Arc::as_ref)
     }
 
@@ -93,7 +97,7 @@ impl VirtualTables {
 
     /// Rewrites a commit that leads from the schema `old` to this one. `snapshots` returns the
     /// versions before and after it. A table with another definition is dropped and created.
-    pub fn rewrite(
+    pub(crate) fn rewrite(
         &self,
         old: &VirtualTables,
         commit: &mut Commit,

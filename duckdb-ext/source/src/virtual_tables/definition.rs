@@ -7,7 +7,7 @@ use maniac_model::source::SourceTable;
 use maniac_sqlite_format::Table;
 
 /// A virtual table whose rows can be read. Its first column is its key.
-pub struct VirtualTable {
+pub(crate) struct VirtualTable {
     pub source: SourceTable,
     /// The CREATE VIRTUAL TABLE statement.
     pub sql: String,
@@ -20,7 +20,7 @@ pub struct VirtualTable {
 }
 
 /// The storage of one column.
-pub enum Location {
+pub(crate) enum Location {
     /// A column of the directory.
     Directory(usize),
     /// A column of a table with the same rowids. A missing row means NULL.
@@ -43,7 +43,7 @@ pub enum Location {
 }
 
 /// The encoding of a value in a chunk of sqlite-vec. Numbers are little-endian.
-pub enum Slot {
+pub(crate) enum Slot {
     /// A vector of this many bytes.
     Vector(usize),
     /// One bit, starting with the lowest of each byte.
@@ -56,7 +56,7 @@ pub enum Slot {
 
 impl Slot {
     /// Returns the bytes of a chunk that contain the slot with this index.
-    pub fn range(&self, index: usize) -> Range<usize> {
+    pub(crate) fn range(&self, index: usize) -> Range<usize> {
         let size = match self {
             Slot::Boolean => return index / 8..index / 8 + 1,
             Slot::Vector(size) => *size,
@@ -70,7 +70,10 @@ impl Slot {
 /// Returns the rowid and the coordinates of each entry of an R*Tree node. A node has a depth and a
 /// number of entries of 2 bytes each. An entry has a rowid of 8 bytes and `coordinates` numbers of
 /// 4 bytes. All are big-endian.
-pub fn node_entries(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[[u8; 4]])> {
+pub(crate) fn node_entries(
+    node: &[u8],
+    coordinates: usize,
+) -> impl Iterator<Item = (i64, &[[u8; 4]])> {
     let (&[_, _, high, low], entries) = node.split_first_chunk().unwrap_or((&[0; 4], &[]));
     let entries = entries
         .chunks_exact(8 + 4 * coordinates)

@@ -14,8 +14,8 @@ mod modules;
 mod rows;
 mod scan;
 
-pub use changes::{VirtualTables, filtered_name};
-pub use definition::VirtualTable;
-pub use modules::define;
-pub use rows::RowReader;
-pub use scan::scan_of;
+pub(crate) use changes::{VirtualTables, filtered_name};
+pub(crate) use definition::VirtualTable;
+pub(crate) use modules::define;
+pub(crate) use rows::RowReader;
+pub(crate) use scan::scan_of;

@@ -14,7 +14,7 @@ use super::definition::{Location, Slot, VirtualTable};
 const COPY_IT: &str = "keep the data in an ordinary table, and mirror that";
 
 /// Returns the definition of a virtual table, or why it cannot be read and the way out.
-pub fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, String> {
+pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, String> {
     let call = ModuleCall::parse(&table.sql)
         .ok_or_else(|| format!("its definition cannot be parsed: {COPY_IT}"))?;
     let mut builder = Builder {

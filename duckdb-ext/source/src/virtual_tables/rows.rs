@@ -25,7 +25,7 @@ const CHUNK: usize = 2;
 const OFFSET: usize = 3;
 
 /// Reads rows by rowid. All calls must pass the same version of the database.
-pub struct RowReader {
+pub(crate) struct RowReader {
     schema: Arc<Schema>,
     table: Arc<VirtualTable>,
     /// Overflow chains by their first page, so that a slot is read without the rest of its chunk.
@@ -33,7 +33,7 @@ pub struct RowReader {
 }
 
 impl RowReader {
-    pub fn new(schema: &Arc<Schema>, table: &Arc<VirtualTable>) -> RowReader {
+    pub(crate) fn new(schema: &Arc<Schema>, table: &Arc<VirtualTable>) -> RowReader {
         RowReader {
             schema: schema.clone(),
             table: table.clone(),
@@ -42,7 +42,7 @@ impl RowReader {
     }
 
     /// Returns a whole row, if it exists.
-    pub fn row(&mut self, db: &Database<'_>, rowid: i64) -> Result<Option<Row>> {
+    pub(crate) fn row(&mut self, db: &Database<'_>, rowid: i64) -> Result<Option<Row>> {
         let entry = stored_row(db, &self.table.directory, rowid)?;
         entry
             .map(|entry| {
@@ -54,7 +54,12 @@ impl RowReader {
     }
 
     /// Returns a column of the row that has this `entry` in the directory.
-    pub fn value(&mut self, db: &Database<'_>, entry: &[Value], column: usize) -> Result<Value> {
+    pub(crate) fn value(
+        &mut self,
+        db: &Database<'_>,
+        entry: &[Value],
+        column: usize,
+    ) -> Result<Value> {
         let definition = self.table.clone();
         let damaged = || FormatError::Schema {
             table: definition.source.name.clone(),
@@ -85,7 +90,7 @@ impl RowReader {
                     .find(|it| it.0 == rowid)
                     .map(|it| it.1[*index]);
                 bytes.map(|bytes| {
-                    if is_integer {
+                    if *is_integer {
                         Value::Integer(i32::from_be_bytes(bytes).into())
                     } else {
                         real(f32::from_be_bytes(bytes).into())
@@ -183,7 +188,7 @@ fn within_last_field(cell: &Cell<'_>, range: Range<usize>) -> Option<Range<usize
 }
 
 /// Returns the blob in a row's last column. It is empty if the row is missing.
-pub fn last_blob(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Vec<u8>> {
+pub(crate) fn last_blob(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Vec<u8>> {
     match stored_row(db, table, rowid)?.and_then(|mut row| row.pop()) {
         Some(Value::Blob(bytes)) => Ok(bytes.into_owned()),
         _ => Ok(Vec::new()),

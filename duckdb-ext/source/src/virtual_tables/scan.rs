@@ -13,7 +13,7 @@ use super::definition::{Location, VirtualTable};
 use super::rows::RowReader;
 
 /// Returns the scan of the rows whose entries the scan of the `directory` yields.
-pub fn scan_of(
+pub(crate) fn scan_of(
     directory: Arc<dyn TableScan>,
     table: Arc<VirtualTable>,
     schema: Arc<Schema>,

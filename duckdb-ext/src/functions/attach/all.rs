@@ -29,7 +29,7 @@ use crate::instance::Instance;
 static PARAMETERS: LazyLock<Vec<Parameter>> =
     LazyLock::new(|| call::parameters("pattern", Scope::Tenants));
 
-pub static ATTACH_ALL: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
+pub(crate) static ATTACH_ALL: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
     name: "maniac_attach_all",
     description: "Mirrors each store, plain file or branch that matches a pattern, now and in the future.",
     parameters: &PARAMETERS,

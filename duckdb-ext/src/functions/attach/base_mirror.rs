@@ -9,7 +9,7 @@ use maniac_model::source::Identity;
 use maniac_sink::Target;
 
 /// Returns a closure that validates the base mirror and forks its tables.
-pub fn fork_of(
+pub(crate) fn fork_of(
     instance: &Arc<Instance>,
     base_name: String,
     of: &Identity,

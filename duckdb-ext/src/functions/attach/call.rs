@@ -12,7 +12,7 @@ use crate::functions::transaction;
 use crate::instance::Instance;
 
 /// Returns one positional parameter, and a named one for each option.
-pub fn parameters(first: &'static str, scope: Scope) -> Vec<Parameter> {
+pub(crate) fn parameters(first: &'static str, scope: Scope) -> Vec<Parameter> {
     let mut parameters = vec![Parameter::Positional(first, Kind::Text)];
     for option in config::parameters(scope) {
         let kind = match option.kind {
@@ -29,7 +29,7 @@ pub fn parameters(first: &'static str, scope: Scope) -> Vec<Parameter> {
 }
 
 /// What a caller has given, before anything stored is known.
-pub struct Call {
+pub(crate) struct Call {
     /// The positional argument: a source, a pattern, or a name.
     pub first: String,
     pub arguments: Arguments,
@@ -38,7 +38,7 @@ pub struct Call {
 
 impl Call {
     /// Parses the arguments and the configuration. `first` describes the positional argument.
-    pub fn read(instance: &Instance, args: &Args, first: &str) -> Result<Call> {
+    pub(crate) fn read(instance: &Instance, args: &Args, first: &str) -> Result<Call> {
         let arguments =
             Arguments::from_sql(args.named()).map_err(|error| Error::input(error.to_string()))?;
         let config = match &arguments.call.config {
@@ -67,7 +67,7 @@ impl Call {
     }
 
     /// Returns the call's own options, and those of its configuration for the rest.
-    pub fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         match &self.config {
             Some(file) => self.arguments.options.or(&file.config.options),
             None => self.arguments.options.clone(),
@@ -75,22 +75,22 @@ impl Call {
     }
 
     /// Returns how long the wait for earlier commits may make no progress, or `None` for no wait.
-    pub fn wait_timeout(&self) -> Option<Duration> {
+    pub(crate) fn wait_timeout(&self) -> Option<Duration> {
         let call = &self.arguments.call;
         let timeout = call.timeout.map_or(DEFAULT_TIMEOUT, |interval| interval.0);
         (call.wait != Some(false)).then_some(timeout)
     }
 
-    pub fn is_resync(&self) -> bool {
+    pub(crate) fn is_resync(&self) -> bool {
         self.arguments.call.resync == Some(true)
     }
 
-    pub fn may_move(&self) -> bool {
+    pub(crate) fn may_move(&self) -> bool {
         self.arguments.call.may_move == Some(true)
     }
 
     /// Returns the error of an option, which says where its value came from.
-    pub fn refusal(&self, error: &OptionError) -> Error {
+    pub(crate) fn refusal(&self, error: &OptionError) -> Error {
         if self.arguments.options.has(&error.key) {
             return Error::input(error.to_string());
         }

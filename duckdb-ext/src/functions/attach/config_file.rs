@@ -19,7 +19,7 @@ use maniac_model::source::{Source, SourceTable};
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A parsed configuration together with its text.
-pub struct ConfigFile {
+pub(crate) struct ConfigFile {
     document: Document,
     pub config: Config,
     /// The source tables against which `check` validated the configuration.
@@ -27,14 +27,14 @@ pub struct ConfigFile {
 }
 
 impl ConfigFile {
-    pub fn read(instance: &Instance, given: &str) -> Result<ConfigFile> {
+    pub(crate) fn read(instance: &Instance, given: &str) -> Result<ConfigFile> {
         if Document::is_path(given) {
             crate::functions::access::check(instance, given)?;
         }
         ConfigFile::parse(Document::open(given)?)
     }
 
-    pub fn parse(document: Document) -> Result<ConfigFile> {
+    pub(crate) fn parse(document: Document) -> Result<ConfigFile> {
         let config = document.read()?;
         Ok(ConfigFile {
             document,
@@ -44,11 +44,11 @@ impl ConfigFile {
     }
 
     /// Adds the key's line number to the error of an option.
-    pub fn error_at(&self, error: &OptionError) -> Error {
+    pub(crate) fn error_at(&self, error: &OptionError) -> Error {
         self.document.error_at(&error.key, &error.message)
     }
 
-    pub fn locate(&self, error: Error) -> Error {
+    pub(crate) fn locate(&self, error: Error) -> Error {
         match error {
             Error::Mapping {
                 table,
@@ -62,7 +62,7 @@ impl ConfigFile {
     }
 
     /// Fails if a mapped table does not exist in the source, or an expression is invalid.
-    pub fn check(&mut self, session: &Lease, source: &dyn Source) -> Result<()> {
+    pub(crate) fn check(&mut self, session: &Lease, source: &dyn Source) -> Result<()> {
         self.schema = source.tables(source.head()?)?;
         let tables = &self.schema;
         for (name, mapping) in self.config.tables.iter() {
@@ -84,7 +84,7 @@ impl ConfigFile {
     /// If the mirror started at an older schema than the configuration was validated against, waits
     /// for it to catch up and applies the configuration again. Does nothing if the mirror fails
     /// meanwhile.
-    pub fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
+    pub(crate) fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
         let source = &mirror.source;
         let mappings = self.config.tables.clone();
         let head = source.head()?;
@@ -105,7 +105,7 @@ impl ConfigFile {
 
     /// Creates or replaces the configured views. An unchanged view that has stopped is not an
     /// error.
-    pub fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
+    pub(crate) fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
         let known = mirror.report().materialized_views;
         for (name, config @ ViewConfig { query, .. }) in &self.config.views.0 {
             let has_stopped = known.iter().any(|view| {

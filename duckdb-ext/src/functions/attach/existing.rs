@@ -9,7 +9,7 @@ use maniac_model::config::{Attachment, Options};
 use maniac_model::error::{Error, Result};
 
 /// A mirror or a set of tenants that a call resumes.
-pub struct Existing {
+pub(crate) struct Existing {
     /// Its source and options. They name the databases in which it was found.
     pub attachment: Attachment,
     /// The databases and lakes whose tables would stop changing if the call chose others.
@@ -23,7 +23,7 @@ pub struct Existing {
 }
 
 /// One schema that has the name.
-pub struct Candidate {
+pub(crate) struct Candidate {
     pub database: Database,
     pub name: String,
     /// `None` if the stored options are unreadable.
@@ -32,7 +32,7 @@ pub struct Candidate {
 
 impl Candidate {
     /// Reads the options of a stored mirror. With `resync`, invalid ones count as lost.
-    pub fn of_mirror(stored: StoredMirror, is_resync: bool) -> Result<Candidate> {
+    pub(crate) fn of_mirror(stored: StoredMirror, is_resync: bool) -> Result<Candidate> {
         // The attach itself repairs an unreadable state row, or explains what is lost.
         let attachment = match stored.state.ok().map(|state| state.attachment()) {
             Some(Err(error)) if !is_resync => {
@@ -75,12 +75,12 @@ impl Candidate {
 
 impl Existing {
     /// Describes a mirror that this process runs.
-    pub fn of_running(mirror: &Arc<Mirror>) -> Existing {
+    pub(crate) fn of_running(mirror: &Arc<Mirror>) -> Existing {
         Existing::of_attachment(mirror.attachment.clone())
     }
 
     /// Describes what this process has attached, and therefore trusts.
-    pub fn of_attachment(attachment: Attachment) -> Existing {
+    pub(crate) fn of_attachment(attachment: Attachment) -> Existing {
         let section = &attachment.options.mirror;
         let homes = [&section.database, &section.lake]
             .into_iter()
@@ -100,7 +100,10 @@ impl Existing {
     ///
     /// # Errors
     /// Fails if they are independent mirrors, and the call names none of their databases.
-    pub fn choose(mut candidates: Vec<Candidate>, given: &Options) -> Result<Option<Existing>> {
+    pub(crate) fn choose(
+        mut candidates: Vec<Candidate>,
+        given: &Options,
+    ) -> Result<Option<Existing>> {
         let Some(last_generation) = candidates.iter().map(Candidate::generation).max() else {
             return Ok(None);
         };
@@ -152,7 +155,7 @@ impl Existing {
     /// # Errors
     /// Fails if they leave one of its databases, or if the mirror has already moved to one that is
     /// missing, unless the call allows a move. Always fails if one of them is read-only.
-    pub fn generation_in(&self, options: &Options, may_move: bool) -> Result<u32> {
+    pub(crate) fn generation_in(&self, options: &Options, may_move: bool) -> Result<u32> {
         let name = options.mirror.schema.as_deref().unwrap_or_default();
         if let Some(home) = &self.read_only_home {
             // A move could neither inherit the mappings from there, nor mark the old tables.

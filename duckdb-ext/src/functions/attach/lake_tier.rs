@@ -15,20 +15,20 @@ use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::TierLink;
 
 /// A flush applies all pending transactions in one batch, as far as memory allows.
-pub const SETTINGS: BatchOptions = BatchOptions {
+pub(crate) const SETTINGS: BatchOptions = BatchOptions {
     batch_size: 1_000_000,
     batch_interval: Some(Duration::ZERO),
 };
 
 /// A lake tier that is being attached. Dropping it before `start` detaches it again.
-pub struct LakeTier {
+pub(crate) struct LakeTier {
     mirror: Arc<Mirror>,
     pipeline: Option<Pipeline>,
     is_started: bool,
 }
 
 impl LakeTier {
-    pub fn new(mirror: &Arc<Mirror>) -> LakeTier {
+    pub(crate) fn new(mirror: &Arc<Mirror>) -> LakeTier {
         LakeTier {
             mirror: mirror.clone(),
             pipeline: None,
@@ -38,7 +38,7 @@ impl LakeTier {
 
     /// Attaches the lake tier, and copies its table selection and mismatch policy into `options`,
     /// so that the hot tier uses the same.
-    pub fn attach(
+    pub(crate) fn attach(
         &mut self,
         instance: &Instance,
         link: &TierLink,
@@ -101,7 +101,7 @@ impl LakeTier {
         }
     }
 
-    pub fn start(mut self, instance: &Instance) -> Result<()> {
+    pub(crate) fn start(mut self, instance: &Instance) -> Result<()> {
         self.pipeline.take().map_or(Ok(()), |pipeline| {
             maniac_mirror::start(&instance.sessions, &self.mirror, pipeline)
         })?;

@@ -8,7 +8,7 @@ use maniac_model::error::Result;
 use maniac_model::sql::{Sql, literal, sql};
 
 /// Applies the given settings. An error names the key that failed.
-pub fn lower(session: &Lease, limits: &Limits) -> std::result::Result<(), OptionError> {
+pub(crate) fn lower(session: &Lease, limits: &Limits) -> std::result::Result<(), OptionError> {
     let locate_key = |name: &str, outcome: Result<()>| {
         outcome.map_err(|error| OptionError::new(format!("duckdb.{name}"), error.summary()))
     };

@@ -29,7 +29,7 @@ use maniac_mirror::stored::mark_moved_mirrors;
 use maniac_model::config::{Arguments, Scope};
 use maniac_model::error::{Error, Result};
 
-pub use self::all::ATTACH_ALL;
+pub(crate) use self::all::ATTACH_ALL;
 use self::call::Call;
 use self::plan::Plan;
 use super::progress::Progress;
@@ -39,7 +39,7 @@ use crate::instance::Instance;
 static PARAMETERS: LazyLock<Vec<Parameter>> =
     LazyLock::new(|| call::parameters("source", Scope::Mirror));
 
-pub static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
+pub(crate) static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
     name: "maniac_attach",
     description: "Starts or resumes a mirror, and returns when its tables have every earlier commit.",
     parameters: &PARAMETERS,
@@ -53,7 +53,7 @@ pub static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
     },
 });
 
-pub static RESYNC: Function<Instance> = Function {
+pub(crate) static RESYNC: Function<Instance> = Function {
     name: "maniac_resync",
     description: "Attaches a mirror again with the same options, and reloads its tables.",
     parameters: &[Parameter::Positional("mirror", Kind::Text)],

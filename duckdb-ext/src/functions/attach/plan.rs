@@ -22,7 +22,7 @@ use crate::instance::Instance;
 const DEFAULT_BRANCH: &str = "main";
 
 /// Everything that is needed to start a mirror.
-pub struct Plan {
+pub(crate) struct Plan {
     pub call: Call,
     /// The source as the call has named it, or else as the mirror has stored it.
     pub source: String,
@@ -37,7 +37,7 @@ pub struct Plan {
 
 impl Plan {
     /// Plans a call of `maniac_attach`, which resumes the mirror that it names if there is one.
-    pub fn of_call(instance: &Instance, call: Call) -> Result<Plan> {
+    pub(crate) fn of_call(instance: &Instance, call: Call) -> Result<Plan> {
         let session = instance.sessions.lease()?;
         instance.directory.scan_new_files(&session)?;
         let mut options = call.options();
@@ -75,7 +75,7 @@ impl Plan {
     }
 
     /// Validates options that include the mirror's name, and finds their target.
-    pub fn new(
+    pub(crate) fn new(
         session: &Session,
         call: Call,
         source: String,
@@ -260,7 +260,7 @@ fn source_of_named(name: &str, existing: &Existing) -> Result<String> {
 }
 
 /// Returns the error for a call that must name the source, which is never taken from a lake.
-pub fn unnamed_source(name: &str, existing: &Existing) -> Error {
+pub(crate) fn unnamed_source(name: &str, existing: &Existing) -> Error {
     let stored = &existing.attachment.source;
     let message = match SourceName::parse(stored) {
         Ok(_) if existing.is_from_lake && !stored.is_empty() => format!(
@@ -273,7 +273,12 @@ pub fn unnamed_source(name: &str, existing: &Existing) -> Error {
 }
 
 /// Completes the given options with those of the mirror that the call resumes.
-pub fn resume_options(call: &Call, source: &str, given: &Options, existing: &Existing) -> Options {
+pub(crate) fn resume_options(
+    call: &Call,
+    source: &str,
+    given: &Options,
+    existing: &Existing,
+) -> Options {
     let mut stored = existing.attachment.options.clone();
     if existing.is_from_lake {
         // A writer of the lake must not choose a key file, or the directory of a new store.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use maniac_base::Kind;
-use maniac_mirror::{Mirror, State};
+use maniac_mirror::{Mirror, MirrorState};
 use maniac_model::config::Difference;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
@@ -15,10 +15,10 @@ use crate::instance::Instance;
 
 /// Returns the running mirror with this name. If it has failed or `resync` is set, detaches it and
 /// returns `None`.
-pub fn find(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>> {
+pub(crate) fn find(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>> {
     let mirror = instance.mirror(name).ok()?;
     let report = mirror.report();
-    if resync || report.has_given_up() || report.state == State::Detached {
+    if resync || report.has_given_up() || report.state == MirrorState::Detached {
         mirror.stop();
         instance.remove(&mirror);
         return None;
@@ -27,7 +27,7 @@ pub fn find(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>
 }
 
 /// Fails unless the plan describes the running mirror.
-pub fn check_matches(
+pub(crate) fn check_matches(
     instance: &Instance,
     mirror: &Mirror,
     plan: &Plan,
@@ -56,7 +56,7 @@ pub fn check_matches(
         return refuse(&format!(", of {own_branch}, not {other_branch}: {advice}"));
     }
     mirror.source.head()?;
-    if mirror.report().state == State::Copying {
+    if mirror.report().state == MirrorState::Copying {
         return refuse(
             " by another call, which is still loading its tables: wait until it returns",
         );

@@ -14,7 +14,7 @@ use maniac_source::tenants::SourceCache;
 use crate::functions::access;
 use crate::instance::Instance;
 
-pub struct SharedResources {
+pub(crate) struct SharedResources {
     pub workers: WorkerPool,
     /// `None` if the tenants are branches of one store.
     pub sources: Option<Arc<SourceCache>>,
@@ -24,7 +24,7 @@ pub struct SharedResources {
 
 impl SharedResources {
     /// Opens a tenant's source, which is a store or a plain file.
-    pub fn open(
+    pub(crate) fn open(
         &self,
         instance: &Instance,
         given: &str,
@@ -45,7 +45,7 @@ impl SharedResources {
     }
 
     /// Fails if a configuration file has chosen another database.
-    pub fn check_configured_target(&self, configured: &Options) -> Result<()> {
+    pub(crate) fn check_configured_target(&self, configured: &Options) -> Result<()> {
         let own = &self.target.catalog;
         let mut named = [&configured.mirror.lake, &configured.mirror.database]
             .into_iter()

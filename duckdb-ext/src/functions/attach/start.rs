@@ -25,27 +25,27 @@ use crate::functions::{access, iceberg};
 use crate::instance::Instance;
 
 /// A mirror that runs, and has not necessarily caught up.
-pub struct Attached {
+pub(crate) struct Attached {
     pub mirror: Arc<Mirror>,
     /// `None` if the mirror was running already.
     pub loaded: Option<Loaded>,
 }
 
 /// The tables with which a mirror has started.
-pub struct Loaded {
+pub(crate) struct Loaded {
     pub tables: Vec<LoadedTable>,
     pub version: Version,
 }
 
 /// What a tenant shares with the others of its set.
 #[derive(Clone, Copy)]
-pub struct Tenancy<'a> {
+pub(crate) struct Tenancy<'a> {
     pub resources: &'a SharedResources,
     pub cache: &'a CatalogCache,
 }
 
 /// Attaches a mirror. It gets a thread and a connection of its own, unless it is a tenant.
-pub fn attach(
+pub(crate) fn attach(
     instance: &Arc<Instance>,
     mut plan: Plan,
     tenancy: Option<Tenancy<'_>>,

@@ -13,20 +13,20 @@ use super::plan::unnamed_source;
 use crate::instance::Instance;
 
 /// A set of tenants that runs or is stored.
-pub struct ExistingSet {
+pub(crate) struct ExistingSet {
     pub existing: Existing,
     /// The stored configuration for new tenants.
     pub config: Option<String>,
 }
 
 /// The sets of tenants that this process runs, and those that attached databases have stored.
-pub struct KnownSets {
+pub(crate) struct KnownSets {
     running: Vec<TenantDefinition>,
     stored: Vec<StoredTenants>,
 }
 
 impl KnownSets {
-    pub fn read(instance: &Instance) -> Result<KnownSets> {
+    pub(crate) fn read(instance: &Instance) -> Result<KnownSets> {
         let listing = instance.list_detached()?;
         if let Some(failure) = listing.failures.first() {
             let message = format!(
@@ -47,7 +47,11 @@ impl KnownSets {
     }
 
     /// Returns the pattern that a call means, and the set that has its name or that pattern.
-    pub fn find(&self, call: &Call, given: &Options) -> Result<(String, Option<ExistingSet>)> {
+    pub(crate) fn find(
+        &self,
+        call: &Call,
+        given: &Options,
+    ) -> Result<(String, Option<ExistingSet>)> {
         let first = &call.first;
         if let Some(name) = &given.mirror.schema {
             return Ok((first.clone(), self.by_name(name, given)?));
@@ -65,7 +69,7 @@ impl KnownSets {
         Ok((set.existing.attachment.source.clone(), Some(set)))
     }
 
-    pub fn by_name(&self, name: &str, given: &Options) -> Result<Option<ExistingSet>> {
+    pub(crate) fn by_name(&self, name: &str, given: &Options) -> Result<Option<ExistingSet>> {
         let has_name =
             |definition: &&TenantDefinition| name_of(definition).eq_ignore_ascii_case(name);
         if let Some(definition) = self.running.iter().find(has_name) {
@@ -133,7 +137,7 @@ fn name_of(definition: &TenantDefinition) -> &str {
 
 impl ExistingSet {
     /// Removes what the call replaces, and refuses a stored option that must not be trusted.
-    pub fn prepare_for(&mut self, call: &Call) -> Result<()> {
+    pub(crate) fn prepare_for(&mut self, call: &Call) -> Result<()> {
         let stored = &mut self.existing.attachment.options;
         if let Some(file) = &call.config {
             // A tenant prefers the set's options to those of a configuration, so an old option
@@ -162,7 +166,7 @@ impl ExistingSet {
 }
 
 /// Returns the text in which a set stores its configuration.
-pub fn config_text(config: &Config) -> Result<String> {
+pub(crate) fn config_text(config: &Config) -> Result<String> {
     let options = config.options.with_absolute_paths()?;
     Ok(Config {
         options,
@@ -172,14 +176,14 @@ pub fn config_text(config: &Config) -> Result<String> {
 }
 
 /// Removes the key file from a stored configuration, which a lake must neither hold nor supply.
-pub fn without_keyfile(text: &str) -> Result<String> {
+pub(crate) fn without_keyfile(text: &str) -> Result<String> {
     let mut config = Document::stored(text).read()?;
     config.options.mirror.keyfile = None;
     Ok(config.to_text())
 }
 
 /// Stores a set's definition in its own schema.
-pub fn write(session: &Lease, target: &Target, definition: &TenantDefinition) -> Result<()> {
+pub(crate) fn write(session: &Lease, target: &Target, definition: &TenantDefinition) -> Result<()> {
     let mut stored = definition.clone();
     if target.lake {
         stored.attachment.options.mirror.keyfile = None;

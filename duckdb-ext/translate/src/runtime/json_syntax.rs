@@ -5,7 +5,7 @@ const MAX_DEPTH: usize = 100;
 
 /// Splits the first value from a text, and drops the white space around it. Returns `None` if the
 /// value is invalid or nested too deeply.
-pub fn split_value(text: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_value(text: &str) -> Option<(&str, &str)> {
     let start = after_space(text.as_bytes());
     let end = after_value(start, 0)?;
     let offset = |rest: &[u8]| text.len() - rest.len();

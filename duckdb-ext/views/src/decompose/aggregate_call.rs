@@ -7,7 +7,7 @@ use crate::plan::calls::additive_kind;
 
 /// A call of the form `name(DISTINCT value) FILTER (WHERE filter)`.
 #[derive(Clone, Copy)]
-pub struct AggregateCall<'e> {
+pub(crate) struct AggregateCall<'e> {
     pub name: &'e str,
     pub is_distinct: bool,
     pub value: Option<&'e Expr>,
@@ -16,7 +16,7 @@ pub struct AggregateCall<'e> {
 
 impl<'e> AggregateCall<'e> {
     /// Returns `None` if the expression has another form.
-    pub fn of(call: &'e Expr) -> Option<AggregateCall<'e>> {
+    pub(crate) fn of(call: &'e Expr) -> Option<AggregateCall<'e>> {
         let Expr::Call {
             operator: Operator::Aggregate,
             template,
@@ -49,13 +49,13 @@ impl<'e> AggregateCall<'e> {
     }
 
     /// Returns `None` unless the aggregate would be additive without DISTINCT.
-    pub fn kind(&self) -> Option<AggregateKind> {
+    pub(crate) fn kind(&self) -> Option<AggregateKind> {
         additive_kind(self.name, usize::from(self.value.is_some()))
     }
 }
 
 /// Builds a call without DISTINCT.
-pub fn aggregate(name: &str, value: Option<&Expr>, filter: Option<&Expr>) -> Expr {
+pub(crate) fn aggregate(name: &str, value: Option<&Expr>, filter: Option<&Expr>) -> Expr {
     let arguments: Vec<&Expr> = value.into_iter().chain(filter).collect();
     let clause = filter.map_or(String::new(), |_| {
         format!(" FILTER (WHERE ${})", arguments.len() - 1)

@@ -5,7 +5,7 @@ use super::query::{Expr, Operator};
 
 /// The rows of a subquery for all outer rows.
 #[derive(Clone)]
-pub struct Correlated {
+pub(crate) struct Correlated {
     pub rows: Rows,
     /// The conditions under which a row belongs to an outer row.
     pub links: Vec<Link>,
@@ -13,7 +13,7 @@ pub struct Correlated {
 
 /// An equality between a key of a subquery and an expression of the outer query.
 #[derive(Clone)]
-pub struct Link {
+pub(crate) struct Link {
     pub inner: Expr,
     pub outer: Expr,
     /// True if NULL matches NULL.
@@ -21,7 +21,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn condition(&self) -> Expr {
+    pub(crate) fn condition(&self) -> Expr {
         if self.is_null_safe {
             Expr::call(
                 Operator::Other,
@@ -35,7 +35,7 @@ impl Link {
 }
 
 impl Correlated {
-    pub fn keys(&self) -> Vec<Expr> {
+    pub(crate) fn keys(&self) -> Vec<Expr> {
         self.links.iter().map(|link| link.inner.clone()).collect()
     }
 }

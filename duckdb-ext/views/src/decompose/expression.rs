@@ -5,12 +5,12 @@ use crate::parse::select::PLACEHOLDER;
 use maniac_model::sql::{Sql, sql};
 
 impl Expr {
-    pub fn column(relation: usize, index: usize) -> Expr {
+    pub(crate) fn column(relation: usize, index: usize) -> Expr {
         Expr::Column(ColumnId { relation, index })
     }
 
     /// Builds a call from a template in which `$0`, `$1`, ... stand for the arguments.
-    pub fn call(operator: Operator, template: &str, arguments: &[&Expr]) -> Expr {
+    pub(crate) fn call(operator: Operator, template: &str, arguments: &[&Expr]) -> Expr {
         let template = Sql::unchecked(template.replace('$', PLACEHOLDER));
         Expr::Call {
             operator,
@@ -19,7 +19,7 @@ impl Expr {
         }
     }
 
-    pub fn literal(text: impl Into<Sql>) -> Expr {
+    pub(crate) fn literal(text: impl Into<Sql>) -> Expr {
         Expr::Call {
             operator: Operator::Literal,
             template: text.into(),
@@ -27,7 +27,7 @@ impl Expr {
         }
     }
 
-    pub fn cast(self, data_type: &Sql) -> Expr {
+    pub(crate) fn cast(self, data_type: &Sql) -> Expr {
         let template = sql!("CAST({PLACEHOLDER}0 AS {data_type})");
         Expr::Call {
             operator: Operator::Strict,
@@ -36,16 +36,16 @@ impl Expr {
         }
     }
 
-    pub fn equals(&self, other: &Expr) -> Expr {
+    pub(crate) fn equals(&self, other: &Expr) -> Expr {
         Expr::call(Operator::Equal, "$0 = $1", &[self, other])
     }
 
-    pub fn is_not_null(&self) -> Expr {
+    pub(crate) fn is_not_null(&self) -> Expr {
         Expr::call(Operator::IsNotNull, "$0 IS NOT NULL", &[self])
     }
 
     /// Returns this expression where `condition` is true, and `otherwise` elsewhere.
-    pub fn when(&self, condition: &Expr, otherwise: &Expr) -> Expr {
+    pub(crate) fn when(&self, condition: &Expr, otherwise: &Expr) -> Expr {
         Expr::call(
             Operator::Other,
             "CASE WHEN $0 THEN $1 ELSE $2 END",
@@ -54,7 +54,7 @@ impl Expr {
     }
 
     /// Returns the conjunction of `conditions`, which is true if there are none.
-    pub fn all(conditions: Vec<Expr>) -> Expr {
+    pub(crate) fn all(conditions: Vec<Expr>) -> Expr {
         let and =
             |left: Expr, right: Expr| Expr::call(Operator::And, "$0 AND $1", &[&left, &right]);
         conditions
@@ -63,7 +63,7 @@ impl Expr {
             .unwrap_or(Expr::literal("true"))
     }
 
-    pub fn conjuncts(self) -> Vec<Expr> {
+    pub(crate) fn conjuncts(self) -> Vec<Expr> {
         match self {
             Expr::Call {
                 operator: Operator::And,
@@ -74,11 +74,11 @@ impl Expr {
         }
     }
 
-    pub fn is(&self, wanted: Operator) -> bool {
+    pub(crate) fn is(&self, wanted: Operator) -> bool {
         matches!(self, Expr::Call { operator, .. } if *operator == wanted)
     }
 
-    pub fn is_window(&self) -> bool {
+    pub(crate) fn is_window(&self) -> bool {
         matches!(
             self,
             Expr::Call {
@@ -88,16 +88,16 @@ impl Expr {
         )
     }
 
-    pub fn reads_clock(&self) -> bool {
+    pub(crate) fn reads_clock(&self) -> bool {
         self.contains(&|value| value.is(Operator::Clock))
     }
 
-    pub fn is_subquery(&self) -> bool {
+    pub(crate) fn is_subquery(&self) -> bool {
         matches!(self, Expr::Subquery(_))
     }
 
     /// Returns the direct subexpressions that belong to the same SELECT.
-    pub fn arguments(&self) -> &[Expr] {
+    pub(crate) fn arguments(&self) -> &[Expr] {
         match self {
             Expr::Column(_) => &[],
             Expr::Call { arguments, .. } => arguments,
@@ -105,7 +105,7 @@ impl Expr {
         }
     }
 
-    pub fn arguments_mut(&mut self) -> &mut [Expr] {
+    pub(crate) fn arguments_mut(&mut self) -> &mut [Expr] {
         match self {
             Expr::Column(_) => &mut [],
             Expr::Call { arguments, .. } => arguments,
@@ -115,7 +115,7 @@ impl Expr {
 
     /// Appends the outermost matching subexpressions to `found`, without duplicates. It does not
     /// look into subqueries.
-    pub fn find(&self, matches: &dyn Fn(&Expr) -> bool, found: &mut Vec<Expr>) {
+    pub(crate) fn find(&self, matches: &dyn Fn(&Expr) -> bool, found: &mut Vec<Expr>) {
         if !matches(self) {
             for argument in self.arguments().iter() {
                 argument.find(matches, found);
@@ -125,7 +125,7 @@ impl Expr {
         }
     }
 
-    pub fn contains(&self, matches: &dyn Fn(&Expr) -> bool) -> bool {
+    pub(crate) fn contains(&self, matches: &dyn Fn(&Expr) -> bool) -> bool {
         matches(self)
             || self
                 .arguments()
@@ -134,7 +134,7 @@ impl Expr {
     }
 
     /// Replaces each occurrence of `from[i]` with `to[i]`. It does not look into subqueries.
-    pub fn replace(&mut self, from: &[Expr], to: &[Expr]) {
+    pub(crate) fn replace(&mut self, from: &[Expr], to: &[Expr]) {
         match from.iter().position(|other| other == self) {
             Some(index) => *self = to[index].clone(),
             None => self
@@ -146,7 +146,7 @@ impl Expr {
 
     /// Replaces the outermost subexpressions for which `replacement` returns a value, also within
     /// subqueries.
-    pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
+    pub(crate) fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         if let Some(new) = replacement(self) {
             *self = new;
             return;
@@ -160,7 +160,7 @@ impl Expr {
     }
 
     /// Returns the columns that the expression reads, except those of its own subqueries.
-    pub fn columns(&self) -> Vec<ColumnId> {
+    pub(crate) fn columns(&self) -> Vec<ColumnId> {
         let mut found: Vec<ColumnId> = self.arguments().iter().flat_map(Expr::columns).collect();
         match self {
             Expr::Column(column) => found.push(*column),
@@ -171,7 +171,7 @@ impl Expr {
     }
 
     /// Returns true if the value must be NULL when the columns that `is_null` accepts are NULL.
-    pub fn is_null_with(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
+    pub(crate) fn is_null_with(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
         match self {
             Expr::Column(column) => is_null(*column),
             Expr::Call {
@@ -186,7 +186,7 @@ impl Expr {
     }
 
     /// Returns true if the condition cannot be true when those columns are NULL.
-    pub fn rejects_null(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
+    pub(crate) fn rejects_null(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
         self.is_null_with(is_null)
             || (self.is(Operator::IsNotNull) && self.arguments()[0].is_null_with(is_null))
     }

@@ -8,7 +8,7 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 
 /// One occurrence of a table, a view or a step in a join.
 #[derive(Clone, Debug)]
-pub struct JoinInput {
+pub(crate) struct JoinInput {
     pub id: usize,
     pub relation: Relation,
     /// The arguments, if the relation is a table function.
@@ -22,7 +22,7 @@ pub struct JoinInput {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Join {
+pub(crate) struct Join {
     pub sources: Vec<JoinInput>,
     pub filter: Vec<Expr>,
     /// The order that an ORDER BY has given to the rows.
@@ -31,13 +31,13 @@ pub struct Join {
 
 /// The result of a query: expressions over a join.
 #[derive(Clone, Debug)]
-pub struct Rows {
+pub(crate) struct Rows {
     pub join: Join,
     pub columns: Vec<Expr>,
 }
 
 impl JoinInput {
-    pub fn new(id: usize, relation: Relation) -> JoinInput {
+    pub(crate) fn new(id: usize, relation: Relation) -> JoinInput {
         JoinInput {
             id,
             relation,
@@ -49,7 +49,7 @@ impl JoinInput {
     }
 
     /// Returns all columns of this source alone.
-    pub fn rows(self) -> Rows {
+    pub(crate) fn rows(self) -> Rows {
         let columns = (0..self.relation.columns.len())
             .map(|index| Expr::column(self.id, index))
             .collect();
@@ -65,7 +65,7 @@ impl JoinInput {
 
 impl Join {
     /// Forms the cross product with `other`.
-    pub fn append(&mut self, other: Join) {
+    pub(crate) fn append(&mut self, other: Join) {
         self.sources.extend(other.sources);
         self.filter.extend(other.filter);
         if self.order.is_empty() {
@@ -75,7 +75,7 @@ impl Join {
 
     /// Adds a condition without subqueries. A LEFT JOIN whose unmatched rows it rejects becomes an
     /// inner join, which is cheaper to maintain.
-    pub fn add_filter(&mut self, condition: Expr) {
+    pub(crate) fn add_filter(&mut self, condition: Expr) {
         let mut conditions = condition.conjuncts();
         while let Some(condition) = conditions.pop() {
             for source in &mut self.sources {
@@ -95,7 +95,7 @@ impl Join {
     }
 
     /// Returns the size of the largest source.
-    pub fn size(&self) -> Size {
+    pub(crate) fn size(&self) -> Size {
         self.sources
             .iter()
             .map(|source| source.relation.size)
@@ -105,7 +105,7 @@ impl Join {
 
     /// Returns a join that has at least the values of `columns` that this one has, without the
     /// subqueries that they do not need.
-    pub fn without_subqueries(&self, columns: &[ColumnId]) -> Join {
+    pub(crate) fn without_subqueries(&self, columns: &[ColumnId]) -> Join {
         let is_kept = |column: &ColumnId| {
             self.sources
                 .iter()
@@ -131,7 +131,7 @@ impl Join {
     }
 
     /// Prints an expression. Input `i` has the alias `_ti`, so that equal steps have equal texts.
-    pub fn print(&self, value: &Expr) -> PlanResult<Sql> {
+    pub(crate) fn print(&self, value: &Expr) -> PlanResult<Sql> {
         match value {
             Expr::Column(ColumnId { relation, index }) => {
                 let Some(position) = self
@@ -170,12 +170,16 @@ impl Join {
         }
     }
 
-    pub fn print_all(&self, values: &[Expr]) -> PlanResult<Vec<Sql>> {
+    pub(crate) fn print_all(&self, values: &[Expr]) -> PlanResult<Vec<Sql>> {
         values.iter().map(|value| self.print(value)).collect()
     }
 
     /// Prints `keyword` and a conjunction, or nothing if there are no conditions.
-    pub fn print_conditions(&self, keyword: &'static str, conditions: &[Expr]) -> PlanResult<Sql> {
+    pub(crate) fn print_conditions(
+        &self,
+        keyword: &'static str,
+        conditions: &[Expr],
+    ) -> PlanResult<Sql> {
         let conditions = self.print_all(conditions)?.iter().joined(" AND ");
         Ok(if conditions.is_empty() {
             conditions
@@ -184,7 +188,7 @@ impl Join {
         })
     }
 
-    pub fn print_order(&self, order: &[SortKey]) -> PlanResult<Vec<Sql>> {
+    pub(crate) fn print_order(&self, order: &[SortKey]) -> PlanResult<Vec<Sql>> {
         order
             .iter()
             .map(|key| Ok(sql!("{}{}", self.print(&key.value)?, key.options)))
@@ -192,7 +196,7 @@ impl Join {
     }
 
     /// Prints a query whose columns are named `c0`, `c1`, ...
-    pub fn select(&self, columns: &[Expr]) -> PlanResult<Sql> {
+    pub(crate) fn select(&self, columns: &[Expr]) -> PlanResult<Sql> {
         let listed = self
             .print_all(columns)?
             .into_iter()
@@ -217,7 +221,7 @@ impl Join {
     }
 
     /// Prints a FROM clause that has the columns of the join and no rows, for finding types.
-    pub fn empty_input(&self) -> PlanResult<Sql> {
+    pub(crate) fn empty_input(&self) -> PlanResult<Sql> {
         let mut from = Sql::new("FROM (SELECT 1)");
         for (position, source) in self.sources.iter().enumerate() {
             from.push(sql!(

@@ -23,19 +23,23 @@ const ORDER_INDEPENDENT: [&str; 8] = [
     "count", "sum(", "min(", "max(", "avg(", "median(", "stddev", "bool_",
 ];
 
-pub struct Lowering<'p> {
+pub(crate) struct Lowering<'p> {
     pub steps: Steps<'p>,
 }
 
 impl Lowering<'_> {
     /// Lowers a query without outer references.
-    pub fn query(&mut self, select: Select) -> PlanResult<Rows> {
+    pub(crate) fn query(&mut self, select: Select) -> PlanResult<Rows> {
         self.correlated(select, &Join::default())
             .map(|correlated| correlated.rows)
     }
 
     /// Lowers a query that may read the columns of `outer`.
-    pub fn correlated(&mut self, mut select: Select, outer: &Join) -> PlanResult<Correlated> {
+    pub(crate) fn correlated(
+        &mut self,
+        mut select: Select,
+        outer: &Join,
+    ) -> PlanResult<Correlated> {
         let (mut join, links) = self.filtered_input(&mut select, outer)?;
         select.partition = links.iter().map(|link| link.inner.clone()).collect();
         check_order(&join, &mut select)?;
@@ -70,7 +74,7 @@ impl Lowering<'_> {
     }
 
     /// Lowers FROM and WHERE, and rewrites the other clauses to read the resulting join.
-    pub fn filtered_input(
+    pub(crate) fn filtered_input(
         &mut self,
         select: &mut Select,
         outer: &Join,
@@ -446,7 +450,7 @@ impl Lowering<'_> {
 
     /// Returns `keys` and then `aggregates` for each group. Without keys, a DISTINCT aggregate gets
     /// a step for its distinct values, because recomputing its one group would read the table.
-    pub fn aggregate(
+    pub(crate) fn aggregate(
         &mut self,
         join: &Join,
         keys: &[Expr],
@@ -656,7 +660,7 @@ impl Lowering<'_> {
 }
 
 /// Refuses a function that would depend on the ORDER BY of a subquery, since a step has no order.
-pub fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
+pub(crate) fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
     let depends_on_order = |value: &Expr| match value {
         Expr::Call {
             operator: Operator::Aggregate | Operator::Window { .. },

@@ -30,11 +30,11 @@ use crate::plan::graph::Graph;
 use crate::plan::planner::Planner;
 use binder::Binder;
 use lowering::Lowering;
-pub use steps::Freedom;
+pub(crate) use steps::Freedom;
 use steps::Steps;
 
 /// Decomposes `statement`, whose result has `columns`. The names of the steps begin with `prefix`.
-pub fn decompose(
+pub(crate) fn decompose(
     planner: &Planner<'_>,
     statement: &Json,
     columns: &[Column],

@@ -5,10 +5,10 @@ use crate::parse::select::PLACEHOLDER;
 use maniac_model::sql::{ident, sql};
 
 /// Expressions with their names.
-pub type Named = Vec<(String, Expr)>;
+pub(crate) type Named = Vec<(String, Expr)>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Namespace {
+pub(crate) struct Namespace {
     /// The columns of each FROM item, by its alias.
     pub tables: Vec<(String, Named)>,
     /// The columns of `*`, in which USING has merged its pairs.
@@ -18,7 +18,7 @@ pub struct Namespace {
 }
 
 /// Returns the first entry with this name, ignoring case.
-pub fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
+pub(crate) fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
     entries
         .iter()
         .find(|(own, _)| own.eq_ignore_ascii_case(name))
@@ -27,7 +27,7 @@ pub fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
 
 impl Namespace {
     /// Describes the relation `id`, whose columns have these names.
-    pub fn of_table(alias: &str, id: usize, names: Vec<String>) -> Namespace {
+    pub(crate) fn of_table(alias: &str, id: usize, names: Vec<String>) -> Namespace {
         let columns: Named = names
             .into_iter()
             .enumerate()
@@ -41,7 +41,7 @@ impl Namespace {
     }
 
     /// Joins two namespaces. `merged` has the column that replaces each pair of USING.
-    pub fn joined(mut self, mut right: Namespace, merged: &Named) -> Namespace {
+    pub(crate) fn joined(mut self, mut right: Namespace, merged: &Named) -> Namespace {
         right
             .columns
             .retain(|(name, _)| lookup(merged, name).is_none());
@@ -56,7 +56,7 @@ impl Namespace {
     }
 
     /// Resolves `[[database.]schema.][table.]column[.field ...]`.
-    pub fn column(&self, names: &[&str]) -> Option<Expr> {
+    pub(crate) fn column(&self, names: &[&str]) -> Option<Expr> {
         let qualified = (0..3).rev().find_map(|skipped| {
             let [table, column, fields @ ..] = names.get(skipped..)? else {
                 return None;

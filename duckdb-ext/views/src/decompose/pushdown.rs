@@ -9,7 +9,7 @@
 use super::query::{ColumnId, Expr, Input, JoinKind, Limit, Operator, Select, define, expanding};
 
 /// Rewrites the subqueries in the FROM clause of `select`, but not the ones within those.
-pub fn push_down(select: &mut Select) {
+pub(crate) fn push_down(select: &mut Select) {
     push_conditions(&mut select.input, &mut select.filter);
     let used = select.read_columns();
     prune_columns(&mut select.input, &used);

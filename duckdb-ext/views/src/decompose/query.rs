@@ -7,11 +7,11 @@ use std::ops::Range;
 use maniac_model::sql::Sql;
 
 /// The expressions that replace some columns.
-pub type Definitions = BTreeMap<ColumnId, Expr>;
+pub(crate) type Definitions = BTreeMap<ColumnId, Expr>;
 
 /// The clauses of a SELECT, in the order of their evaluation.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Select {
+pub(crate) struct Select {
     /// The relations that this query defines. Columns of other relations are outer references.
     pub relations: Range<usize>,
     pub input: Input,
@@ -31,7 +31,7 @@ pub struct Select {
 
 /// A FROM clause. The columns of an item belong to the relation `id`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Input {
+pub(crate) enum Input {
     /// One row without columns.
     #[default]
     Nothing,
@@ -70,14 +70,14 @@ pub enum Input {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum JoinKind {
+pub(crate) enum JoinKind {
     Inner,
     Left,
     Full,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum SetOperator {
+pub(crate) enum SetOperator {
     Union,
     Intersect,
     Except,
@@ -85,7 +85,7 @@ pub enum SetOperator {
 
 /// A GROUP BY clause. Later clauses read key `i` as column `i` of the relation `id`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Grouping {
+pub(crate) struct Grouping {
     pub id: usize,
     pub keys: Vec<Expr>,
     /// The indexes of the keys in each grouping set.
@@ -93,27 +93,27 @@ pub struct Grouping {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct SortKey {
+pub(crate) struct SortKey {
     pub value: Expr,
     /// The collation, the direction and the position of NULL, each after a space.
     pub options: Sql,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Limit {
+pub(crate) struct Limit {
     pub count: Option<u64>,
     pub offset: u64,
 }
 
 /// A column of one occurrence of a table, a subquery or a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ColumnId {
+pub(crate) struct ColumnId {
     pub relation: usize,
     pub index: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Expr {
+pub(crate) enum Expr {
     Column(ColumnId),
     /// Any other expression. `template` has a numbered `PLACEHOLDER` for each argument.
     Call {
@@ -126,7 +126,7 @@ pub enum Expr {
 
 /// The properties of a call that the decomposition depends on.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Operator {
+pub(crate) enum Operator {
     Literal,
     And,
     Equal,
@@ -148,7 +148,7 @@ pub enum Operator {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Subquery {
+pub(crate) struct Subquery {
     pub kind: SubqueryKind,
     /// The left side of `IN` or `ANY`: one expression for each column of the subquery.
     pub operands: Vec<Expr>,
@@ -156,7 +156,7 @@ pub struct Subquery {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum SubqueryKind {
+pub(crate) enum SubqueryKind {
     Scalar,
     Exists,
     /// `ANY` with this comparison operator. `IN` is `= ANY`, and `ALL` is a negated `ANY`.
@@ -165,7 +165,7 @@ pub enum SubqueryKind {
 
 impl Select {
     /// Returns the expressions of the clauses after GROUP BY.
-    pub fn results_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+    pub(crate) fn results_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
         let lists = [
             &mut self.partition,
             &mut self.having,
@@ -180,7 +180,7 @@ impl Select {
     }
 
     /// Applies [`Expr::find`] to the clauses after GROUP BY.
-    pub fn find(&mut self, matches: &dyn Fn(&Expr) -> bool) -> Vec<Expr> {
+    pub(crate) fn find(&mut self, matches: &dyn Fn(&Expr) -> bool) -> Vec<Expr> {
         let mut found = Vec::new();
         self.results_mut()
             .for_each(|result| result.find(matches, &mut found));
@@ -188,18 +188,18 @@ impl Select {
     }
 
     /// Returns the distinct expressions after GROUP BY that a step has to store: all but literals.
-    pub fn stored_values(&mut self) -> Vec<Expr> {
+    pub(crate) fn stored_values(&mut self) -> Vec<Expr> {
         self.find(&|value| !value.is(Operator::Literal))
     }
 
     /// Applies [`Expr::replace`] to the clauses after GROUP BY.
-    pub fn replace(&mut self, from: &[Expr], to: &[Expr]) {
+    pub(crate) fn replace(&mut self, from: &[Expr], to: &[Expr]) {
         self.results_mut()
             .for_each(|result| result.replace(from, to));
     }
 
     /// Applies [`Expr::rewrite`] to all clauses.
-    pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
+    pub(crate) fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         self.input.rewrite(replacement);
         let keys = self
             .grouping
@@ -213,7 +213,7 @@ impl Select {
     }
 
     /// Returns all columns that the query reads.
-    pub fn read_columns(&self) -> Vec<ColumnId> {
+    pub(crate) fn read_columns(&self) -> Vec<ColumnId> {
         let mut found = Vec::new();
         self.clone().rewrite(&mut |value| {
             found.extend(value.columns());
@@ -225,7 +225,7 @@ impl Select {
     }
 
     /// Returns the columns of enclosing queries that the query reads.
-    pub fn outer_columns(&self) -> Vec<ColumnId> {
+    pub(crate) fn outer_columns(&self) -> Vec<ColumnId> {
         self.read_columns()
             .into_iter()
             .filter(|column| !self.relations.contains(&column.relation))
@@ -233,7 +233,7 @@ impl Select {
     }
 
     /// Returns true for an aggregation without GROUP BY that no later clause can empty.
-    pub fn is_single_group(&mut self) -> bool {
+    pub(crate) fn is_single_group(&mut self) -> bool {
         self.grouping
             .as_ref()
             .is_some_and(|grouping| grouping.sets == [Vec::<usize>::new()])
@@ -246,7 +246,7 @@ impl Select {
 }
 
 impl Input {
-    pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
+    pub(crate) fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         match self {
             Input::Nothing | Input::Table { .. } | Input::Constant { .. } => {}
             Input::Function { arguments, .. } => arguments
@@ -270,7 +270,7 @@ impl Input {
     }
 
     /// Removes and returns the join conditions that may as well be in WHERE.
-    pub fn take_conditions(&mut self) -> Vec<Expr> {
+    pub(crate) fn take_conditions(&mut self) -> Vec<Expr> {
         match self {
             Input::Join {
                 kind: JoinKind::Inner,
@@ -294,7 +294,7 @@ impl Input {
 }
 
 /// Returns the replacement for [`Expr::rewrite`] that expands `definitions`.
-pub fn expanding(definitions: &Definitions) -> impl FnMut(&Expr) -> Option<Expr> {
+pub(crate) fn expanding(definitions: &Definitions) -> impl FnMut(&Expr) -> Option<Expr> {
     |value| match value {
         Expr::Column(column) => definitions.get(column).cloned(),
         _ => None,
@@ -302,7 +302,7 @@ pub fn expanding(definitions: &Definitions) -> impl FnMut(&Expr) -> Option<Expr>
 }
 
 /// Defines the columns of the relation `id`.
-pub fn define(id: usize, values: Vec<Expr>) -> impl Iterator<Item = (ColumnId, Expr)> {
+pub(crate) fn define(id: usize, values: Vec<Expr>) -> impl Iterator<Item = (ColumnId, Expr)> {
     values.into_iter().enumerate().map(move |(index, value)| {
         (
             ColumnId {

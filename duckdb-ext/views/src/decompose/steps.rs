@@ -20,7 +20,7 @@ const MAX_STEPS: usize = 200;
 
 /// The steps that a view may have besides incremental ones. Each level includes the earlier ones.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Freedom {
+pub(crate) enum Freedom {
     /// The view has a refresh interval, which takes the place of such steps.
     None,
     /// An aggregate without GROUP BY may be recomputed from whole tables.
@@ -29,7 +29,7 @@ pub enum Freedom {
     ReadClock,
 }
 
-pub struct Steps<'p> {
+pub(crate) struct Steps<'p> {
     pub freedom: Freedom,
     planner: &'p Planner<'p>,
     prefix: &'p str,
@@ -41,7 +41,7 @@ pub struct Steps<'p> {
 
 impl<'p> Steps<'p> {
     /// `next_relation` is the first relation number that the binder has not used.
-    pub fn new(
+    pub(crate) fn new(
         planner: &'p Planner<'p>,
         prefix: &'p str,
         next_relation: usize,
@@ -57,7 +57,7 @@ impl<'p> Steps<'p> {
         }
     }
 
-    pub fn table(&self, id: usize, name: &str) -> PlanResult<JoinInput> {
+    pub(crate) fn table(&self, id: usize, name: &str) -> PlanResult<JoinInput> {
         self.planner.relation(name).map_or_else(
             || refuse(format!("{name} is no table of the mirror")),
             |relation| Ok(JoinInput::new(id, relation)),
@@ -132,7 +132,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores the result of a query that reads no table.
-    pub fn constant(&mut self, query: Sql, size: Size) -> PlanResult<JoinInput> {
+    pub(crate) fn constant(&mut self, query: Sql, size: Size) -> PlanResult<JoinInput> {
         self.add(query, size, |planner, query| {
             let reason = "it reads no table".to_string();
             Ok(StepPlan {
@@ -144,7 +144,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Gives a join without sources the one row that it stands for.
-    pub fn with_source(&mut self, join: &Join) -> PlanResult<Join> {
+    pub(crate) fn with_source(&mut self, join: &Join) -> PlanResult<Join> {
         let mut join = join.clone();
         if join.sources.is_empty() {
             join.sources
@@ -154,7 +154,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores the union of `parts`, or the rows of a single one.
-    pub fn union(&mut self, parts: &[Rows], is_all: bool) -> PlanResult<Rows> {
+    pub(crate) fn union(&mut self, parts: &[Rows], is_all: bool) -> PlanResult<Rows> {
         let mut queries = Vec::new();
         let mut size = Size::Groups;
         for Rows { join, columns } in parts {
@@ -178,7 +178,7 @@ impl<'p> Steps<'p> {
             .rows())
     }
 
-    pub fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
+    pub(crate) fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
         self.union(
             &[Rows {
                 join,
@@ -189,7 +189,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores a row for each group: the keys, and then `values`.
-    pub fn aggregate(
+    pub(crate) fn aggregate(
         &mut self,
         join: &Join,
         keys: &[Expr],
@@ -235,7 +235,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores `keys` and `values`, which have window functions over partitions within `keys`.
-    pub fn partitions(
+    pub(crate) fn partitions(
         &mut self,
         join: &Join,
         keys: &[Expr],
@@ -301,7 +301,7 @@ impl<'p> Steps<'p> {
 
     /// Stores the first `count` rows. Each sort key must be among `columns`. The other columns
     /// break ties, so that the result does not depend on the order of the changes.
-    pub fn top(
+    pub(crate) fn top(
         &mut self,
         join: &Join,
         columns: &[Expr],
@@ -348,7 +348,7 @@ let cost = Cost::Data;
     }
 
     /// Returns the DuckDB types of expressions.
-    pub fn types(&self, join: &Join, values: &[Expr]) -> PlanResult<Vec<Sql>> {
+    pub(crate) fn types(&self, join: &Join, values: &[Expr]) -> PlanResult<Vec<Sql>> {
         let query = sql!(
             "SELECT {} {}",
             join.print_all(values)?.iter().joined(", "),
@@ -362,7 +362,7 @@ let cost = Cost::Data;
     }
 
     /// Returns the value of an aggregate over no rows, or `None` if that is NULL.
-    pub fn empty_value(&self, join: &Join, aggregate: &Expr) -> PlanResult<Option<Expr>> {
+    pub(crate) fn empty_value(&self, join: &Join, aggregate: &Expr) -> PlanResult<Option<Expr>> {
         let value = self.planner.executor.value(&sql!(
             "SELECT {}::VARCHAR {}",
             join.print(aggregate)?,
@@ -376,7 +376,7 @@ let cost = Cost::Data;
     }
 
     /// Makes `rows` a projection of the last step, and returns all steps.
-    pub fn finish(
+    pub(crate) fn finish(
         mut self,
         Rows {
             mut join,

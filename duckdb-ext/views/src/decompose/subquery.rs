@@ -26,7 +26,7 @@ struct SingleRow {
 
 impl Lowering<'_> {
     /// Adds the conjuncts of a WHERE or HAVING clause to `join`.
-    pub fn filter(&mut self, join: &mut Join, conditions: Vec<Expr>) -> PlanResult<()> {
+    pub(crate) fn filter(&mut self, join: &mut Join, conditions: Vec<Expr>) -> PlanResult<()> {
         // Conditions without subqueries come first, because they shrink the domains of the others.
         let (later, plain): (Vec<Expr>, Vec<Expr>) = conditions
             .into_iter()
@@ -43,7 +43,7 @@ impl Lowering<'_> {
     }
 
     /// Replaces the subqueries in `value` with columns of steps, and adds those steps to `join`.
-    pub fn join_subqueries(&mut self, join: &mut Join, value: &mut Expr) -> PlanResult<()> {
+    pub(crate) fn join_subqueries(&mut self, join: &mut Join, value: &mut Expr) -> PlanResult<()> {
         if let Expr::Subquery(subquery) = value {
             *value = self.subquery(join, (**subquery).clone(), false)?;
             return Ok(());
@@ -184,7 +184,11 @@ impl Lowering<'_> {
     }
 
     /// Adds a subquery in FROM to `join`, whose columns it may read. Returns its columns.
-    pub fn join_lateral(&mut self, join: &mut Join, mut select: Select) -> PlanResult<Vec<Expr>> {
+    pub(crate) fn join_lateral(
+        &mut self,
+        join: &mut Join,
+        mut select: Select,
+    ) -> PlanResult<Vec<Expr>> {
         if select.is_single_group() && !select.outer_columns().is_empty() {
             let SingleRow {
                 conditions,
@@ -204,7 +208,7 @@ impl Lowering<'_> {
     }
 
     /// Lowers a correlated subquery on the right of a LEFT JOIN.
-    pub fn rows_of(&mut self, mut select: Select, outer: &Join) -> PlanResult<Correlated> {
+    pub(crate) fn rows_of(&mut self, mut select: Select, outer: &Join) -> PlanResult<Correlated> {
         if !select.is_single_group() {
             return self.correlated(select, outer);
         }
@@ -342,7 +346,7 @@ impl Lowering<'_> {
 
     /// Removes `outer_columns` from `select`, whose FROM clause is `join`, and returns the links
     /// that replace them.
-    pub fn decorrelate(
+    pub(crate) fn decorrelate(
         &mut self,
         join: &mut Join,
         select: &mut Select,
@@ -419,7 +423,7 @@ impl Lowering<'_> {
     }
 
     /// Adds the domain of `outer_columns` to `join`, and makes `select` read that instead.
-    pub fn join_domain(
+    pub(crate) fn join_domain(
         &mut self,
         join: &mut Join,
         select: &mut Select,

@@ -45,7 +45,7 @@ struct Partials<'s> {
 
 /// Like [`Steps::aggregate`]. Returns `None` if the aggregation does not depend on the time, or
 /// cannot be computed from daily aggregates.
-pub fn split(
+pub(crate) fn split(
     steps: &mut Steps<'_>,
     join: &Join,
     keys: &[Expr],

@@ -16,7 +16,7 @@ const SLICE_ROWS: u64 = 100_000;
 const MIN_SLICES: u64 = 3;
 
 #[derive(Clone, Debug, Default)]
-pub struct Backfill {
+pub(crate) struct Backfill {
     /// The ranges of each part of a union. Empty before the first slice.
     ranges: Vec<KeyRanges>,
     done: usize,
@@ -32,7 +32,7 @@ struct KeyRanges {
 
 impl Backfill {
     /// Chooses the slice bounds from a sample. `table` resolves the plan's inputs.
-    pub fn sample(
+    pub(crate) fn sample(
         connection: &Connection,
         plan: &StepPlan,
         table: &dyn Fn(&str) -> Option<MirrorTable>,
@@ -77,12 +77,12 @@ impl Backfill {
         Ok(slices)
     }
 
-    pub fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         self.done > 0
     }
 
     /// Counts one more slice as done. Returns `None` after the last.
-    pub fn advance(self) -> Option<Backfill> {
+    pub(crate) fn advance(self) -> Option<Backfill> {
         (self.done + 1 < self.count()).then_some(Backfill {
             done: self.done + 1,
             ..self
@@ -90,7 +90,7 @@ impl Backfill {
     }
 
     /// Estimates how many rows of the first tables have been read.
-    pub fn rows_read(&self) -> u64 {
+    pub(crate) fn rows_read(&self) -> u64 {
         self.rows * self.done as u64 / self.count() as u64
     }
 
@@ -104,7 +104,7 @@ impl Backfill {
     }
 
     /// Restricts a plan to the completed slices. Its `query`, which creates the table, is empty.
-    pub fn completed_plan(&self, plan: &StepPlan) -> StepPlan {
+    pub(crate) fn completed_plan(&self, plan: &StepPlan) -> StepPlan {
         let done = self.narrowed(plan, &|part| part.up_to(self.done));
         StepPlan {
             query: sql!("SELECT * FROM ({}) LIMIT 0", plan.query),
@@ -113,7 +113,7 @@ impl Backfill {
     }
 
     /// Restricts a plan to the next slice.
-    pub fn next_plan(&self, plan: &StepPlan) -> StepPlan {
+    pub(crate) fn next_plan(&self, plan: &StepPlan) -> StepPlan {
         self.narrowed(plan, &|part| {
             let column = &part.column;
             let upper = part.up_to(self.done + 1);

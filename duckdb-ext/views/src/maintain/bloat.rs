@@ -12,7 +12,7 @@ use maniac_model::sql::{Sql, sql};
 const TOLERATED_DEAD_ROWS: u64 = 256;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Bloat {
+pub(crate) struct Bloat {
     pub dead: u64,
     /// The live rows at the last count.
     live: Option<u64>,
@@ -20,7 +20,11 @@ pub struct Bloat {
 
 impl Bloat {
     /// Returns true if over a third of the rows are dead. Call this outside a transaction.
-    pub fn is_due(&mut self, session: &Session, table: impl FnOnce() -> Sql) -> Result<bool> {
+    pub(crate) fn is_due(
+        &mut self,
+        session: &Session,
+        table: impl FnOnce() -> Sql,
+    ) -> Result<bool> {
         if self.dead == 0 || (self.live.is_some() && !self.is_excessive()) {
             return Ok(false);
         }

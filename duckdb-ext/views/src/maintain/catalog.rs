@@ -11,7 +11,7 @@ use maniac_sink::{RowWriter, Target, state};
 
 /// A row of the table of definitions.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct StoredView {
+pub(crate) struct StoredView {
     pub name: String,
     pub sql: String,
     #[serde(rename = "kept_in")]
@@ -33,7 +33,7 @@ pub struct StoredView {
 
 /// A hidden step. If a view is planned with other steps than the stored ones, it is rebuilt.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct StoredStep {
+pub(crate) struct StoredStep {
     pub name: String,
     pub table: String,
     pub query: Sql,
@@ -42,7 +42,7 @@ pub struct StoredStep {
 const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, \
                        stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR, partition_by VARCHAR";
 
-pub fn create(session: &Session, target: &Target) -> Result<()> {
+pub(crate) fn create(session: &Session, target: &Target) -> Result<()> {
     session.run(&sql!(
         "CREATE TABLE IF NOT EXISTS {} ({COLUMNS})",
         target.table(VIEWS_TABLE)
@@ -51,7 +51,7 @@ pub fn create(session: &Session, target: &Target) -> Result<()> {
 }
 
 /// Returns the stored views in dependency order.
-pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
+pub(crate) fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
     if !state::has_table(session, target, VIEWS_TABLE)? {
         return Ok(Vec::new());
     }
@@ -98,7 +98,7 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 }
 
 /// Replaces all stored views.
-pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
+pub(crate) fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
     let table = writer.connection().target.table(VIEWS_TABLE);
     let session = &writer.connection().session;
     let columns = writer

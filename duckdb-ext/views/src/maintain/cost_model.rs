@@ -14,7 +14,7 @@ use maniac_sink::Connection;
 const USES_PER_COUNT: u64 = 100;
 
 #[derive(Clone, Debug, Default)]
-pub struct CostModel {
+pub(crate) struct CostModel {
     /// The rows of each relation at its last count, and the number of estimates since then.
     sizes: BTreeMap<String, (u64, u64)>,
     #[cfg(debug_assertions)]
@@ -25,7 +25,7 @@ pub struct CostModel {
 impl CostModel {
     /// Returns true if recomputing a step is cheaper than applying this delta, which removes at
     /// most `max_removed` rows. `is_read` is true if the step must produce a delta of its own.
-    pub fn prefers_recomputing(
+    pub(crate) fn prefers_recomputing(
         &mut self,
         connection: &Connection,
         (plan, is_read): (&StepPlan, bool),
@@ -75,7 +75,7 @@ impl CostModel {
 
     /// Returns true if a recomputed step gets a new table. Only in memory does writing a row cost
     /// less than comparing it.
-    pub fn can_replace(
+    pub(crate) fn can_replace(
         &mut self,
         connection: &Connection,
         plan: &StepPlan,
@@ -91,7 +91,7 @@ impl CostModel {
     }
 
     /// Discards the counts, after tables or views were rebuilt.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.sizes.clear();
     }
 

@@ -6,7 +6,7 @@ use maniac_base::Version;
 
 /// How current the rows of a refreshed view are.
 #[derive(Clone, Copy, Debug)]
-pub struct Freshness {
+pub(crate) struct Freshness {
     /// The version at which the rows were computed. `None` for an incremental view, and for a
     /// deferred view whose present query has not run yet.
     pub version: Option<Version>,
@@ -20,7 +20,7 @@ pub struct Freshness {
 
 impl Freshness {
     /// Describes rows of `version` that may be refreshed after `delay`.
-    pub fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
+    pub(crate) fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
         Freshness {
             version,
             is_stale,
@@ -30,7 +30,7 @@ impl Freshness {
     }
 
     /// Returns true if no input has changed since the rows were computed.
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         !self.is_stale && self.running_since.is_none()
     }
 }

@@ -7,7 +7,7 @@ use maniac_model::schema::{MirrorColumn, MirrorTable, Tables};
 use maniac_sink::Connection;
 
 /// Returns the mirror's tables and their history tables.
-pub fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Arc<MirrorTable>> {
+pub(crate) fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Arc<MirrorTable>> {
     let histories = tables
         .iter()
         .filter_map(|table| history_of(connection, table))
@@ -17,7 +17,7 @@ pub fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Arc<Mirro
 
 /// Describes the history table of `table`. The columns are read from the target, because earlier
 /// mappings may have left additional ones.
-pub fn history_of(
+pub(crate) fn history_of(
     Connection {
         session, target, ..
     }: &Connection,

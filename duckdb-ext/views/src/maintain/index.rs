@@ -12,7 +12,7 @@ const MAX_GROUPS_PER_KEY: u64 = 4;
 const CHECK_INTERVAL: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Index {
+pub(crate) struct Index {
     pub exists: bool,
     batches: u64,
 }
@@ -20,7 +20,7 @@ pub struct Index {
 impl Index {
     /// Creates the index if it is worthwhile. Call this outside a transaction. A failed attempt is
     /// repeated later.
-    pub fn add_if_due(
+    pub(crate) fn add_if_due(
         &mut self,
         Connection {
             session, target, ..
@@ -54,7 +54,7 @@ impl Index {
     }
 
     /// Drops the index. DuckDB cannot rename a table that has one.
-    pub fn remove(
+    pub(crate) fn remove(
         &mut self,
         Connection {
             session, target, ..

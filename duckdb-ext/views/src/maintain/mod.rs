@@ -1,22 +1,22 @@
 //! Tracks the state of a mirror's views, and runs their statements in its transactions.
 
-pub mod backfill;
+pub(crate) mod backfill;
 mod bloat;
-pub mod catalog;
+pub(crate) mod catalog;
 mod cost_model;
-pub mod ddl;
-pub mod definitions;
-pub mod explain;
+pub(crate) mod ddl;
+pub(crate) mod definitions;
+pub(crate) mod explain;
 mod freshness;
-pub mod histories;
-pub mod index;
+pub(crate) mod histories;
+pub(crate) mod index;
 mod lake_tier;
-pub mod materialized_views;
+pub(crate) mod materialized_views;
 mod propagation;
-pub mod refresh;
-pub mod renames;
-pub mod resolver;
-pub mod small_delta;
-pub mod step;
-pub mod table;
-pub mod view;
+pub(crate) mod refresh;
+pub(crate) mod renames;
+pub(crate) mod resolver;
+pub(crate) mod small_delta;
+pub(crate) mod step;
+pub(crate) mod table;
+pub(crate) mod view;

@@ -16,20 +16,20 @@ use maniac_sink::{Connection, RowWriter, Target, state};
 
 /// The current names of mirror tables, by their former names in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Renames(BTreeMap<String, String>);
+pub(crate) struct Renames(BTreeMap<String, String>);
 
 impl Renames {
-    pub fn read(session: &Session, target: &Target) -> Result<Renames> {
+    pub(crate) fn read(session: &Session, target: &Target) -> Result<Renames> {
         state::read_document(session, target, RENAMES_TABLE).map(Option::unwrap_or_default)
     }
 
-    pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
+    pub(crate) fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
         state::write_document(writer.connection(), RENAMES_TABLE, self)
     }
 
     /// Records a rename, and returns true if the map changed. `is_read` is true if a view reads the
     /// table.
-    pub fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
+    pub(crate) fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
         let before = self.clone();
         for current in self
             .0
@@ -46,7 +46,7 @@ impl Renames {
     }
 
     /// Returns the query with current names, or `None` if it is to be used as it is.
-    pub fn apply(
+    pub(crate) fn apply(
         &self,
         Connection {
             session, target, ..

@@ -18,7 +18,7 @@ use maniac_sink::Connection;
 
 /// Resolves the function names and former table names in the queries of views.
 #[derive(Clone, Debug, Default)]
-pub struct Resolver {
+pub(crate) struct Resolver {
     pub functions: Arc<Functions>,
     pub renames: Arc<Renames>,
 }
@@ -141,7 +141,7 @@ impl Resolver {
 
     /// Plans all views again after a schema change. A view is rebuilt if its plan has changed, and
     /// fails if it has no plan.
-    pub fn replan(&self, views: &mut [View], connection: &Connection, tables: &Tables) {
+    pub(crate) fn replan(&self, views: &mut [View], connection: &Connection, tables: &Tables) {
         for index in 0..views.len() {
             let earlier: Vec<&View> = views[..index].iter().collect();
             let own = views[index]
@@ -175,7 +175,7 @@ impl Resolver {
     }
 
     /// Plans a new view, or a new query for one of `views`.
-    pub fn plan_request(
+    pub(crate) fn plan_request(
         &self,
         views: &[View],
         connection: &Connection,

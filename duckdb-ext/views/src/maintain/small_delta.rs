@@ -14,7 +14,7 @@ use maniac_model::error::Result;
 use maniac_model::sql::{Joined, Sql, sql};
 
 /// The fast path handles at most this many changed rows, and `MAX_JOINED` joined rows.
-pub const MAX_CHANGED: usize = 4;
+pub(crate) const MAX_CHANGED: usize = 4;
 const MAX_JOINED: usize = 12;
 
 /// The net weight of each value that is added to an accumulator.
@@ -23,7 +23,11 @@ type Terms<'r> = BTreeMap<&'r str, i64>;
 impl ViewTable<'_> {
     /// Applies a delta directly to the view, which must have no pending changes. Returns false
     /// without changing anything if the general path is needed.
-    pub fn apply_small_delta(&self, changed: &TableDelta<'_>, has_index: bool) -> Result<bool> {
+    pub(crate) fn apply_small_delta(
+        &self,
+        changed: &TableDelta<'_>,
+        has_index: bool,
+    ) -> Result<bool> {
         // In a lake every statement reads files, so one statement per group is slower.
         let (Shape::Aggregation(aggregation), false) =
             (&self.statements.plan.shape, self.statements.target.lake)

@@ -21,7 +21,7 @@ const SKIPPED_COMPARISONS: u32 = 20;
 
 /// A stored relation that is maintained by one plan. A simple view is its own only step.
 #[derive(Clone, Debug)]
-pub struct Step {
+pub(crate) struct Step {
     pub name: String,
     pub plan: Arc<StepPlan>,
     /// True if the current transaction has a pending delta for this step.
@@ -42,7 +42,7 @@ pub struct Step {
 }
 
 impl Step {
-    pub fn new(name: &str, plan: &Arc<StepPlan>) -> Step {
+    pub(crate) fn new(name: &str, plan: &Arc<StepPlan>) -> Step {
         let name = name.to_string();
         let plan = plan.clone();
         Step {
@@ -61,7 +61,7 @@ impl Step {
     }
 
     /// Returns the plan, restricted to the slices that have been backfilled.
-    pub fn backfilled_plan(&self) -> Arc<StepPlan> {
+    pub(crate) fn backfilled_plan(&self) -> Arc<StepPlan> {
         self.backfill.as_ref().map_or_else(
             || self.plan.clone(),
             |slices| Arc::new(slices.completed_plan(&self.plan)),
@@ -78,7 +78,7 @@ impl Step {
     }
 
     /// Like [`Step::create`], for a backing table that exists in a lake.
-    pub fn refill(&self, connection: &Connection, rows: Option<&Sql>) -> Result<()> {
+    pub(crate) fn refill(&self, connection: &Connection, rows: Option<&Sql>) -> Result<()> {
         let statements = Statements {
             target: &connection.target,
             name: &self.name,
@@ -94,7 +94,7 @@ impl Step {
     }
 
     /// Creates the backing table, and fills it from `rows` or else from the step's inputs.
-    pub fn create(&self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+    pub(crate) fn create(&self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
         let plan = self.initial_plan(rows);
         let Connection {
             session, target, ..
@@ -112,7 +112,7 @@ impl Step {
 
     /// Applies the pending delta in `changes`. Returns false if the rows are known to be unchanged.
     /// With `can_replace`, a recomputation makes a new table.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         writer: &mut dyn RowWriter,
         changes: &Sql,
@@ -167,7 +167,7 @@ impl Step {
     }
 
     /// Copies a bloated native table without its dead rows, in a transaction of its own.
-    pub fn reclaim(&mut self, sink: &mut dyn Sink) -> Result<()> {
+    pub(crate) fn reclaim(&mut self, sink: &mut dyn Sink) -> Result<()> {
         let Connection {
             session, target, ..
         } = sink.connection();

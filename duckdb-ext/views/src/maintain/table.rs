@@ -13,13 +13,13 @@ use maniac_model::sql::{Sql, sql};
 use maniac_sink::KeyFilter;
 
 /// With fewer rows, the number of statements determines the cost of an update.
-pub const MIN_ROWS: u64 = 10_000;
+pub(crate) const MIN_ROWS: u64 = 10_000;
 /// A temporary table with more rows is dropped after use. Others stay until they are replaced.
 const MAX_KEPT_ROWS: u64 = 1_000;
 
 /// What a change of a step must leave in `DELTA` for its readers.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Demand {
+pub(crate) enum Demand {
     Nothing,
     /// At least the rows that differ.
     Difference,
@@ -29,7 +29,7 @@ pub enum Demand {
 
 /// A backing table and the session that writes it. Its methods return false if the view's rows are
 /// known to be unchanged.
-pub struct ViewTable<'v> {
+pub(crate) struct ViewTable<'v> {
     pub session: &'v Session,
     pub statements: Statements<'v>,
     demand: Demand,
@@ -41,7 +41,11 @@ pub struct ViewTable<'v> {
 }
 
 impl<'v> ViewTable<'v> {
-    pub fn new(session: &'v Session, statements: Statements<'v>, demand: Demand) -> ViewTable<'v> {
+    pub(crate) fn new(
+        session: &'v Session,
+        statements: Statements<'v>,
+        demand: Demand,
+    ) -> ViewTable<'v> {
         ViewTable {
             session,
             statements,
@@ -52,7 +56,7 @@ impl<'v> ViewTable<'v> {
     }
 
     /// Applies the delta in `changes`. `has_removed` is true if it may remove rows.
-    pub fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
+    pub(crate) fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
         let session = self.session;
         let statements = &self.statements;
         if let Some(top) = statements.top() {
@@ -87,7 +91,7 @@ impl<'v> ViewTable<'v> {
 
     /// Makes the query `rows` the content of `groups`, or of the whole table. It writes only the
     /// rows that differ, unless most of them do.
-    pub fn rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Result<bool> {
+    pub(crate) fn rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Result<bool> {
         let session = self.session;
         let statements = &self.statements;
         let replace = |rows: &Sql| {
@@ -127,7 +131,7 @@ impl<'v> ViewTable<'v> {
     }
 
     /// Runs a DELETE, and counts its rows as dead.
-    pub fn delete(&self, statement: &Sql) -> Result<()> {
+    pub(crate) fn delete(&self, statement: &Sql) -> Result<()> {
         self.session.run(statement).map(|rows| self.add_dead(rows))
     }
 
@@ -294,12 +298,12 @@ impl<'v> ViewTable<'v> {
 }
 
 /// Counts the rows of a FROM item, which may have a WHERE clause.
-pub fn count(session: &Session, rows: &Sql) -> Result<u64> {
+pub(crate) fn count(session: &Session, rows: &Sql) -> Result<u64> {
     numbers(session, &sql!("SELECT count(*)::VARCHAR FROM {rows}")).map(|[count]| count)
 }
 
 /// Runs a query for one row of counts, which are texts. NULL is 0.
-pub fn numbers<const N: usize>(session: &Session, query: &Sql) -> Result<[u64; N]> {
+pub(crate) fn numbers<const N: usize>(session: &Session, query: &Sql) -> Result<[u64; N]> {
     let row = session.query(query)?.concat();
     Ok(std::array::from_fn(|index| {
         row[index]

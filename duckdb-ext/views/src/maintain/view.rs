@@ -49,7 +49,7 @@ impl ViewRequest<'_> {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum ViewState {
+pub(crate) enum ViewState {
     /// The view is being maintained.
     Live,
     /// The view must be recomputed from its query.
@@ -61,7 +61,7 @@ pub enum ViewState {
 }
 
 #[derive(Clone, Debug)]
-pub struct View {
+pub(crate) struct View {
     pub name: String,
     pub sql: String,
     /// The table that stores the rows. Empty if the view has not been built.
@@ -85,13 +85,13 @@ pub struct View {
 
 /// Says whether a view that is computed again keeps the table that has its name.
 #[derive(Clone, Copy, PartialEq)]
-pub enum OwnTable {
+pub(crate) enum OwnTable {
     New,
     Reused,
 }
 
 impl View {
-    pub fn new(name: &str) -> View {
+    pub(crate) fn new(name: &str) -> View {
         View {
             name: name.to_string(),
             sql: String::new(),
@@ -109,7 +109,7 @@ impl View {
         }
     }
 
-    pub fn stored(&self) -> StoredView {
+    pub(crate) fn stored(&self) -> StoredView {
         StoredView {
             name: self.name.clone(),
             sql: self.sql.clone(),
@@ -127,7 +127,7 @@ impl View {
     }
 
     /// Restores a stored view. Shadows and views without a table must be rebuilt.
-    pub fn from_stored(stored: StoredView) -> View {
+    pub(crate) fn from_stored(stored: StoredView) -> View {
         let made = if stored.backing_table.is_empty() || stored.name.starts_with(SHADOW) {
             ViewState::NeedsRebuild
         } else {
@@ -151,7 +151,7 @@ impl View {
         }
     }
 
-    pub fn request(&self) -> ViewRequest<'_> {
+    pub(crate) fn request(&self) -> ViewRequest<'_> {
         ViewRequest {
             name: &self.name,
             sql: &self.sql,
@@ -161,11 +161,11 @@ impl View {
         }
     }
 
-    pub fn is_shadow_or_old(&self) -> bool {
+    pub(crate) fn is_shadow_or_old(&self) -> bool {
         is_shadow_or_old(&self.name)
     }
 
-    pub fn stores_rows(&self) -> bool {
+    pub(crate) fn stores_rows(&self) -> bool {
         self.refresh != Some(ALWAYS)
             && self
                 .plan
@@ -174,22 +174,22 @@ impl View {
     }
 
     /// Returns true if the rows depend on the time at which they are read.
-    pub fn reads_clock(&self) -> bool {
+    pub(crate) fn reads_clock(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.reads_clock)
     }
 
-    pub fn is_named(&self, name: &str) -> bool {
+    pub(crate) fn is_named(&self, name: &str) -> bool {
         self.name.eq_ignore_ascii_case(name)
     }
 
-    pub fn reads(&self, table: &str) -> bool {
+    pub(crate) fn reads(&self, table: &str) -> bool {
         self.plan
             .as_ref()
             .is_some_and(|plan| plan.definition.reads(table))
     }
 
     /// Returns true if changes of `table` are applied to this view incrementally.
-    pub fn is_incremental_over(&self, table: &str) -> bool {
+    pub(crate) fn is_incremental_over(&self, table: &str) -> bool {
         // A table that only the readers of the view scan needs no delta.
         let graph = self.plan.as_ref().and_then(|plan| plan.graph.as_ref());
         let is_stored =
@@ -198,25 +198,25 @@ impl View {
     }
 
     /// Notes that rows which the view reads have changed.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.freshness.is_stale = true;
         if matches!(self.state, ViewState::Stopped(_)) {
             self.restart.schedule();
         }
     }
 
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.is_whole())
     }
 
-    pub fn is_volatile(&self) -> bool {
+    pub(crate) fn is_volatile(&self) -> bool {
         self.plan
             .as_ref()
             .is_some_and(|plan| plan.is_whole() && plan.is_volatile)
     }
 
     /// Returns true if a retry may succeed. A file that the query reads may be missing for good.
-    pub fn may_retry(&self, error: &Error) -> bool {
+    pub(crate) fn may_retry(&self, error: &Error) -> bool {
         if self.is_volatile() {
             error.is_interrupt()
         } else {
@@ -225,12 +225,12 @@ impl View {
     }
 
     /// Returns true for a deferred view whose present query has not run yet.
-    pub fn is_awaiting_rows(&self) -> bool {
+    pub(crate) fn is_awaiting_rows(&self) -> bool {
         self.is_deferred && self.state == ViewState::Live && self.freshness.version.is_none()
     }
 
     /// Returns true if all steps exist and have all their rows.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.plan
             .as_ref()
             .is_some_and(|plan| plan.steps(&self.name).len() == self.steps.len())
@@ -238,7 +238,7 @@ impl View {
     }
 
     /// Returns the time until the next rebuild, if one is scheduled.
-    pub fn time_to_rebuild(&self) -> Option<Duration> {
+    pub(crate) fn time_to_rebuild(&self) -> Option<Duration> {
         match self.state {
             ViewState::Live => None,
             ViewState::Stopped(_) => self.restart.remaining(),
@@ -247,7 +247,7 @@ impl View {
     }
 
     /// Replaces the plan. The view must be rebuilt unless its tables are those of the new plan.
-    pub fn set_plan(&mut self, plan: ViewPlan, target: &Target) {
+    pub(crate) fn set_plan(&mut self, plan: ViewPlan, target: &Target) {
         let is_same = self.plan.as_deref().is_none_or(|before| *before == plan)
             && (self.is_awaiting_rows()
                 || (self.backing_table == plan.backing_table(&self.name, target)
@@ -271,7 +271,7 @@ impl View {
     }
 
     /// Returns false if a user has dropped or replaced the view or its backing table.
-    pub fn is_intact(&self, connection: &Connection) -> bool {
+    pub(crate) fn is_intact(&self, connection: &Connection) -> bool {
         let Connection {
             session, target, ..
         } = connection;
@@ -284,7 +284,7 @@ impl View {
                 .is_ok()
     }
 
-    pub fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
+    pub(crate) fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
         self.drop_tables(writer, OwnTable::New)
     }
 
@@ -317,7 +317,7 @@ impl View {
 
     /// Recomputes the view from its inputs, which show `version`. A deferred view keeps its old
     /// rows until its next refresh.
-    pub fn rebuild(&mut self, writer: &mut dyn RowWriter, version: Version) -> Result<()> {
+    pub(crate) fn rebuild(&mut self, writer: &mut dyn RowWriter, version: Version) -> Result<()> {
         if self.is_deferred {
             self.steps.clear();
             self.state = ViewState::Live;
@@ -336,7 +336,7 @@ impl View {
     }
 
     /// Replaces the view's tables. `rows` is a query for the result, if that is already known.
-    pub fn create(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+    pub(crate) fn create(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
         let own_table = self.own_table(writer.connection())?;
         self.drop_tables(writer, own_table)?;
         let Some(plan) = &self.plan else {
@@ -369,7 +369,7 @@ impl View {
     }
 
     /// Creates the missing steps. In a shadow, it returns after one that has to be backfilled.
-    pub fn create_steps(
+    pub(crate) fn create_steps(
         &mut self,
         writer: &mut dyn RowWriter,
         rows: Option<&Sql>,
@@ -410,7 +410,7 @@ impl View {
     }
 
     /// Renames a live view. Hidden steps keep their names.
-    pub fn rename(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<()> {
+    pub(crate) fn rename(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<()> {
         let Some(plan) = &self.plan else {
             return Ok(());
         };
@@ -445,7 +445,7 @@ impl View {
     }
 
     /// Returns the names of all tables that store the view's rows or those of its steps.
-    pub fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         if self.stored_steps.is_empty() {
             Vec::from_iter(
                 (self.stores_rows() && !self.backing_table.is_empty())
@@ -469,7 +469,7 @@ impl View {
     }
 
     /// Returns the names of the hidden steps, the planned ones before the stored ones.
-    pub fn step_names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn step_names(&self) -> impl Iterator<Item = &str> {
         let planned = self
             .plan
             .iter()
@@ -481,7 +481,7 @@ impl View {
     }
 }
 
-pub fn is_shadow_or_old(name: &str) -> bool {
+pub(crate) fn is_shadow_or_old(name: &str) -> bool {
     name.starts_with(SHADOW) || name.starts_with(OLD)
 }
 

@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use maniac_model::error::Error;
 
-pub type PlanResult<T> = std::result::Result<T, PlanError>;
+pub(crate) type PlanResult<T> = std::result::Result<T, PlanError>;
 
 /// The reason why a query cannot be maintained, and the byte offset of the cause.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,7 +16,7 @@ pub struct PlanError {
 }
 
 /// Fails with a reason why the query is not incremental, which has no position in its text.
-pub fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
+pub(crate) fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
     Err(PlanError {
         reason: reason.into(),
         offset: None,
@@ -25,7 +25,7 @@ pub fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
 }
 
 impl PlanError {
-    pub fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
+    pub(crate) fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
         let offset = node
             .get("query_location")
             .and_then(Json::as_u64)
@@ -38,7 +38,7 @@ impl PlanError {
     }
 
     /// The query is not a single step. The decomposition reports the reason if it fails too.
-    pub fn needs_steps() -> PlanError {
+    pub(crate) fn needs_steps() -> PlanError {
         PlanError::not_incremental("a part of the query is not incremental", &Json::Null)
     }
 

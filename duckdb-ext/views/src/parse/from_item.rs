@@ -65,7 +65,7 @@ impl Relation {
 }
 
 impl FromItem {
-    pub fn is_function(&self) -> bool {
+    pub(crate) fn is_function(&self) -> bool {
         self.table.is_empty()
     }
 }

@@ -11,7 +11,7 @@ use maniac_model::error::Result;
 use maniac_model::sql::Sql;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum FunctionKind {
+pub(crate) enum FunctionKind {
     Scalar,
     /// A scalar function whose argument at this index is a lambda.
     WithLambda(usize),
@@ -128,7 +128,7 @@ impl Functions {
 
 /// Rejects calls of volatile functions and macros. A bare name such as `current_date` counts as a
 /// call unless a table has a column of that name. With `allows_clock`, the current time is accepted.
-pub fn check_functions(
+pub(crate) fn check_functions(
     functions: &Functions,
     is_column: &dyn Fn(&str) -> bool,
     allows_clock: bool,
@@ -164,7 +164,7 @@ fn is_among(name: &str, names: &str) -> bool {
 }
 
 /// Returns true for a call that reads the current time, and for a bare name that may be one.
-pub fn is_clock(node: &Json) -> bool {
+pub(crate) fn is_clock(node: &Json) -> bool {
     match items(node, "column_names") {
         [Json::String(name)] => {
             KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str())
@@ -176,7 +176,7 @@ pub fn is_clock(node: &Json) -> bool {
 
 /// Returns the columns of a table function in FROM, if it can be joined to each row before it.
 /// Versions of DuckDB name a single column differently, so that needs an alias.
-pub fn lateral_columns(node: &Json) -> Option<Vec<String>> {
+pub(crate) fn lateral_columns(node: &Json) -> Option<Vec<String>> {
     const JSON_COLUMNS: [&str; 8] = [
         "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
     ];
@@ -205,7 +205,7 @@ pub fn lateral_columns(node: &Json) -> Option<Vec<String>> {
 }
 
 /// Returns all function calls in a tree.
-pub fn calls(tree: &Json) -> Box<dyn Iterator<Item = &Json> + '_> {
+pub(crate) fn calls(tree: &Json) -> Box<dyn Iterator<Item = &Json> + '_> {
     let own = (text(tree, "class") == "FUNCTION").then_some(tree);
     Box::new(own.into_iter().chain(children(tree).flat_map(calls)))
 }

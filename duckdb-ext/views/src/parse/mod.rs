@@ -1,10 +1,10 @@
 //! Parses the query of a view with DuckDB's parser, and resolves its names.
 
-pub mod error;
-pub mod from_item;
-pub mod functions;
-pub mod parser;
+pub(crate) mod error;
+pub(crate) mod from_item;
+pub(crate) mod functions;
+pub(crate) mod parser;
 pub mod references;
-pub mod scope;
-pub mod select;
-pub mod tree;
+pub(crate) mod scope;
+pub(crate) mod select;
+pub(crate) mod tree;

@@ -11,7 +11,7 @@ use super::tree::{
     argument_mut, children_mut, column, columns, items, normalized, qualifier, text,
 };
 
-pub struct Scope<'f> {
+pub(crate) struct Scope<'f> {
     functions: &'f Functions,
     pub sources: Vec<FromItem>,
     /// The relation of each source. Plans omit these, so that adding a column changes no plan.
@@ -34,7 +34,7 @@ struct Context<'p> {
 }
 
 /// The GROUP BY clause of a SELECT.
-pub struct Groups {
+pub(crate) struct Groups {
     /// The normalized trees of the group keys.
     pub keys: Vec<Json>,
     /// True for GROUP BY ALL.
@@ -42,7 +42,7 @@ pub struct Groups {
 }
 
 impl<'f> Scope<'f> {
-    pub fn new(functions: &'f Functions) -> Scope<'f> {
+    pub(crate) fn new(functions: &'f Functions) -> Scope<'f> {
         Scope {
             functions,
             sources: Vec::new(),
@@ -53,7 +53,7 @@ impl<'f> Scope<'f> {
     }
 
     /// Records the alias of a select item. A later item with the same alias replaces it.
-    pub fn name(&mut self, tree: &Json) {
+    pub(crate) fn name(&mut self, tree: &Json) {
         let alias = text(tree, "alias").to_ascii_lowercase();
         if !alias.is_empty() {
             self.aliases.insert(alias, tree.clone());
@@ -61,7 +61,7 @@ impl<'f> Scope<'f> {
     }
 
     /// Returns the sources of the columns in an expression that `check` has qualified.
-    pub fn sources_of(&self, tree: &Json) -> Vec<usize> {
+    pub(crate) fn sources_of(&self, tree: &Json) -> Vec<usize> {
         columns(tree)
             .into_iter()
             .filter_map(|column| self.named(qualifier(column)?))
@@ -69,7 +69,7 @@ impl<'f> Scope<'f> {
     }
 
     /// Returns the source that an expression reads, if it reads exactly one.
-    pub fn only_source(&self, tree: &Json) -> Option<usize> {
+    pub(crate) fn only_source(&self, tree: &Json) -> Option<usize> {
         let found = self.sources_of(tree);
         found
             .first()
@@ -79,7 +79,7 @@ impl<'f> Scope<'f> {
 
     /// Returns true if equalities in `conditions` and USING connect all sources. Otherwise a
     /// changed row is joined with all rows of another source.
-    pub fn is_connected(&self, conditions: &[&Json]) -> bool {
+    pub(crate) fn is_connected(&self, conditions: &[&Json]) -> bool {
         let using = self.merged.iter().map(|(_, left, right)| (*left, *right));
         let edges: Vec<_> = conditions
             .iter()
@@ -135,7 +135,7 @@ impl<'f> Scope<'f> {
     }
 
     /// Expands `*` in a select item into columns.
-    pub fn expand(&self, tree: &Json) -> PlanResult<Vec<Json>> {
+    pub(crate) fn expand(&self, tree: &Json) -> PlanResult<Vec<Json>> {
         if text(tree, "class") != "STAR" {
             return Ok(vec![tree.clone()]);
         }
@@ -169,12 +169,12 @@ impl<'f> Scope<'f> {
     }
 
     /// Rejects constructs that are not incremental, and qualifies all column references.
-    pub fn check(&self, tree: &mut Json) -> PlanResult<()> {
+    pub(crate) fn check(&self, tree: &mut Json) -> PlanResult<()> {
         self.check_part(tree, &Context::default())
     }
 
     /// Like `check`, for the condition of a join whose first source is `first`.
-    pub fn check_on(&self, tree: &mut Json, first: usize) -> PlanResult<()> {
+    pub(crate) fn check_on(&self, tree: &mut Json, first: usize) -> PlanResult<()> {
         self.check_part(
             tree,
             &Context {
@@ -185,7 +185,7 @@ impl<'f> Scope<'f> {
     }
 
     /// Like `check`, for a HAVING clause.
-    pub fn check_having(&self, tree: &mut Json, groups: &Groups) -> PlanResult<()> {
+    pub(crate) fn check_having(&self, tree: &mut Json, groups: &Groups) -> PlanResult<()> {
         self.check_part(
             tree,
             &Context {
@@ -323,7 +323,7 @@ impl<'f> Scope<'f> {
         true
     }
 
-    pub fn has_aggregate(&self, tree: &Json) -> bool {
+    pub(crate) fn has_aggregate(&self, tree: &Json) -> bool {
         calls(tree).any(|call| self.functions.is_aggregate(text(call, "function_name")))
     }
 }

@@ -15,20 +15,20 @@ use super::tree::{column, has_collation, items, normalized, rename_tables, text}
 use maniac_model::sql::Sql;
 
 /// The prefix of the numbered names that stand for tables in the SQL of a plan.
-pub const PLACEHOLDER: &str = "_maniac_source_";
+pub(crate) const PLACEHOLDER: &str = "_maniac_source_";
 /// The reason for refusing a stored value that has a collation.
-pub const STORED_COLLATION: &str =
+pub(crate) const STORED_COLLATION: &str =
     "COLLATE is incremental in WHERE and ON only: take lower() of the text";
 
 /// A column of the result.
 #[derive(Clone, Debug)]
-pub struct Item {
+pub(crate) struct Item {
     pub tree: Json,
     pub is_aggregate: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Grouping {
+pub(crate) enum Grouping {
     /// The query is not grouped.
     None,
     /// The query is grouped by the select items at these indexes.
@@ -36,7 +36,7 @@ pub enum Grouping {
 }
 
 #[derive(Clone, Debug)]
-pub struct Select {
+pub(crate) struct Select {
     pub sources: Vec<FromItem>,
     /// The FROM clause, with a `PLACEHOLDER` for each table.
     pub from: Sql,
@@ -51,7 +51,7 @@ pub struct Select {
 }
 
 /// Analyzes the tree of a SELECT. `relations` resolves its table names.
-pub fn read(
+pub(crate) fn read(
     parser: &Parser<'_>,
     functions: &Functions,
     relations: &dyn Fn(&str) -> Option<Relation>,
@@ -149,7 +149,7 @@ fn join_conditions(from: &Json) -> Vec<&Json> {
     }
 }
 
-pub fn groups_by_all(node: &Json) -> bool {
+pub(crate) fn groups_by_all(node: &Json) -> bool {
     text(node, "aggregate_handling") == "FORCE_AGGREGATES"
 }
 
@@ -403,7 +403,7 @@ impl Reader<'_> {
 }
 
 /// The number of a `GROUP BY 1`.
-pub fn ordinal(expression: &Json) -> Option<usize> {
+pub(crate) fn ordinal(expression: &Json) -> Option<usize> {
     let value = &expression["value"];
     let literal = &expression["literal"];
     match text(expression, "class") {

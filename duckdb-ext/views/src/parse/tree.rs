@@ -8,19 +8,19 @@ use serde_json::{Value as Json, json};
 use super::error::PlanResult;
 
 /// Returns a string field, or an empty string.
-pub fn text<'t>(node: &'t Json, field: &str) -> &'t str {
+pub(crate) fn text<'t>(node: &'t Json, field: &str) -> &'t str {
     node.get(field).and_then(Json::as_str).unwrap_or_default()
 }
 
 /// Returns an array field, or an empty slice.
-pub fn items<'t>(node: &'t Json, field: &str) -> &'t [Json] {
+pub(crate) fn items<'t>(node: &'t Json, field: &str) -> &'t [Json] {
     node.get(field)
         .and_then(Json::as_array)
         .map_or(&[], Vec::as_slice)
 }
 
 /// Returns the items of an array, or the values of an object.
-pub fn children(tree: &Json) -> impl Iterator<Item = &Json> {
+pub(crate) fn children(tree: &Json) -> impl Iterator<Item = &Json> {
     tree.as_array().into_iter().flatten().chain(
         tree.as_object()
             .into_iter()
@@ -29,7 +29,7 @@ pub fn children(tree: &Json) -> impl Iterator<Item = &Json> {
 }
 
 /// Like [`children`], for editing them.
-pub fn children_mut(tree: &mut Json) -> Box<dyn Iterator<Item = &mut Json> + '_> {
+pub(crate) fn children_mut(tree: &mut Json) -> Box<dyn Iterator<Item = &mut Json> + '_> {
     match tree {
         Json::Object(fields) => Box::new(fields.values_mut()),
         other => Box::new(other.as_array_mut().into_iter().flatten()),
@@ -37,7 +37,7 @@ pub fn children_mut(tree: &mut Json) -> Box<dyn Iterator<Item = &mut Json> + '_>
 }
 
 /// Returns the arguments of a function call.
-pub fn arguments(node: &Json) -> Vec<&Json> {
+pub(crate) fn arguments(node: &Json) -> Vec<&Json> {
     match node.get("children").and_then(Json::as_array) {
         Some(children) => children.iter().collect(),
         None => items(node, "arguments")
@@ -47,7 +47,7 @@ pub fn arguments(node: &Json) -> Vec<&Json> {
     }
 }
 
-pub fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
+pub(crate) fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
     match call.get("children") {
         Some(_) => call.get_mut("children")?.get_mut(index),
         None => call
@@ -58,7 +58,7 @@ pub fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
 }
 
 /// Rewrites each `x.abs()` as `abs(x)`. The parser takes `x` for a schema.
-pub fn rewrite_method_calls(tree: &mut Json) {
+pub(crate) fn rewrite_method_calls(tree: &mut Json) {
     if text(tree, "class") == "FUNCTION" {
         rewrite_method_call(tree);
     }
@@ -91,7 +91,7 @@ fn rewrite_method_call(call: &mut Json) {
 }
 
 /// Returns the operands of a set operation. DuckDB 1.5 has two, and 2.0 a list.
-pub fn operands(node: &Json) -> impl Iterator<Item = &Json> {
+pub(crate) fn operands(node: &Json) -> impl Iterator<Item = &Json> {
     [&node["left"], &node["right"]]
         .into_iter()
         .filter(|side| !side.is_null())
@@ -99,7 +99,7 @@ pub fn operands(node: &Json) -> impl Iterator<Item = &Json> {
 }
 
 /// Returns true for a call such as `struct_pack(a)`, which names a field after a column.
-pub fn has_unnamed_field(call: &Json) -> bool {
+pub(crate) fn has_unnamed_field(call: &Json) -> bool {
     let is_unnamed =
         |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
     [
@@ -113,7 +113,7 @@ pub fn has_unnamed_field(call: &Json) -> bool {
 }
 
 /// Returns the aliases of all expressions in a tree.
-pub fn aliases(tree: &Json) -> Vec<&str> {
+pub(crate) fn aliases(tree: &Json) -> Vec<&str> {
     children(tree)
         .flat_map(aliases)
         .chain(tree.get("alias").and_then(Json::as_str))
@@ -121,12 +121,12 @@ pub fn aliases(tree: &Json) -> Vec<&str> {
 }
 
 /// Builds a column reference.
-pub fn column(names: &[&str]) -> Json {
+pub(crate) fn column(names: &[&str]) -> Json {
     json!({"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "query_location": 0, "column_names": names})
 }
 
 /// Returns the first part of a qualified column reference.
-pub fn qualifier(column: &Json) -> Option<&str> {
+pub(crate) fn qualifier(column: &Json) -> Option<&str> {
     let [first, _, ..] = items(column, "column_names") else {
         return None;
     };
@@ -134,7 +134,7 @@ pub fn qualifier(column: &Json) -> Option<&str> {
 }
 
 /// Returns the column references in a tree.
-pub fn columns(tree: &Json) -> Vec<&Json> {
+pub(crate) fn columns(tree: &Json) -> Vec<&Json> {
     if text(tree, "class") == "COLUMN_REF" {
         vec![tree]
     } else {
@@ -143,7 +143,7 @@ pub fn columns(tree: &Json) -> Vec<&Json> {
 }
 
 /// Removes source offsets and the top-level alias, so that equal expressions compare equal.
-pub fn normalized(node: &Json) -> Json {
+pub(crate) fn normalized(node: &Json) -> Json {
     let mut normalized = node.clone();
     if let Some(fields) = normalized.as_object_mut() {
         fields.insert("alias".to_string(), Json::from(""));
@@ -160,10 +160,10 @@ fn remove_offsets(node: &mut Json) {
 }
 
 /// Maps a table's qualifier, name and node to its new name. `None` keeps the table.
-pub type Renaming<'r> = &'r mut dyn FnMut(&str, &str, &Json) -> PlanResult<Option<String>>;
+pub(crate) type Renaming<'r> = &'r mut dyn FnMut(&str, &str, &Json) -> PlanResult<Option<String>>;
 
 /// Renames the tables that a query reads. The old name becomes the default alias.
-pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
+pub(crate) fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
     if text(node, "type") != "BASE_TABLE" {
         return children_mut(node).try_for_each(|child| rename_tables(child, each));
     }
@@ -185,11 +185,11 @@ pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
 }
 
 /// Returns true if a tree has a COLLATE anywhere.
-pub fn has_collation(tree: &Json) -> bool {
+pub(crate) fn has_collation(tree: &Json) -> bool {
     has_node(tree, "class", "COLLATE")
 }
 
-pub fn has_table_function(tree: &Json) -> bool {
+pub(crate) fn has_table_function(tree: &Json) -> bool {
     has_node(tree, "type", "TABLE_FUNCTION")
 }
 

@@ -53,7 +53,7 @@ pub struct AffectedKeys {
 
 impl AffectedKeys {
     /// Returns keys that are matched by a join with `relation`, without reading them.
-    pub fn by_join(relation: &Sql, types: Vec<Sql>) -> AffectedKeys {
+    pub(crate) fn by_join(relation: &Sql, types: Vec<Sql>) -> AffectedKeys {
         AffectedKeys {
             relation: relation.clone(),
             types,
@@ -79,7 +79,7 @@ impl AffectedKeys {
     }
 
     /// Like `find`, for weighted rows. Also sets `has_shrunk` and `may_remove` if there are few rows.
-    pub fn find_changed(
+    pub(crate) fn find_changed(
         executor: &dyn Executor,
         relation: &Sql,
         types: Vec<Sql>,
@@ -149,7 +149,7 @@ impl AffectedKeys {
     }
 
     /// Restricts conditions to the first column, so that DuckDB can use its index.
-    pub fn by_first_column(mut self) -> AffectedKeys {
+    pub(crate) fn by_first_column(mut self) -> AffectedKeys {
         for lists in self.lists.iter_mut() {
             lists.truncate(1);
         }
@@ -157,7 +157,10 @@ impl AffectedKeys {
     }
 
     /// Adds a filter that DuckLake pushes into its scan, if that is faster than a list.
-    pub fn for_lake(self, register: impl FnOnce(Vec<i64>) -> Option<KeyFilter>) -> AffectedKeys {
+    pub(crate) fn for_lake(
+        self,
+        register: impl FnOnce(Vec<i64>) -> Option<KeyFilter>,
+    ) -> AffectedKeys {
         let filter = || {
             let (values, has_null) = self.lists.as_ref()?.first()?;
             let numbers = numbers(values).filter(|_| self.types[0] == "BIGINT" && !has_null)?;
@@ -248,12 +251,12 @@ fn texts(types: &[Sql]) -> Sql {
     }
 }
 
-pub fn round_trips(data_type: &str) -> bool {
+pub(crate) fn round_trips(data_type: &str) -> bool {
     ROUND_TRIP_TYPES.contains(&data_type) || data_type.starts_with("DECIMAL(")
 }
 
 /// Returns the literal for a value that DuckDB has cast to text.
-pub fn value_literal(value: &str, data_type: &Sql) -> Sql {
+pub(crate) fn value_literal(value: &str, data_type: &Sql) -> Sql {
     match data_type.as_str() {
         "BIGINT" | "INTEGER" | "SMALLINT" | "TINYINT" if let Ok(number) = value.parse::<i64>() => {
             sql!("{number}")
@@ -264,7 +267,7 @@ pub fn value_literal(value: &str, data_type: &Sql) -> Sql {
 }
 
 /// Returns the conjunction of the conditions.
-pub fn all(conditions: impl Iterator<Item = Sql>) -> Sql {
+pub(crate) fn all(conditions: impl Iterator<Item = Sql>) -> Sql {
     let conditions: Vec<Sql> = conditions.collect();
     if conditions.is_empty() {
         Sql::new("true")
@@ -274,7 +277,7 @@ pub fn all(conditions: impl Iterator<Item = Sql>) -> Sql {
 }
 
 /// Returns the condition that two rows are equal, where NULL equals NULL.
-pub fn same(a: &[Sql], b: &[Sql]) -> Sql {
+pub(crate) fn same(a: &[Sql], b: &[Sql]) -> Sql {
     all(a
         .iter()
         .zip(b)

@@ -54,7 +54,7 @@ pub struct Aggregation {
 }
 
 /// A column of the backing table that holds the state of an aggregate.
-pub struct Accumulator {
+pub(crate) struct Accumulator {
     pub name: Sql,
     pub data_type: Sql,
     /// The contribution of one joined row to a count or a sum. NULL contributes nothing.
@@ -83,7 +83,7 @@ impl Aggregate {
         matches!(self.kind, AggregateKind::Sum | AggregateKind::Average)
     }
 
-    pub fn is_float_sum(&self) -> bool {
+    pub(crate) fn is_float_sum(&self) -> bool {
         self.is_summed() && float_sum::is_float(&self.data_type)
     }
 
@@ -129,11 +129,11 @@ impl Aggregation {
     }
 
     /// Returns the accumulators, for a delta with the alias `d`.
-    pub fn accumulators(&self, target: &Target) -> Vec<Accumulator> {
+    pub(crate) fn accumulators(&self, target: &Target) -> Vec<Accumulator> {
         self.accumulators_with(target, &|name| sql!("d.{name}"))
     }
 
-    pub fn accumulators_with(
+    pub(crate) fn accumulators_with(
         &self,
         target: &Target,
         change_of: &dyn Fn(&Sql) -> Sql,
@@ -367,7 +367,7 @@ impl Aggregation {
     }
 
     /// Returns the types of the input values that are stored: keys, minimums and maximums.
-    pub fn stored_input_types(&self) -> impl Iterator<Item = &Sql> {
+    pub(crate) fn stored_input_types(&self) -> impl Iterator<Item = &Sql> {
         self.keys.iter().chain(
             self.parts
                 .iter()
@@ -376,18 +376,18 @@ impl Aggregation {
         )
     }
 
-    pub fn has_float_sums(&self) -> bool {
+    pub(crate) fn has_float_sums(&self) -> bool {
         self.parts.iter().any(Aggregate::is_float_sum)
     }
 
     /// Returns true if removing a row may require the recomputation of its group.
-    pub fn has_extremes(&self) -> bool {
+    pub(crate) fn has_extremes(&self) -> bool {
         self.parts.iter().any(Aggregate::is_extreme) || self.has_float_sums()
     }
 
     /// Returns a query for the keys of the groups from which the delta removes an outlier, or a
     /// minimum or maximum without replacing it. Returns `None` if there is no such aggregate.
-    pub fn lost_extremes(&self, backing_table: &Sql, changes: &Sql) -> Option<Sql> {
+    pub(crate) fn lost_extremes(&self, backing_table: &Sql, changes: &Sql) -> Option<Sql> {
         let mut columns = Vec::new();
         let mut lost = Vec::new();
         for (index, part) in self.parts.iter().enumerate() {
@@ -440,7 +440,7 @@ impl Aggregation {
 }
 
 /// Returns the type of a sum of this type, if the sum is exact.
-pub fn sum_type(data_type: &str) -> Option<Sql> {
+pub(crate) fn sum_type(data_type: &str) -> Option<Sql> {
     const INTEGERS: [&str; 9] = [
         "BOOLEAN",
         "TINYINT",

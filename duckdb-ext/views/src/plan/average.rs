@@ -29,7 +29,7 @@ pub fn register_average(session: &Session) -> Result<()> {
 }
 
 /// Returns the expression that averages values of an exact type, given their sum and count.
-pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
+pub(crate) fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
     let decimal = data_type
         .strip_prefix("DECIMAL(")
         .and_then(|rest| rest.strip_suffix(')')?.split_once(','));

@@ -9,7 +9,7 @@ use crate::parse::tree::{arguments, children_mut, column, has_unnamed_field, nor
 use maniac_model::sql::Sql;
 
 /// Classifies an aggregate with this number of arguments. Returns `None` if it is not additive.
-pub fn additive_kind(name: &str, arguments: usize) -> Option<AggregateKind> {
+pub(crate) fn additive_kind(name: &str, arguments: usize) -> Option<AggregateKind> {
     Some(match (name, arguments) {
         ("count" | "count_star", 0) => AggregateKind::Rows,
         ("count", 1) => AggregateKind::Count,
@@ -22,7 +22,7 @@ pub fn additive_kind(name: &str, arguments: usize) -> Option<AggregateKind> {
 }
 
 /// Collects the distinct aggregate calls of a query.
-pub struct Calls<'f> {
+pub(crate) struct Calls<'f> {
     functions: &'f Functions,
     keys: Vec<Json>,
     /// The normalized tree of each call, and its description.
@@ -33,7 +33,7 @@ pub struct Calls<'f> {
 
 impl<'f> Calls<'f> {
     /// `keys` are the normalized trees of the GROUP BY expressions.
-    pub fn new(functions: &'f Functions, keys: Vec<Json>) -> Calls<'f> {
+    pub(crate) fn new(functions: &'f Functions, keys: Vec<Json>) -> Calls<'f> {
         Calls {
             functions,
             keys,
@@ -44,7 +44,7 @@ impl<'f> Calls<'f> {
 
     /// Replaces group keys with columns `k0`, ... and aggregates with `a0`, ... Fails with the
     /// reason if the expression cannot be maintained additively.
-    pub fn take(&mut self, tree: &Json) -> Result<Json, String> {
+    pub(crate) fn take(&mut self, tree: &Json) -> Result<Json, String> {
         let class = text(tree, "class");
         if !class.is_empty() {
             let plain = normalized(tree);
@@ -119,7 +119,7 @@ impl<'f> Calls<'f> {
 
     /// Builds the aggregation, or fails if a type has no exact sum. `types` describes the joined
     /// row. `output` and `having` are the expressions that `take` returned.
-    pub fn aggregation(
+    pub(crate) fn aggregation(
         self,
         types: &[Column],
         output: Vec<Sql>,

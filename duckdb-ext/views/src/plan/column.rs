@@ -11,7 +11,7 @@ pub struct Column {
 }
 
 /// Returns the type in which a column is stored. Parquet would store a HUGEINT as a DOUBLE.
-pub fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
+pub(crate) fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
     const DECIMAL: &Sql = &Sql::new("DECIMAL(38,0)");
     match data_type.as_str() {
         "HUGEINT" if !target.has_hugeint() => DECIMAL,
@@ -20,7 +20,7 @@ pub fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
 }
 
 /// Returns a FROM item that has these columns, for finding the types of a query.
-pub fn null_row(columns: &[Column]) -> Sql {
+pub(crate) fn null_row(columns: &[Column]) -> Sql {
     let typed = columns
         .iter()
         .map(|Column { name, data_type }| sql!("CAST(NULL AS {data_type}) AS {}", ident(name)));

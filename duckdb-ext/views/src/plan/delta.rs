@@ -15,14 +15,14 @@ use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The changed rows of the table that was just written.
-pub const DELTA: &Sql = &Sql::new("temp.main._maniac_delta");
+pub(crate) const DELTA: &Sql = &Sql::new("temp.main._maniac_delta");
 /// The delta, and the unchanged rows that have the same LEFT JOIN keys.
 const NEIGHBORS: &str = "temp.main._maniac_near";
 /// The column of `DELTA` that is -1 for an old row and 1 for a new one.
-pub const WEIGHT: &str = "_maniac_w";
+pub(crate) const WEIGHT: &str = "_maniac_w";
 
 /// A changed table and its delta.
-pub struct TableDelta<'c> {
+pub(crate) struct TableDelta<'c> {
     pub target: &'c Target,
     pub table: &'c MirrorTable,
     /// A FROM item that returns the delta.
@@ -49,7 +49,7 @@ impl TableDelta<'_> {
 
     /// Returns the delta without the updates that leave the columns of `plan` as they are. The
     /// table's key must be unique.
-    pub fn relevant_to(&self, plan: &StepPlan) -> Sql {
+    pub(crate) fn relevant_to(&self, plan: &StepPlan) -> Sql {
         let keys = self.table.key_columns().map(|column| ident(&column.name));
         let compared = keys
             .chain(self.columns_where(|name| plan.reads_column(&self.table.name, name)))
@@ -120,7 +120,7 @@ impl TableDelta<'_> {
     }
 
     /// Returns the delta query of each position, or `None` if one is the right side of a LEFT JOIN.
-    pub fn queries(&self, joined: &JoinedRows) -> Option<Vec<Sql>> {
+    pub(crate) fn queries(&self, joined: &JoinedRows) -> Option<Vec<Sql>> {
         let query = |position: usize| {
             joined.sources[position]
                 .outer_join
@@ -132,7 +132,7 @@ impl TableDelta<'_> {
 
     /// Returns the statements that append the delta of the join to the table `into`. With `is_new`,
     /// they create that table.
-    pub fn statements(&self, joined: &JoinedRows, into: &Sql, mut is_new: bool) -> Vec<Sql> {
+    pub(crate) fn statements(&self, joined: &JoinedRows, into: &Sql, mut is_new: bool) -> Vec<Sql> {
         let mut statements = Vec::new();
         for position in self.positions(joined) {
             let table = |index| self.table_at(joined, position, index);
@@ -225,7 +225,7 @@ fn has_changed_keys(
 }
 
 /// Returns the statement that appends `rows` to `DELTA`, or creates it if `is_new`.
-pub fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
+pub(crate) fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
     append(
         DELTA,
         &sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}"),
@@ -242,17 +242,17 @@ fn append(table: &Sql, query: &Sql, is_new: bool) -> Sql {
 }
 
 /// Returns the delta between two FROM items as a subquery.
-pub fn delta_query(old: &Sql, new: &Sql) -> Sql {
+pub(crate) fn delta_query(old: &Sql, new: &Sql) -> Sql {
     sql!("(SELECT *, -1 AS {WEIGHT} FROM {old} UNION ALL SELECT *, 1 FROM {new})")
 }
 
 /// Returns the statement that creates `DELTA` from the result of `delta_query`.
-pub fn create_delta(delta_query: &Sql) -> Sql {
+pub(crate) fn create_delta(delta_query: &Sql) -> Sql {
     sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS FROM {delta_query}")
 }
 
 /// Returns a query that has a row unless the old and the new rows in `DELTA` are the same.
-pub fn net_change() -> Sql {
+pub(crate) fn net_change() -> Sql {
     sql!(
         "SELECT 'one' FROM (SELECT * EXCLUDE ({WEIGHT}), sum({WEIGHT}) AS _maniac_n FROM {DELTA} GROUP BY ALL) WHERE _maniac_n <> 0 LIMIT 1"
     )

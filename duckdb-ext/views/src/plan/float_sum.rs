@@ -14,12 +14,12 @@ use maniac_model::sql::{Sql, sql};
 const SCALE: &str = "CAST(4611686018427387904 AS DOUBLE)";
 const MIN_EXACT: &str = "1e-21";
 
-pub fn is_float(data_type: &str) -> bool {
+pub(crate) fn is_float(data_type: &str) -> bool {
     ["FLOAT", "DOUBLE"].contains(&data_type)
 }
 
 /// Returns the three BIGINT parts of a DOUBLE. For an outlier, each is 0 or NULL.
-pub fn parts(value: &Sql) -> [Sql; 3] {
+pub(crate) fn parts(value: &Sql) -> [Sql; 3] {
     let fraction = sql!("(({value} - trunc({value})) * {SCALE})");
     [
         sql!("CASE WHEN abs({value}) < {SCALE} THEN CAST(trunc({value}) AS BIGINT) END"),
@@ -31,14 +31,14 @@ pub fn parts(value: &Sql) -> [Sql; 3] {
 }
 
 /// Returns the value if it is an outlier, and NULL otherwise. DuckDB sorts NaN above all numbers.
-pub fn outlier(value: &Sql) -> Sql {
+pub(crate) fn outlier(value: &Sql) -> Sql {
     sql!(
         "CASE WHEN abs({value}) >= {SCALE} OR abs({value}) < {MIN_EXACT} AND {value} <> 0 THEN {value} END"
     )
 }
 
 /// Returns the sum as a DOUBLE, given the sums of the parts and of the outliers.
-pub fn total([high, middle, low]: [Sql; 3], outliers: &Sql) -> Sql {
+pub(crate) fn total([high, middle, low]: [Sql; 3], outliers: &Sql) -> Sql {
     sql!(
         "(CAST({high} AS DOUBLE) + (CAST({middle} AS DOUBLE) + CAST({low} AS DOUBLE) / {SCALE}) / {SCALE} + {outliers})"
     )

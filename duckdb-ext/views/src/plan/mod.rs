@@ -3,20 +3,20 @@
 //! A new additive aggregate is recognized in `calls` and gets its state in `aggregation`. The rules
 //! for joins are in `delta`.
 
-pub mod affected_keys;
-pub mod aggregation;
-pub mod average;
-pub mod calls;
-pub mod column;
-pub mod delta;
-pub mod float_sum;
-pub mod graph;
-pub mod planner;
+pub(crate) mod affected_keys;
+pub(crate) mod aggregation;
+pub(crate) mod average;
+pub(crate) mod calls;
+pub(crate) mod column;
+pub(crate) mod delta;
+pub(crate) mod float_sum;
+pub(crate) mod graph;
+pub(crate) mod planner;
 mod read_columns;
-pub mod split;
-pub mod statements;
-pub mod step_plan;
-pub mod top;
+pub(crate) mod split;
+pub(crate) mod statements;
+pub(crate) mod step_plan;
+pub(crate) mod top;
 
 #[cfg(test)]
 mod tests;

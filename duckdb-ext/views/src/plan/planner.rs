@@ -62,7 +62,7 @@ impl Planner<'_> {
 
     /// Resolves the tables and the columns of a query, and plans its full recomputation. Also
     /// returns an error for the first table that is not the mirror's, if there is one.
-    pub fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
+    pub(crate) fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
         let (query, reads, foreign) = self.query(statement)?;
         let described = if foreign.is_some() || has_table_function(statement) {
             self.describe_separately(&query, &reads)

@@ -7,7 +7,7 @@ use super::step_plan::{JoinedRows, Shape, StepPlan};
 
 impl StepPlan {
     /// Returns false if the step's rows cannot depend on this column.
-    pub fn reads_column(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn reads_column(&self, table: &str, column: &str) -> bool {
         let computed = match &self.shape {
             Shape::Whole => return self.reads(table),
             Shape::Groups {
@@ -26,7 +26,7 @@ impl StepPlan {
 
 impl JoinedRows {
     /// Returns false if the joined rows cannot depend on this column.
-    pub fn reads_column(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn reads_column(&self, table: &str, column: &str) -> bool {
         self.matches_by(table, column)
             || self
                 .row
@@ -36,7 +36,7 @@ impl JoinedRows {
     }
 
     /// Returns false if no condition in the FROM clause depends on this column.
-    pub fn matches_by(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn matches_by(&self, table: &str, column: &str) -> bool {
         self.from.contains("NATURAL ") || self.names(&self.from, table, column)
     }
 

@@ -20,7 +20,7 @@ use crate::parse::tree::{arguments, columns, qualifier, text};
 use maniac_model::sql::sql;
 
 /// Returns the two parts if the last join qualifies. `row` and `types` describe the joined row.
-pub fn split(
+pub(crate) fn split(
     parser: &Parser<'_>,
     select: &Select,
     (joined, aggregation): (&JoinedRows, &Aggregation),

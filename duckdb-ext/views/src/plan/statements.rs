@@ -9,32 +9,32 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The joined rows of a batch whose net weight is not zero.
-pub const NET: &Sql = &Sql::new("temp.main._maniac_net");
+pub(crate) const NET: &Sql = &Sql::new("temp.main._maniac_net");
 const REMOVED: &str = "(SELECT * FROM temp.main._maniac_net WHERE w < 0)";
 /// `NET`, expanded into rows of weight 1 or -1.
-pub const NET_EXPANDED: &Sql = &Sql::new(
+pub(crate) const NET_EXPANDED: &Sql = &Sql::new(
     "(SELECT * REPLACE (sign(w) AS w) FROM (SELECT *, unnest(range(abs(w))) FROM temp.main._maniac_net))",
 );
 /// The recomputed rows of some groups or of a whole step.
-pub const COMPUTED: &Sql = &Sql::new("temp.main._maniac_computed");
+pub(crate) const COMPUTED: &Sql = &Sql::new("temp.main._maniac_computed");
 /// The groups that have lost their minimum or maximum.
-pub const LOST_EXTREMES: &Sql = &Sql::new("temp.main._maniac_lost");
+pub(crate) const LOST_EXTREMES: &Sql = &Sql::new("temp.main._maniac_lost");
 
 /// Builds the statements of the view `name`.
-pub struct Statements<'v> {
+pub(crate) struct Statements<'v> {
     pub target: &'v Target,
     pub name: &'v str,
     pub plan: &'v StepPlan,
 }
 
 impl Statements<'_> {
-    pub fn backing_table(&self) -> Sql {
+    pub(crate) fn backing_table(&self) -> Sql {
         self.target
             .table(&self.plan.backing_table(self.name, self.target))
     }
 
     /// Returns the statements that create and fill the view.
-    pub fn creation(&self) -> Vec<Sql> {
+    pub(crate) fn creation(&self) -> Vec<Sql> {
         let mut statements = match self.plan.class {
             Class::Query => Vec::new(),
             _ => self.create_table(&self.backing_table(), &self.sorted(&self.all_rows())),
@@ -49,7 +49,7 @@ impl Statements<'_> {
     }
 
     /// Returns the query that computes all stored rows from the step's inputs.
-    pub fn all_rows(&self) -> Sql {
+    pub(crate) fn all_rows(&self) -> Sql {
         let target = self.target;
         let plan = self.plan;
         if let Shape::Aggregation(aggregation) = &plan.shape {
@@ -69,7 +69,7 @@ impl Statements<'_> {
     }
 
     /// Sorts a query for stored rows by their groups, which lets later updates skip row groups.
-    pub fn sorted(&self, query: &Sql) -> Sql {
+    pub(crate) fn sorted(&self, query: &Sql) -> Sql {
         match (&self.plan.shape, self.own_keys()) {
             (Shape::Aggregation(_) | Shape::Groups { .. }, keys) if !keys.is_empty() => {
                 sql!("{query} ORDER BY {}", keys.iter().joined(", "))
@@ -79,7 +79,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statements that create a backing table with the rows of `query`.
-    pub fn create_table(&self, table: &Sql, query: &Sql) -> Vec<Sql> {
+    pub(crate) fn create_table(&self, table: &Sql, query: &Sql) -> Vec<Sql> {
         let create = match &self.plan.shape {
             // A lake must keep its schema cached during a DDL statement, so that statement is
             // short.
@@ -99,7 +99,7 @@ impl Statements<'_> {
     }
 
     /// Returns the clauses of ALTER TABLE that partition the backing table, if it is in a lake.
-    pub fn lake_layout(&self) -> Vec<Sql> {
+    pub(crate) fn lake_layout(&self) -> Vec<Sql> {
         match &self.plan.partitions {
             Some(keys) if self.target.lake => vec![sql!("SET PARTITIONED BY ({keys})")],
             _ => Vec::new(),
@@ -108,7 +108,12 @@ impl Statements<'_> {
 
     /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they
     /// create that table.
-    pub fn propagate(&self, changed: &TableDelta<'_>, changes: &Sql, is_new: bool) -> Vec<Sql> {
+    pub(crate) fn propagate(
+        &self,
+        changed: &TableDelta<'_>,
+        changes: &Sql,
+        is_new: bool,
+    ) -> Vec<Sql> {
         let mut statements = Vec::new();
         for joined in &self.plan.joined {
             let is_new = is_new && statements.is_empty();
@@ -118,7 +123,7 @@ impl Statements<'_> {
     }
 
     /// Returns the builder of the statements for LIMIT, if the step has that shape.
-    pub fn top(&self) -> Option<Top<'_>> {
+    pub(crate) fn top(&self) -> Option<Top<'_>> {
         let Shape::Top { order, count } = &self.plan.shape else {
             return None;
         };
@@ -135,7 +140,7 @@ impl Statements<'_> {
 
     /// Returns a FROM item with a WHERE clause for the affected rows of the view. `positions` are
     /// the indexes of the keys among its columns.
-    pub fn affected_rows(&self, affected: &AffectedKeys, positions: &[usize]) -> Sql {
+    pub(crate) fn affected_rows(&self, affected: &AffectedKeys, positions: &[usize]) -> Sql {
         let keys = positions
             .iter()
             .map(|position| sql!("v.{}", ident(&self.plan.columns[*position].name)));
@@ -147,7 +152,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statements of an update for display, with joins instead of lists of keys.
-    pub fn explain_update(&self, changes: &Sql) -> Vec<Sql> {
+    pub(crate) fn explain_update(&self, changes: &Sql) -> Vec<Sql> {
         let affected = |relation: &Sql| AffectedKeys::by_join(relation, self.key_types());
         match &self.plan.shape {
             Shape::Whole => Vec::new(),
@@ -182,13 +187,13 @@ impl Statements<'_> {
     }
 
     /// Returns the statements that make `rows` the content of `groups`, for display.
-    pub fn explain_rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Vec<Sql> {
+    pub(crate) fn explain_rewrite(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> Vec<Sql> {
         let writes = [self.delete_by_rowid(), self.insert_rows(NET)];
         [self.difference(rows, groups), writes].concat()
     }
 
     /// Returns the types of the leading joined columns, which identify rows of the view.
-    pub fn key_types(&self) -> Vec<Sql> {
+    pub(crate) fn key_types(&self) -> Vec<Sql> {
         match &self.plan.shape {
             Shape::Aggregation(aggregation) => aggregation.keys.clone(),
             _ => self
@@ -233,7 +238,7 @@ impl Statements<'_> {
     }
 
     /// Returns the query that computes the stored rows of the affected groups.
-    pub fn group_rows(&self, affected: &AffectedKeys) -> Sql {
+    pub(crate) fn group_rows(&self, affected: &AffectedKeys) -> Sql {
         let condition =
             |joined: &JoinedRows| affected.condition(&joined.row[..self.own_keys().len()]);
         match (&self.plan.shape, self.plan.joined.as_slice()) {
@@ -264,7 +269,7 @@ impl Statements<'_> {
     }
 
     /// Returns a FROM item with a WHERE clause for the stored rows of `groups`, or for all rows.
-    pub fn stored_groups(&self, groups: Option<&AffectedKeys>) -> Sql {
+    pub(crate) fn stored_groups(&self, groups: Option<&AffectedKeys>) -> Sql {
         // The names are qualified because the delta may have columns of the same names.
         let own: Vec<Sql> = self
             .own_keys()
@@ -277,7 +282,7 @@ impl Statements<'_> {
 
     /// Returns the statements that store `rows` in `COMPUTED`, and in `NET` their difference from
     /// the stored rows of `groups`. Its column `place` is the rowid of one stored copy.
-    pub fn difference(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> [Sql; 2] {
+    pub(crate) fn difference(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> [Sql; 2] {
         let columns = numbered("", self.own_columns().len()).iter().joined(", ");
         [
             sql!("CREATE OR REPLACE TEMP TABLE {COMPUTED} AS FROM ({rows}) AS computed({columns})"),
@@ -291,7 +296,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statement that deletes one copy of each row that a difference removes.
-    pub fn delete_by_rowid(&self) -> Sql {
+    pub(crate) fn delete_by_rowid(&self) -> Sql {
         sql!(
             "DELETE FROM {} WHERE rowid IN (SELECT place FROM {REMOVED})",
             self.backing_table()
@@ -299,7 +304,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statement that creates `DELTA` from `NET`, which must have the view's columns.
-    pub fn net_delta(&self) -> Sql {
+    pub(crate) fn net_delta(&self) -> Sql {
         let column = |(index, Column { name, data_type }): (usize, &Column)| {
             sql!("CAST(r{index} AS {data_type}) AS {}", ident(name))
         };
@@ -317,7 +322,7 @@ impl Statements<'_> {
 
     /// Returns a query that has a row if some group has lost rows. Checking first is worthwhile,
     /// because deleting empty groups in a lake takes as long as the rest of the update.
-    pub fn shrunk_groups(&self, changes: &Sql) -> Sql {
+    pub(crate) fn shrunk_groups(&self, changes: &Sql) -> Sql {
         let keys: Vec<Sql> = (0..self.key_types().len())
             .map(|index| sql!("r{index}"))
             .collect();
@@ -330,7 +335,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statements that delete empty groups.
-    pub fn delete_empty_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
+    pub(crate) fn delete_empty_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
         let keys = self.own_keys();
         let delete_rows = sql!(
             "DELETE FROM {} WHERE n = 0 AND {}",
@@ -354,7 +359,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statement that creates `NET` from a pending delta.
-    pub fn net(&self, changes: &Sql) -> Sql {
+    pub(crate) fn net(&self, changes: &Sql) -> Sql {
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NET} AS SELECT {}, CAST(sum(w) AS BIGINT) AS w FROM {changes} \
              GROUP BY ALL HAVING sum(w) <> 0",
@@ -363,7 +368,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statement that deletes one copy of a row per unit of negative weight.
-    pub fn delete_rows(&self, affected: &AffectedKeys) -> Sql {
+    pub(crate) fn delete_rows(&self, affected: &AffectedKeys) -> Sql {
         let own: Vec<Sql> = self
             .own_columns()
             .iter()
@@ -382,7 +387,7 @@ impl Statements<'_> {
     }
 
     /// Returns the statement that inserts one copy of a row per unit of positive weight.
-    pub fn insert_rows(&self, rows: &Sql) -> Sql {
+    pub(crate) fn insert_rows(&self, rows: &Sql) -> Sql {
         sql!(
             "INSERT INTO {} SELECT {} FROM (SELECT *, unnest(range(w)) FROM {rows} WHERE w > 0)",
             self.backing_table(),
@@ -400,7 +405,7 @@ const EXACT: [&str; 5] = ["count(", "count_star(", "sum(", "min(", "max("];
 
 /// Returns a query that compares a view with its defining query, by the row count and a checksum of
 /// the deterministic columns.
-pub fn verification_query(target: &Target, name: &str, plan: &StepPlan) -> Sql {
+pub(crate) fn verification_query(target: &Target, name: &str, plan: &StepPlan) -> Sql {
     if plan.shape == Shape::Whole {
         return "SELECT 'true'".into();
     }

@@ -19,7 +19,7 @@ use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The reason why a view or a step that depends on the current time has the class `Query`.
-pub const RUNS_ON_READ: &str =
+pub(crate) const RUNS_ON_READ: &str =
     "it depends on the current time, so it stores no rows and runs each time it is read";
 
 /// The maintenance strategy of a view, as shown to users.
@@ -123,7 +123,7 @@ pub struct StepPlan {
 }
 
 /// Replaces each numbered `PLACEHOLDER` with the result of `table`.
-pub fn substitute_tables(text: &Sql, table: &dyn Fn(usize) -> Sql) -> Sql {
+pub(crate) fn substitute_tables(text: &Sql, table: &dyn Fn(usize) -> Sql) -> Sql {
     let mut parts = text.split(PLACEHOLDER);
     let mut filled = parts.next().unwrap_or_default().to_string();
     for part in parts {
@@ -170,7 +170,7 @@ impl JoinedRows {
     }
 
     /// Returns true if the text of a condition mentions the column.
-    pub fn joins_on(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn joins_on(&self, table: &str, column: &str) -> bool {
         let mut sources = self.sources.iter().filter(|source| source.table == table);
         sources.any(|source| {
             let from = format!(
@@ -208,7 +208,7 @@ impl StepPlan {
     }
 
     /// Returns true if the step reads the unchanged rows of a table beside its delta.
-    pub fn reads_around_delta(&self, table: &str) -> bool {
+    pub(crate) fn reads_around_delta(&self, table: &str) -> bool {
         self.is_optional(table) || self.reads.iter().filter(|read| *read == table).count() > 1
     }
 
@@ -221,7 +221,7 @@ impl StepPlan {
     }
 
     /// Describes the view as an input table of other views.
-    pub fn as_table(&self, name: &str) -> MirrorTable {
+    pub(crate) fn as_table(&self, name: &str) -> MirrorTable {
         let column = |column: &Column| MirrorColumn {
             name: column.name.clone(),
             ..MirrorColumn::default()
@@ -237,7 +237,7 @@ impl StepPlan {
     }
 
     /// Describes the result to the planner of the steps and views that read it.
-    pub fn as_relation(&self, name: &str, size: Size) -> Relation {
+    pub(crate) fn as_relation(&self, name: &str, size: Size) -> Relation {
         let columns = self
             .columns
             .iter()
@@ -252,7 +252,7 @@ impl StepPlan {
     }
 
     /// Returns true if the result has a row for each group, or a limited number of rows.
-    pub fn is_aggregated(&self) -> bool {
+    pub(crate) fn is_aggregated(&self) -> bool {
         match &self.shape {
             Shape::Aggregation(_) | Shape::Top { .. } => true,
             Shape::Groups { clauses, .. } => clauses.starts_with(" GROUP BY"),
@@ -261,7 +261,7 @@ impl StepPlan {
     }
 
     /// Returns true if a sum or an average of floating-point numbers is maintained additively.
-    pub fn has_float_sums(&self) -> bool {
+    pub(crate) fn has_float_sums(&self) -> bool {
         matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.has_float_sums())
     }
 
@@ -275,7 +275,7 @@ impl StepPlan {
     }
 
     /// Returns the key of the step's delta, which has all old and all new rows of each changed key.
-    pub fn delta_keys(&self) -> Vec<usize> {
+    pub(crate) fn delta_keys(&self) -> Vec<usize> {
         if self.is_aggregated() {
             self.keys()
         } else {
@@ -300,7 +300,7 @@ impl StepPlan {
     }
 
     /// Returns the name of the table that stores the view `name`.
-    pub fn backing_table(&self, name: &str, target: &Target) -> String {
+    pub(crate) fn backing_table(&self, name: &str, target: &Target) -> String {
         match self.output(name, target) {
             Some(_) => self.hidden_table_name(name),
             None => name.to_string(),

@@ -5,7 +5,7 @@ use super::step_plan::StepPlan;
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::Target;
 
-pub struct Top<'s> {
+pub(crate) struct Top<'s> {
     pub target: &'s Target,
     pub name: &'s str,
     pub plan: &'s StepPlan,
@@ -28,7 +28,7 @@ impl Top<'_> {
 
     /// Returns a query for the effect of the changes on the result: NULL if there is none, `true`
     /// if one of its rows is removed, and `false` if rows are only added.
-    pub fn effect(&self, changes: &Sql) -> Sql {
+    pub(crate) fn effect(&self, changes: &Sql) -> Sql {
         sql!(
             "SELECT bool_or(w < 0)::VARCHAR FROM (SELECT w, rank() OVER (ORDER BY {}) AS place FROM {}) \
              WHERE w <> 0 AND place <= {}",
@@ -39,7 +39,7 @@ impl Top<'_> {
     }
 
     /// Returns a query that merges the added rows with the result.
-    pub fn merged(&self, changes: &Sql) -> Sql {
+    pub(crate) fn merged(&self, changes: &Sql) -> Sql {
         self.first(&sql!(
             "SELECT *, unnest(range(greatest(w, 1))) FROM {} WHERE w >= 0",
             self.candidates(changes)
@@ -47,7 +47,7 @@ impl Top<'_> {
     }
 
     /// Returns a query that computes the result from the step's inputs.
-    pub fn recomputed(&self) -> Sql {
+    pub(crate) fn recomputed(&self) -> Sql {
         self.first(&self.plan.rows(self.target))
     }
 

@@ -4,11 +4,11 @@ use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The prefix of the names of all of Maniac's crates.
-pub const OWN_TARGETS: &str = "maniac";
+pub(crate) const OWN_TARGETS: &str = "maniac";
 
 /// Selects among Maniac's own events. Events of other crates are never enabled, because they can
 /// contain request headers, signed URLs and message payloads.
-pub struct Filter {
+pub(crate) struct Filter {
     targets: Targets,
     max_level: LevelFilter,
 }
@@ -16,7 +16,7 @@ pub struct Filter {
 impl Filter {
     /// Parses a comma-separated list of `level` and `target=level`. Returns `None` if the list
     /// enables nothing.
-    pub fn parse(directives: &str) -> Result<Option<Filter>, String> {
+    pub(crate) fn parse(directives: &str) -> Result<Option<Filter>, String> {
         // `Targets::from_str` would silently accept a misspelled level as the name of a target.
         let mut targets = Targets::new();
         for directive in directives
@@ -53,11 +53,11 @@ impl Filter {
         Ok(max_level.map(|max_level| Filter { targets, max_level }))
     }
 
-    pub fn enables(&self, target: &str, level: Level) -> bool {
+    pub(crate) fn enables(&self, target: &str, level: Level) -> bool {
         self.targets.would_enable(target, &level)
     }
 
-    pub fn max_level(&self) -> LevelFilter {
+    pub(crate) fn max_level(&self) -> LevelFilter {
         self.max_level
     }
 }

@@ -8,7 +8,7 @@ use maniac_disk::os::duplicate_stderr;
 
 /// The destination of the log. It keeps a descriptor, which works after the host has dropped its
 /// privileges. A daemon may close that descriptor and reuse its number, so each write checks it.
-pub struct Output {
+pub(crate) struct Output {
     /// `None` stands for standard error.
     path: Option<PathBuf>,
     file: File,
@@ -28,7 +28,7 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
 
 impl Output {
     /// Opens the file at `path` for appending, or standard error if there is no path.
-    pub fn open(path: Option<&Path>) -> io::Result<Output> {
+    pub(crate) fn open(path: Option<&Path>) -> io::Result<Output> {
         let file = open(path)?;
         // A daemon also changes its working directory.
         Ok(Output {
@@ -39,7 +39,7 @@ impl Output {
     }
 
     /// Writes a line. If the descriptor no longer belongs to the destination, opens that again.
-    pub fn write(&self, line: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, line: &str) -> io::Result<()> {
         match identity(&self.file) {
             Ok(identity) if identity == self.identity => (&self.file).write_all(line.as_bytes()),
             _ => open(self.path.as_deref())?.write_all(line.as_bytes()),

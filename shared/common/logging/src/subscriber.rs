@@ -25,13 +25,13 @@ thread_local! {
 ///
 /// A span adds its fields to the events of the thread that created it, until it is dropped. It must
 /// therefore be a local variable, and must not be cloned.
-pub struct LineSubscriber {
+pub(crate) struct LineSubscriber {
     filter: Filter,
     output: Output,
 }
 
 impl LineSubscriber {
-    pub fn new(filter: Filter, output: Output) -> LineSubscriber {
+    pub(crate) fn new(filter: Filter, output: Output) -> LineSubscriber {
         LineSubscriber { filter, output }
     }
 }

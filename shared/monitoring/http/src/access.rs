@@ -15,14 +15,14 @@ use crate::message::{Request, Response};
 /// A client without the token gets the status code of this path, but not its body.
 const HEALTH_PATH: &str = "/healthz";
 
-pub struct Access {
+pub(crate) struct Access {
     pub token: Option<String>,
     pub certificate: Option<CertificateDer<'static>>,
 }
 
 impl Access {
     /// Returns the request for the handler, or the response that refuses it.
-    pub fn admit(&self, request: &Parts) -> Result<Request, Response> {
+    pub(crate) fn admit(&self, request: &Parts) -> Result<Request, Response> {
         let text = |name| {
             request
                 .headers

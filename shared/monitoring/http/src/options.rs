@@ -42,7 +42,7 @@ pub struct ListenError {
 }
 
 /// Validated settings.
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     pub address: SocketAddr,
     pub access: Access,
     pub tls: Option<Arc<ServerConfig>>,

@@ -12,20 +12,20 @@ use parking_lot::Mutex;
 use crate::observation::{Observer, text};
 
 /// The time between two samples.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The samples of 15 minutes.
 const MAX_SAMPLES: usize = 450;
 
 type Series = HashMap<String, VecDeque<u32>>;
 
 /// The recent lag of each mirror. Dropping it ends its thread.
-pub struct LagHistory {
+pub(crate) struct LagHistory {
     series: Arc<Mutex<Series>>,
     _stop: mpsc::Sender<()>,
 }
 
 impl LagHistory {
-    pub fn start(observer: Arc<dyn Observer>) -> io::Result<LagHistory> {
+    pub(crate) fn start(observer: Arc<dyn Observer>) -> io::Result<LagHistory> {
         let series = Arc::new(Mutex::new(Series::new()));
         let (stop, stopped) = mpsc::channel();
         let shared = series.clone();
@@ -44,7 +44,7 @@ impl LagHistory {
     }
 
     /// Returns a mirror's samples in milliseconds, oldest first.
-    pub fn of(&self, mirror: &str) -> Vec<u32> {
+    pub(crate) fn of(&self, mirror: &str) -> Vec<u32> {
         self.series
             .lock()
             .get(mirror)

@@ -220,7 +220,7 @@ fn evaluate<'a, T: 'a>(
 }
 
 /// Returns the samples in the text format of version 0.0.4.
-pub fn encode(samples: &[Sample]) -> prometheus::Result<String> {
+pub(crate) fn encode(samples: &[Sample]) -> prometheus::Result<String> {
     let families = samples
         .chunk_by(|one, other| one.name == other.name)
         .map(|samples| {

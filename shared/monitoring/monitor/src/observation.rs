@@ -255,6 +255,6 @@ impl Observation {
 }
 
 /// Returns a column's text, or an empty string if it has none.
-pub fn text(value: &Value) -> &str {
+pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }

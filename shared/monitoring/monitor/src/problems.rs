@@ -23,7 +23,7 @@ pub struct Problem {
 }
 
 /// Returns the problems of all mirrors and stores. The process is healthy if there are none.
-pub fn problems(observation: &Observation) -> Vec<Problem> {
+pub(crate) fn problems(observation: &Observation) -> Vec<Problem> {
     let mirrors = observation.mirrors.iter().flat_map(mirror_problems);
     // The process may have no store that reports the panic.
     let is_unreported = |panic: &&str| {

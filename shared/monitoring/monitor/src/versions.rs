@@ -29,7 +29,7 @@ fn local_start(store: &dyn StoreReader) -> Result<i64, Failure> {
 }
 
 /// Returns the last rows of `maniac_log`, newest first.
-pub fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
+pub(crate) fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
     let branches = store.rows(&Query::Branches)?;
     let head = branches
         .iter()
@@ -62,7 +62,7 @@ pub fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
 }
 
 /// Returns the rows of `maniac_log` after `after`, up to and including `up_to`.
-pub fn range(
+pub(crate) fn range(
     store: &dyn StoreReader,
     branch: &str,
     after: i64,
@@ -82,7 +82,11 @@ pub fn range(
 }
 
 /// Returns the first rows of `maniac_changes` for a version, and whether it has more.
-pub fn changes(store: &dyn StoreReader, branch: &str, version: i64) -> Result<Value, Failure> {
+pub(crate) fn changes(
+    store: &dyn StoreReader,
+    branch: &str,
+    version: i64,
+) -> Result<Value, Failure> {
     store
         .rows(&Query::Changes {
             branch,
@@ -93,7 +97,7 @@ pub fn changes(store: &dyn StoreReader, branch: &str, version: i64) -> Result<Va
 }
 
 /// Returns the first rows of `maniac_row_history`, and whether it has more.
-pub fn row_history(
+pub(crate) fn row_history(
     store: &dyn StoreReader,
     branch: &str,
     table: &str,

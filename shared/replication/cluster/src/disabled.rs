@@ -13,7 +13,7 @@ fn refuse<T>(what: &str) -> Result<T> {
     Err(StoreError::BadNode { reason })
 }
 
-pub enum ChangeKind {
+pub(crate) enum ChangeKind {
     AddVoter,
     AddLearner,
     Remove,
@@ -21,22 +21,22 @@ pub enum ChangeKind {
     TransferLeader,
 }
 
-pub struct Config;
+pub(crate) struct Config;
 
 impl Config {
-    pub fn check_files(&self) -> Result<()> {
+    pub(crate) fn check_files(&self) -> Result<()> {
         refuse("running a node")
     }
 
-    pub fn parse(_: &str) -> Result<Config> {
+    pub(crate) fn parse(_: &str) -> Result<Config> {
         refuse("running a node")
     }
 }
 
-pub struct Location;
+pub(crate) struct ClusterUrl;
 
-impl Location {
-    pub fn parse(text: &str) -> Result<Option<Location>> {
+impl ClusterUrl {
+    pub(crate) fn parse(text: &str) -> Result<Option<ClusterUrl>> {
         if maniac_base::SourceKind::of(text) == maniac_base::SourceKind::Cluster {
             refuse("a maniac:// URL")
         } else {
@@ -45,7 +45,7 @@ impl Location {
     }
 }
 
-pub struct MemberState {
+pub(crate) struct MemberState {
     pub id: u64,
     pub name: Option<String>,
     pub address: String,
@@ -58,12 +58,12 @@ pub struct MemberState {
     pub certificate_expiry: Option<u64>,
 }
 
-pub fn is_node(store: &Store) -> bool {
+pub(crate) fn is_node(store: &Store) -> bool {
     store.is_replica() && store.disk().stat(&store.path().join("NODE")).is_ok()
 }
 
 /// Refuses readers of a node too, because they could not confirm that they see the latest commit.
-pub fn check_supported(store: &Store) -> Result<()> {
+pub(crate) fn check_supported(store: &Store) -> Result<()> {
     if is_node(store) {
         refuse(&format!(
             "{} is a node of a cluster, and",
@@ -75,41 +75,41 @@ pub fn check_supported(store: &Store) -> Result<()> {
 }
 
 /// Without a cluster attached, a node's store refuses every commit.
-pub fn attach(_: &Store) {}
+pub(crate) fn attach(_: &Store) {}
 
-pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
+pub(crate) fn nodes(store: &Store) -> Result<Vec<MemberState>> {
     check_supported(store)?;
     Ok(Vec::new())
 }
 
-pub fn lock_holders(store: &Store) -> Result<Vec<LockHolder>> {
+pub(crate) fn lock_holders(store: &Store) -> Result<Vec<LockHolder>> {
     store.lock_holders()
 }
 
-pub fn node_named(_: &Store, _: &str) -> Result<u64> {
+pub(crate) fn node_named(_: &Store, _: &str) -> Result<u64> {
     refuse("changing a cluster")
 }
 
-pub fn create(_: &Arc<Store>, _: &Config) -> Result<u64> {
+pub(crate) fn create(_: &Arc<Store>, _: &Config) -> Result<u64> {
     refuse("running a node")
 }
 
-pub fn start(_: &Store, _: &Config, _: &dyn Fn() -> bool) -> Result<u64> {
+pub(crate) fn start(_: &Store, _: &Config, _: &dyn Fn() -> bool) -> Result<u64> {
     refuse("running a node")
 }
 
-pub fn is_started(_: &Store) -> bool {
+pub(crate) fn is_started(_: &Store) -> bool {
     false
 }
 
-pub fn stop(_: &Store, _: bool) -> Result<bool> {
+pub(crate) fn stop(_: &Store, _: bool) -> Result<bool> {
     refuse("stopping a node")
 }
 
-pub fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Result<()> {
+pub(crate) fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Result<()> {
     refuse("changing a cluster")
 }
 
-pub fn open_read_replica(_: &Location, _: &KeyChoice, _: bool) -> Result<Arc<Store>> {
+pub(crate) fn open_read_replica(_: &ClusterUrl, _: &KeyChoice, _: bool) -> Result<Arc<Store>> {
     refuse("a read replica")
 }

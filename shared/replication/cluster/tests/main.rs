@@ -17,7 +17,7 @@ fn without_raft_a_node_is_never_written_as_a_local_store() {
     let store = Store::open(&directory.path().join("s.maniac"), options).unwrap();
     disabled::check_supported(&store).unwrap();
     disabled::attach(&store);
-    assert!(disabled::Location::parse("s.maniac").unwrap().is_none());
+    assert!(disabled::ClusterUrl::parse("s.maniac").unwrap().is_none());
 
     store
         .log()
@@ -32,7 +32,7 @@ fn without_raft_a_node_is_never_written_as_a_local_store() {
         store.refs().create_branch("dev", "main", None).err(),
         disabled::check_supported(&store).err(),
         disabled::Config::parse("{}").err(),
-        disabled::Location::parse("maniac://localhost:1").err(),
+        disabled::ClusterUrl::parse("maniac://localhost:1").err(),
     ] {
         assert!(
             error

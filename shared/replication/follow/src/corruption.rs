@@ -38,13 +38,13 @@ enum Condition {
 }
 
 /// Checks each version of one recorder.
-pub struct CorruptionMonitor {
+pub(crate) struct CorruptionMonitor {
     condition: Condition,
     status: Arc<StatusFile>,
 }
 
 impl CorruptionMonitor {
-    pub fn new(store: &Store, status: Arc<StatusFile>) -> Result<CorruptionMonitor> {
+    pub(crate) fn new(store: &Store, status: Arc<StatusFile>) -> Result<CorruptionMonitor> {
         // An earlier capture may have been killed during a check.
         status.set_checked(0, 0)?;
         let condition = match read_reason(store)? {
@@ -58,14 +58,14 @@ impl CorruptionMonitor {
     }
 
     /// Accepts an earlier capture's check of the head.
-    pub fn adopt(&mut self, structure: Structure) {
+    pub(crate) fn adopt(&mut self, structure: Structure) {
         if !self.is_corrupt() {
             self.condition = Condition::Sound(structure);
         }
     }
 
     /// Returns the structure of the head, if that is sound.
-    pub fn structure(&self) -> Option<&Structure> {
+    pub(crate) fn structure(&self) -> Option<&Structure> {
         if let Condition::Sound(structure) = &self.condition {
             Some(structure)
         } else {
@@ -73,13 +73,13 @@ impl CorruptionMonitor {
         }
     }
 
-    pub fn is_corrupt(&self) -> bool {
+    pub(crate) fn is_corrupt(&self) -> bool {
         matches!(self.condition, Condition::Corrupt { .. })
     }
 
     /// Checks a transaction that is about to be committed with `page_count` pages. The tag and the
     /// report precede the commit, so that neither a crash nor pruning can come between them.
-    pub fn check(&mut self, transaction: &Transaction, page_count: u32) -> Result<()> {
+    pub(crate) fn check(&mut self, transaction: &Transaction, page_count: u32) -> Result<()> {
         let base = transaction.base();
         let pages = Resized {
             transaction,
@@ -120,7 +120,7 @@ impl CorruptionMonitor {
     }
 
     /// Checks the head again if it was corrupt, has changed, and the pause has passed.
-    pub fn look_for_repair(&mut self, head: &Snapshot) -> Result<()> {
+    pub(crate) fn look_for_repair(&mut self, head: &Snapshot) -> Result<()> {
         let Condition::Corrupt {
             checked,
             next_check,
@@ -147,7 +147,7 @@ impl CorruptionMonitor {
 }
 
 /// Returns a message if `file` is corrupt, or if a user has yet to decide about its corruption.
-pub fn describe(store: &Arc<Store>, file: &Path) -> Result<Option<String>> {
+pub(crate) fn describe(store: &Arc<Store>, file: &Path) -> Result<Option<String>> {
     let tags = store
         .refs()
         .tags()?

@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use crate::scheduler::PeriodicCheck;
 use crate::status_file::StatusFile;
 
-pub struct Heartbeat {
+pub(crate) struct Heartbeat {
     status: Arc<StatusFile>,
     /// The clock of the running step, and its time at the last check during that step.
     step: Mutex<Option<(ThreadClock, Option<Duration>)>>,
 }
 
 impl Heartbeat {
-    pub fn new(status: Arc<StatusFile>) -> Arc<Heartbeat> {
+    pub(crate) fn new(status: Arc<StatusFile>) -> Arc<Heartbeat> {
         Arc::new(Heartbeat {
             status,
             step: Mutex::new(None),
@@ -27,7 +27,7 @@ impl Heartbeat {
     }
 
     /// Watches the calling thread until `step` returns.
-    pub fn during<T>(&self, step: impl FnOnce() -> T) -> T {
+    pub(crate) fn during<T>(&self, step: impl FnOnce() -> T) -> T {
         *self.step.lock() = ThreadClock::current().map(|clock| (clock, None));
         let result = step();
         *self.step.lock() = None;

@@ -12,7 +12,7 @@ use maniac_store::Store;
 use crate::error::{FollowError, Result};
 use crate::status_file::StatusFile;
 
-pub struct Location {
+pub(crate) struct Location {
     /// The path without symbolic links.
     pub path: PathBuf,
     /// The absolute path that the user has named.
@@ -20,7 +20,7 @@ pub struct Location {
 }
 
 impl Location {
-    pub fn of(file: &Path) -> Result<Location> {
+    pub(crate) fn of(file: &Path) -> Result<Location> {
         let location = Os.resolve(file).and_then(|path| {
             Ok(Location {
                 path,
@@ -35,13 +35,13 @@ impl Location {
     }
 
     /// Returns true if this is the file that was saved with the path `followed`.
-    pub fn is_same_file(&self, followed: &Path, status: &StatusFile) -> Result<bool> {
+    pub(crate) fn is_same_file(&self, followed: &Path, status: &StatusFile) -> Result<bool> {
         Ok(followed.file_name() == self.path.file_name()
             && Some(status.read()?.directory) == self.directory())
     }
 
     /// Makes this the store's followed file.
-    pub fn save(&self, store: &Store, status: &StatusFile) -> Result<()> {
+    pub(crate) fn save(&self, store: &Store, status: &StatusFile) -> Result<()> {
         self.directory()
             .map_or(Ok(()), |directory| status.set_directory(directory))?;
         if store.followed_file().path()?.as_ref() != Some(&self.path) {
@@ -51,7 +51,7 @@ impl Location {
     }
 
     /// Fails if the user has named a symbolic link that now leads to another file.
-    pub fn check_link(&self) -> Result<()> {
+    pub(crate) fn check_link(&self) -> Result<()> {
         match (self.named != self.path).then(|| Os.resolve(&self.named)) {
             Some(Ok(other)) if other != self.path => {
                 let other = other.display();
@@ -67,7 +67,7 @@ impl Location {
 
 /// Returns a warning if the file system of `file` may hide the application's locks and writes.
 /// The file need not exist yet.
-pub fn file_system_warning(file: &Path) -> Option<String> {
+pub(crate) fn file_system_warning(file: &Path) -> Option<String> {
     let name = file
         .ancestors()
         .take(2)

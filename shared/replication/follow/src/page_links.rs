@@ -12,7 +12,7 @@ const ROOT_PAGE_FIELD: usize = 3;
 
 /// The content that a reference expects of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Schema,
     /// The root of a table or an index.
     Root,
@@ -25,15 +25,15 @@ pub enum Role {
 }
 
 /// A reference to a page.
-pub type Link = (PageNo, Role);
+pub(crate) type Link = (PageNo, Role);
 
 /// Returns the references of a page, after validating it.
-pub fn checked_links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
+pub(crate) fn checked_links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
     read(db, link, check_record)
 }
 
 /// Returns the references of a page that has been validated before.
-pub fn links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
+pub(crate) fn links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
     read(db, link, |_| Ok(()))
 }
 

@@ -3,10 +3,10 @@
 use crate::error::FollowError;
 
 /// The size of one read.
-pub const CHUNK_BYTES: usize = 1 << 20;
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Poll {
+pub(crate) enum Poll {
     /// Every transaction that was committed before the poll is queued or recorded.
     Current,
     /// The reader has made progress, and must be polled again at once.
@@ -17,14 +17,14 @@ pub enum Poll {
 }
 
 /// The reason for which a reader cannot continue.
-pub enum Stop {
+pub(crate) enum Stop {
     /// Transactions may have been missed, so a new reader must compare all pages. The text is
     /// reported if the comparisons keep failing.
     Gap(&'static str),
     Error(FollowError),
 }
 
-pub type Attempt<T> = Result<T, Stop>;
+pub(crate) type Attempt<T> = Result<T, Stop>;
 
 impl<E: Into<FollowError>> From<E> for Stop {
     fn from(error: E) -> Stop {
@@ -33,7 +33,7 @@ impl<E: Into<FollowError>> From<E> for Stop {
 }
 
 /// Returns a gap unless `condition` holds.
-pub fn require(condition: bool, reason: &'static str) -> Attempt<()> {
+pub(crate) fn require(condition: bool, reason: &'static str) -> Attempt<()> {
     if condition {
         Ok(())
     } else {

@@ -25,7 +25,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Its methods fail as those of [`PageWriter`] do, and with the kind `Full` before a write would
 /// leave less than `min_free`. After an error, the recorder must be dropped. Corruption in the file
 /// is no error: the version is recorded, and `maniac_capture` reports it.
-pub struct Recorder {
+pub(crate) struct Recorder {
     store: Arc<Store>,
     writer: PageWriter,
     monitor: CorruptionMonitor,
@@ -36,7 +36,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Takes the write lock of the main branch.
-    pub fn new(store: &Arc<Store>, status: Arc<StatusFile>) -> Result<Recorder> {
+    pub(crate) fn new(store: &Arc<Store>, status: Arc<StatusFile>) -> Result<Recorder> {
         // An attempt may fail before it writes anything, and must still give space back.
         restore_min_free(store);
         let writer = PageWriter::new(store)?;
@@ -51,23 +51,23 @@ impl Recorder {
     }
 
     /// Returns the newest version of the branch.
-    pub fn head(&self) -> &Snapshot {
+    pub(crate) fn head(&self) -> &Snapshot {
         self.writer.pending().base()
     }
 
     /// Returns the structure of the head, if that is sound.
-    pub fn structure(&self) -> Option<&Structure> {
+    pub(crate) fn structure(&self) -> Option<&Structure> {
         self.monitor.structure()
     }
 
     /// Accepts an earlier capture's check of the head.
-    pub fn adopt(&mut self, structure: Structure) {
+    pub(crate) fn adopt(&mut self, structure: Structure) {
         self.monitor.adopt(structure);
     }
 
     /// Checks, before a comparison reads a file of `file_bytes`, that the part by which it exceeds
     /// the branch fits on the disk.
-    pub fn begin_comparison(&mut self, file_bytes: u64) -> Result<()> {
+    pub(crate) fn begin_comparison(&mut self, file_bytes: u64) -> Result<()> {
         // An interrupted first copy keeps its pages, so that the next attempt is shorter.
         if self.writer.pending().base().page_count() == 0 && !self.writer.pending().is_empty() {
             return Ok(());
@@ -81,30 +81,30 @@ impl Recorder {
     }
 
     /// Records the owner and the mode of the file.
-    pub fn set_access(&mut self, file: &Path, access: Access) -> Result<()> {
+    pub(crate) fn set_access(&mut self, file: &Path, access: Access) -> Result<()> {
         Ok(self.writer.set_access(file, access)?)
     }
 
     /// Replaces a page in the pending transaction.
-    pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, no: PageNo, page: &[u8]) -> Result<()> {
         self.writer.write(no, page)?;
         self.admit_spill()
     }
 
     /// Like [`Recorder::write`], but uses no memory for a page that is unchanged.
-    pub fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<()> {
+    pub(crate) fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<()> {
         self.writer.write_if_changed(no, page)?;
         self.admit_spill()
     }
 
     /// Commits one transaction of the file, after which it has `page_count` pages.
-    pub fn commit(&mut self, page_count: u32) -> Result<()> {
+    pub(crate) fn commit(&mut self, page_count: u32) -> Result<()> {
         self.prepare_commit(page_count)?;
         Ok(self.writer.commit(page_count)?)
     }
 
     /// Commits a comparison of all pages. A recorder must begin with one.
-    pub fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<()> {
+    pub(crate) fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<()> {
         self.prepare_commit(page_count)?;
         let is_first_copy = self.head().page_count() == 0;
         self.writer.commit_comparison(page_count, is_resync)?;
@@ -122,7 +122,7 @@ impl Recorder {
     }
 
     /// Returns true if [`Recorder::maintain`] has work, which may take long.
-    pub fn is_maintenance_due(&self) -> bool {
+    pub(crate) fn is_maintenance_due(&self) -> bool {
         self.last_maintenance.elapsed() >= MAINTENANCE_INTERVAL
             && (self.monitor.is_corrupt()
                 || !self.writer.pending().base().is_in_current_epoch()
@@ -130,7 +130,7 @@ impl Recorder {
     }
 
     /// Prunes history if other programs have used up the disk, and notices a repair of the file.
-    pub fn maintain(&mut self) -> Result<()> {
+    pub(crate) fn maintain(&mut self) -> Result<()> {
         if self.last_maintenance.elapsed() < MAINTENANCE_INTERVAL {
             return Ok(());
         }

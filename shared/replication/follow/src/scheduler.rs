@@ -9,20 +9,20 @@ use maniac_disk::{Condvar, Disk, threads};
 use parking_lot::{Mutex, MutexGuard};
 
 /// File events cause at most one step in this time.
-pub const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Schedules a step. The argument is true if a caller waits for it.
-pub type Waker = Arc<dyn Fn(bool) + Send + Sync>;
+pub(crate) type Waker = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// The time of a job's next step, unless it is woken earlier.
-pub enum Next {
+pub(crate) enum Next {
     After(Duration),
     Idle,
     Never,
 }
 
-pub trait Job: Send + 'static {
+pub(crate) trait Job: Send + 'static {
     fn step(&mut self) -> Next;
     /// Returns true if an idle job needs a step. It must be quick, because other jobs wait.
     fn has_work(&mut self) -> bool;
@@ -50,14 +50,14 @@ impl Timing {
 }
 
 /// A job and its timing. The lock order is `job`, then `timing`.
-pub struct Scheduled<J> {
+pub(crate) struct Scheduled<J> {
     job: Mutex<Option<J>>,
     timing: Mutex<Timing>,
     rescheduled: Condvar,
 }
 
 impl<J: Job> Scheduled<J> {
-    pub fn start(job: impl FnOnce(Waker) -> J) -> io::Result<Arc<Scheduled<J>>> {
+    pub(crate) fn start(job: impl FnOnce(Waker) -> J) -> io::Result<Arc<Scheduled<J>>> {
         let scheduled = Arc::new_cyclic(|weak: &Weak<Scheduled<J>>| {
             let weak = weak.clone();
             let job = job(Arc::new(move |is_urgent| {
@@ -80,11 +80,11 @@ impl<J: Job> Scheduled<J> {
         Ok(scheduled)
     }
 
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.timing.lock().is_alive
     }
 
-    pub fn wake(self: &Arc<Self>, is_urgent: bool) {
+    pub(crate) fn wake(self: &Arc<Self>, is_urgent: bool) {
         let mut timing = self.timing.lock();
         let time = timing.last_step
             + if is_urgent {
@@ -105,7 +105,7 @@ impl<J: Job> Scheduled<J> {
     }
 
     /// Waits for the current step, and returns the job unless it has ended.
-    pub fn stop(&self) -> Option<J> {
+    pub(crate) fn stop(&self) -> Option<J> {
         self.timing.lock().is_alive = false;
         self.rescheduled.notify_all();
         self.job.lock().take()
@@ -152,7 +152,7 @@ impl<J: Job> Scheduled<J> {
 }
 
 /// A quick task for the timer thread.
-pub trait PeriodicCheck: Send + Sync {
+pub(crate) trait PeriodicCheck: Send + Sync {
     fn check(self: Arc<Self>);
 }
 
@@ -183,7 +183,7 @@ struct Jobs {
 static JOBS: ProcessLocal<Mutex<Jobs>> = ProcessLocal::new(Mutex::default);
 
 /// Has `job` checked every two seconds, until it is dropped.
-pub fn register(job: Weak<dyn PeriodicCheck>) -> io::Result<()> {
+pub(crate) fn register(job: Weak<dyn PeriodicCheck>) -> io::Result<()> {
     let mut all = JOBS.lock();
     if !all.has_timer_thread {
         Os.spawn(

@@ -62,7 +62,7 @@ impl Reader {
     }
 }
 
-pub struct Session {
+pub(crate) struct Session {
     reader: Reader,
     /// Exists while the session relies on a baseline.
     verifier: Option<Verifier>,
@@ -73,7 +73,7 @@ pub struct Session {
 
 impl Session {
     /// Opens the file, and selects its reader. `recorded` is the result of [`Session::close`].
-    pub fn open(
+    pub(crate) fn open(
         store: &Arc<Store>,
         events: &mut FileEvents,
         recorded: Option<DatabaseHeader>,
@@ -128,12 +128,12 @@ impl Session {
         })
     }
 
-    pub fn is_wal(&self) -> bool {
+    pub(crate) fn is_wal(&self) -> bool {
         matches!(self.reader, Reader::Wal(_))
     }
 
     /// Returns the number of compared bytes, until the comparison has been committed.
-    pub fn compared_bytes(&self) -> Option<u64> {
+    pub(crate) fn compared_bytes(&self) -> Option<u64> {
         let pages = match &self.reader {
             Reader::Empty => None,
             Reader::Wal(reader) => reader.compared_pages(),
@@ -143,7 +143,7 @@ impl Session {
     }
 
     /// Returns the number of polls after which the queued transactions will have been recorded.
-    pub fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         if let Reader::Wal(reader) = &self.reader {
             reader.backlog()
         } else {
@@ -152,7 +152,7 @@ impl Session {
     }
 
     /// Returns true if something has changed that raises no file event.
-    pub fn has_work(&self) -> Result<bool> {
+    pub(crate) fn has_work(&self) -> Result<bool> {
         if let Reader::Wal(reader) = &self.reader {
             reader.has_work()
         } else {
@@ -161,17 +161,17 @@ impl Session {
     }
 
     /// Returns true if new commits may stay unread until the database file is next written.
-    pub fn can_wait(&self) -> bool {
+    pub(crate) fn can_wait(&self) -> bool {
         matches!(&self.reader, Reader::Wal(reader) if reader.can_wait())
     }
 
     /// Returns the time until the background comparison continues, or `None` if none is needed.
-    pub fn verification_delay(&self) -> Option<Duration> {
+    pub(crate) fn verification_delay(&self) -> Option<Duration> {
         self.verifier.as_ref().map(Verifier::delay)
     }
 
     /// Returns a baseline if the file still has `stat`, which was read before a current poll.
-    pub fn baseline(&self, stat: Stat, recorder: &Recorder) -> Result<Option<Baseline>> {
+    pub(crate) fn baseline(&self, stat: Stat, recorder: &Recorder) -> Result<Option<Baseline>> {
         let Some(((database, _), pages)) =
             self.reader.file().zip(self.reader.common_pages(recorder)?)
         else {
@@ -181,7 +181,11 @@ impl Session {
         Ok((now == stat).then_some(Baseline { stamp, pages }))
     }
 
-    pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+    pub(crate) fn poll(
+        &mut self,
+        events: &mut FileEvents,
+        recorder: &mut Recorder,
+    ) -> Attempt<Poll> {
         let poll = self.poll_reader(events, recorder)?;
         self.verifier.take_if(|_| !self.reader.is_resumed());
         if let Some(verifier) = self
@@ -215,7 +219,7 @@ impl Session {
     }
 
     /// Returns the header by which the next session recognizes a single transaction.
-    pub fn close(self) -> Option<DatabaseHeader> {
+    pub(crate) fn close(self) -> Option<DatabaseHeader> {
         if let Reader::Rollback(reader) = self.reader {
             reader.into_recorded()
         } else {

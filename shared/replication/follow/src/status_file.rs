@@ -17,17 +17,17 @@ const NAME: &str = "FOLLOWER";
 const MAX_BYTES: usize = 4096;
 
 mod at {
-    pub const REQUEST: usize = 0;
-    pub const ANSWER: usize = 8;
-    pub const COMPARED_BYTES: usize = 16;
-    pub const TOTAL_BYTES: usize = 24;
-    pub const HEARTBEAT: usize = 32;
-    pub const IS_WAL: usize = 40;
+    pub(crate) const REQUEST: usize = 0;
+    pub(crate) const ANSWER: usize = 8;
+    pub(crate) const COMPARED_BYTES: usize = 16;
+    pub(crate) const TOTAL_BYTES: usize = 24;
+    pub(crate) const HEARTBEAT: usize = 32;
+    pub(crate) const IS_WAL: usize = 40;
     /// UTF-8, up to a zero byte.
-    pub const ERROR: usize = 41;
-    pub const LAST_WORK: usize = 4056;
-    pub const CHECKED_BYTES: usize = 4064;
-    pub const DIRECTORY: usize = 4080;
+    pub(crate) const ERROR: usize = 41;
+    pub(crate) const LAST_WORK: usize = 4056;
+    pub(crate) const CHECKED_BYTES: usize = 4064;
+    pub(crate) const DIRECTORY: usize = 4080;
 }
 
 /// The work for which a caller is waiting.
@@ -41,7 +41,7 @@ pub enum Phase {
     Recording,
 }
 
-pub struct Status {
+pub(crate) struct Status {
     pub answer: u64,
     /// The completed and the total bytes of the newest comparison.
     pub progress: (u64, u64),
@@ -59,7 +59,7 @@ pub struct Status {
 
 impl Status {
     /// Returns the phase, with its completed and its total bytes.
-    pub fn phase(&self) -> (Phase, (u64, u64)) {
+    pub(crate) fn phase(&self) -> (Phase, (u64, u64)) {
         if self.checked.1 > 0 {
             (Phase::Checking, self.checked)
         } else if self.progress.1.saturating_sub(self.progress.0) > CHUNK_BYTES as u64 {
@@ -69,19 +69,19 @@ impl Status {
         }
     }
 
-    pub fn has_advanced_since(&self, earlier: &Status) -> bool {
+    pub(crate) fn has_advanced_since(&self, earlier: &Status) -> bool {
         (self.progress, self.checked, self.last_work)
             != (earlier.progress, earlier.checked, earlier.last_work)
     }
 }
 
-pub struct StatusFile {
+pub(crate) struct StatusFile {
     pub path: PathBuf,
     file: Box<dyn File>,
 }
 
 impl StatusFile {
-    pub fn open(store: &Store, how: Open) -> Result<StatusFile> {
+    pub(crate) fn open(store: &Store, how: Open) -> Result<StatusFile> {
         let path = store.path().join(NAME);
         let file = store
             .disk()
@@ -92,7 +92,7 @@ impl StatusFile {
 
     /// Asks the capture to catch up, and returns the number that its answer must reach. Closing
     /// the handle of the lock raises the file event that wakes the capture.
-    pub fn request(&self, store: &Store) -> Result<u64> {
+    pub(crate) fn request(&self, store: &Store) -> Result<u64> {
         let locks = store
             .disk()
             .locks(&self.path)
@@ -103,17 +103,17 @@ impl StatusFile {
         Ok(request)
     }
 
-    pub fn last_request(&self) -> Result<u64> {
+    pub(crate) fn last_request(&self) -> Result<u64> {
         Ok(u64::from_le_bytes(self.read_at(at::REQUEST)?))
     }
 
-    pub fn answer(&self, store: &Store, request: u64) -> Result<()> {
+    pub(crate) fn answer(&self, store: &Store, request: u64) -> Result<()> {
         self.write(&request.to_le_bytes(), at::ANSWER)?;
         store.interrupt();
         Ok(())
     }
 
-    pub fn set_progress(&self, done: u64, total: u64) -> Result<()> {
+    pub(crate) fn set_progress(&self, done: u64, total: u64) -> Result<()> {
         self.write(
             [done.to_le_bytes(), total.to_le_bytes()].as_flattened(),
             at::COMPARED_BYTES,
@@ -121,28 +121,28 @@ impl StatusFile {
     }
 
     /// A total of 0 ends the check.
-    pub fn set_checked(&self, done: u64, total: u64) -> Result<()> {
+    pub(crate) fn set_checked(&self, done: u64, total: u64) -> Result<()> {
         self.write(
             [done.to_le_bytes(), total.to_le_bytes()].as_flattened(),
             at::CHECKED_BYTES,
         )
     }
 
-    pub fn heartbeat(&self) -> Result<()> {
+    pub(crate) fn heartbeat(&self) -> Result<()> {
         self.write(&Os.monotonic_ns().to_le_bytes(), at::HEARTBEAT)
     }
 
     /// Writes a heartbeat that also restarts the timeouts of waiting callers.
-    pub fn record_work(&self) -> Result<()> {
+    pub(crate) fn record_work(&self) -> Result<()> {
         self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK)
             .and_then(|()| self.heartbeat())
     }
 
-    pub fn set_wal(&self, is_wal: bool) -> Result<()> {
+    pub(crate) fn set_wal(&self, is_wal: bool) -> Result<()> {
         self.write(&[u8::from(is_wal)], at::IS_WAL)
     }
 
-    pub fn set_directory(&self, (device, inode): (u64, u64)) -> Result<()> {
+    pub(crate) fn set_directory(&self, (device, inode): (u64, u64)) -> Result<()> {
         self.write(
             [device.to_le_bytes(), inode.to_le_bytes()].as_flattened(),
             at::DIRECTORY,
@@ -150,12 +150,12 @@ impl StatusFile {
     }
 
     /// Sets the error. An empty message clears it.
-    pub fn set_error(&self, message: &str) -> Result<()> {
+    pub(crate) fn set_error(&self, message: &str) -> Result<()> {
         let message = &message[..message.floor_char_boundary(at::LAST_WORK - at::ERROR - 1)];
         self.write(&[message.as_bytes(), &[0]].concat(), at::ERROR)
     }
 
-    pub fn read(&self) -> Result<Status> {
+    pub(crate) fn read(&self) -> Result<Status> {
         let bytes: [u8; MAX_BYTES] = self.read_at(0)?;
         let number =
             |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("eight bytes"));

@@ -44,7 +44,7 @@ impl Node {
 
 /// The parent and the role of each page of a sound database, in 12 bytes a page.
 #[derive(Default)]
-pub struct Structure {
+pub(crate) struct Structure {
     /// Indexed by page number. A page to which nothing refers has no node.
     nodes: Vec<Option<Node>>,
     free_pages: u32,
@@ -54,7 +54,7 @@ pub struct Structure {
 
 impl Structure {
     /// Checks a whole database. `Malformed` means that it is corrupt.
-    pub fn read(pages: &dyn PageSource) -> Result<Structure> {
+    pub(crate) fn read(pages: &dyn PageSource) -> Result<Structure> {
         let mut structure = Structure::default();
         if let Some(db) = Database::open(pages)? {
             structure.walk(&db, &db)?;
@@ -64,7 +64,7 @@ impl Structure {
 
     /// Moves from `old` to `new`, which differ at most in their sizes and in the `written` pages.
     /// After an error, the structure is undefined.
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         old: &dyn PageSource,
         new: &dyn PageSource,
@@ -94,7 +94,7 @@ impl Structure {
     }
 
     /// Writes each run of pages that have the same role and parent. docs/format.md has the layout.
-    pub fn encode(&self, page_count: u32, mut write: impl FnMut(u64)) {
+    pub(crate) fn encode(&self, page_count: u32, mut write: impl FnMut(u64)) {
         for run in self
             .nodes
             .get(1..=page_count as usize)
@@ -121,7 +121,10 @@ impl Structure {
     }
 
     /// Reverses [`Structure::encode`]. Returns `None` if a number is missing or too large.
-    pub fn decode(page_count: u32, mut read: impl FnMut() -> Option<u64>) -> Option<Structure> {
+    pub(crate) fn decode(
+        page_count: u32,
+        mut read: impl FnMut() -> Option<u64>,
+    ) -> Option<Structure> {
         let mut structure = Structure {
             nodes: vec![None; page_count as usize + 1],
             ..Structure::default()
@@ -151,7 +154,7 @@ impl Structure {
     }
 
     /// Returns true for a leaf of the freelist, whose content is irrelevant.
-    pub fn is_free(&self, no: PageNo) -> bool {
+    pub(crate) fn is_free(&self, no: PageNo) -> bool {
         self.node(no)
             .is_some_and(|node| node.role == Role::FreeLeaf)
     }

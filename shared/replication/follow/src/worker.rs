@@ -86,7 +86,7 @@ impl Reporter {
     }
 }
 
-pub struct Worker {
+pub(crate) struct Worker {
     store: Arc<Store>,
     location: Location,
     reporter: Reporter,
@@ -149,7 +149,7 @@ impl Job for Worker {
 }
 
 impl Worker {
-    pub fn new(
+    pub(crate) fn new(
         store: Arc<Store>,
         location: Location,
         status: Arc<StatusFile>,
@@ -537,7 +537,7 @@ impl Worker {
     }
 
     /// Records the last transactions, releases the application's files, and uploads what is left.
-    pub fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         if self.lock.is_none() {
             return;
         }

@@ -29,7 +29,7 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(600);
 pub type ShouldContinue<'a> = &'a dyn Fn() -> bool;
 
 /// The administrative operations of a running node. They block the calling thread.
-pub struct Admin {
+pub(crate) struct Admin {
     pub config: Config,
     pub proposer: Arc<Proposer>,
     pub leasing: Arc<Leasing>,
@@ -58,7 +58,7 @@ fn has_responded(node: &MemberState, since: Instant) -> bool {
 }
 
 /// Waits for the outcome of a change, which continues if the wait is cancelled.
-pub fn await_change(
+pub(crate) fn await_change(
     runtime: &Handle,
     should_continue: ShouldContinue<'_>,
     change: impl Future<Output = Result<(), Status>> + Send + 'static,
@@ -86,7 +86,7 @@ pub fn await_change(
 
 impl Admin {
     /// Applies a change on the leader, which may be another node.
-    pub fn submit(
+    pub(crate) fn submit(
         &self,
         change: &ChangeRequest,
         should_continue: ShouldContinue<'_>,
@@ -109,7 +109,7 @@ impl Admin {
     }
 
     /// If this node leads, transfers the leadership to the healthy voter that answers first.
-    pub fn resign(&self) {
+    pub(crate) fn resign(&self) {
         if !self.proposer.leads() {
             return;
         }
@@ -231,7 +231,7 @@ impl Admin {
     }
 
     /// Changes the membership or the leader. Fails unless this node leads.
-    pub fn apply(
+    pub(crate) fn apply(
         &self,
         change: &ChangeRequest,
         should_continue: ShouldContinue<'_>,

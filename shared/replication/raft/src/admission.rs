@@ -13,7 +13,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Asks the members in turn, until the leader has admitted this node. A node asks only once in its
 /// life, so one that an operator removes stays removed.
-pub async fn seek_admission(store: Arc<Store>, config: Config, peers: Peers) {
+pub(crate) async fn seek_admission(store: Arc<Store>, config: Config, peers: Peers) {
     for address in config.members.values().cycle() {
         if !store.log().replica().is_joining() {
             return;

@@ -33,7 +33,7 @@ enum Answer<C> {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Decision<C> {
+pub(crate) enum Decision<C> {
     Found(BTreeMap<u64, Address>),
     Join(C),
 }
@@ -42,7 +42,7 @@ pub enum Decision<C> {
 ///
 /// # Errors
 /// `AwaitingMembers` with the reason, after the configuration's `timeout`.
-pub fn discover(
+pub(crate) fn discover(
     store: &Store,
     config: &Config,
     should_continue: &dyn Fn() -> bool,

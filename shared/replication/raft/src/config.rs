@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use crate::transport::tls::Tls;
 
 /// The default time that a commit waits for a quorum.
-pub const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 const CATCH_UP_BYTES: u64 = 1_000_000_000;
 /// The default and minimum election timeout: four heartbeats.
@@ -109,20 +109,20 @@ impl From<Bytes> for String {
     }
 }
 
-pub fn cluster_error(reason: impl ToString) -> StoreError {
+pub(crate) fn cluster_error(reason: impl ToString) -> StoreError {
     StoreError::Cluster {
         reason: reason.to_string(),
     }
 }
 
-pub fn misconfigured(reason: impl ToString) -> StoreError {
+pub(crate) fn misconfigured(reason: impl ToString) -> StoreError {
     StoreError::BadNode {
         reason: reason.to_string(),
     }
 }
 
 /// Returns true if `address` is a loopback address.
-pub fn is_local(address: &str) -> bool {
+pub(crate) fn is_local(address: &str) -> bool {
     let host = address
         .rsplit_once(':')
         .map_or(address, |(host, _)| host)

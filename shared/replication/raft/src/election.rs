@@ -54,7 +54,9 @@ pub async fn vote<R: AsyncRuntime>(
 }
 
 /// Logs each change of role, term, leader and membership. Returns when Raft has stopped.
-pub async fn log_state_changes<R: AsyncRuntime>(raft: &Raft<TypeConfig<R>, StateMachine<R>>) {
+pub(crate) async fn log_state_changes<R: AsyncRuntime>(
+    raft: &Raft<TypeConfig<R>, StateMachine<R>>,
+) {
     // The full metrics would wake this task on every commit.
     let mut metrics = raft.server_metrics();
     let mut last_election = None;

@@ -8,9 +8,9 @@ use maniac_store::Store;
 use parking_lot::Mutex;
 
 /// A node that takes longer to receive an entry does not hold a write lease meanwhile.
-pub const MAX_WRITER_LAG: Duration = Duration::from_secs(1);
+pub(crate) const MAX_WRITER_LAG: Duration = Duration::from_secs(1);
 
-pub struct Health {
+pub(crate) struct Health {
     store: Arc<Store>,
     /// A term, and a version of its leader that has not arrived in time.
     overdue: Mutex<(u64, Version)>,
@@ -18,7 +18,7 @@ pub struct Health {
 }
 
 #[derive(Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// True once the node has caught up after its start, and is no longer joining.
     pub has_caught_up: bool,
     /// The description of corrupt files or of an invalid certificate.
@@ -30,7 +30,7 @@ pub struct Report {
 
 impl Report {
     /// Returns the reason why the node should neither lead nor receive requests.
-    pub fn problem(&self, store: &Store) -> Option<String> {
+    pub(crate) fn problem(&self, store: &Store) -> Option<String> {
         let is_current = self.has_caught_up && store.cluster_node().is_current();
         let state = match () {
             () if self.is_stopping => Some("this node is stopping"),
@@ -41,7 +41,7 @@ impl Report {
 }
 
 impl Health {
-    pub fn new(store: Arc<Store>) -> Health {
+    pub(crate) fn new(store: Arc<Store>) -> Health {
         Health {
             store,
             overdue: Mutex::default(),
@@ -49,13 +49,13 @@ impl Health {
         }
     }
 
-    pub fn record_lag(&self, term: u64, version: Version) {
+    pub(crate) fn record_lag(&self, term: u64, version: Version) {
         let mut overdue = self.overdue.lock();
         *overdue = (term, version).max(*overdue);
     }
 
     /// Returns true until the overdue version of the leader of `term` has arrived.
-    pub fn is_lagging(&self, term: u64) -> bool {
+    pub(crate) fn is_lagging(&self, term: u64) -> bool {
         (term, self.store.last_written()) < *self.overdue.lock()
     }
 }

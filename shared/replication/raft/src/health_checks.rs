@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks the leader for a version that a quorum confirms, and waits until that is visible here.
 /// Default reads may then use the node until `read_bound` after the question.
-pub async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
+pub(crate) async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
     let Proposer { store, health, .. } = &*proposer;
     loop {
         let asked_at = Instant::now();
@@ -42,7 +42,7 @@ pub async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
 
 /// Reports an invalid certificate, and the corruption that any process has found in the store. A
 /// leader with either transfers its leadership.
-pub async fn check_defects(admin: Arc<Admin>) {
+pub(crate) async fn check_defects(admin: Arc<Admin>) {
     let Proposer {
         store,
         peers,

@@ -16,7 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// `Cluster` if it does not respond, and `BadNode` if this node's id is taken.
-pub fn query_cluster(config: &Config, address: &str) -> Result<Identified, StoreError> {
+pub(crate) fn query_cluster(config: &Config, address: &str) -> Result<Identified, StoreError> {
     let runtime = BackgroundRuntime::start(1)?;
     let tls = config.tls()?;
     let join = address.to_owned();

@@ -44,7 +44,7 @@ pub use client::{attach, change, is_node, lock_holders, node_named, nodes};
 pub use config::Config;
 pub use election::{seek_reelection, vote};
 pub use leader::proposals::Proposals;
-pub use location::Location;
+pub use location::ClusterUrl;
 pub use member::{is_started, stop};
 pub use membership::Address;
 pub use node::{Node, base_config};

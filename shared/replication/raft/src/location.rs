@@ -17,7 +17,7 @@ use crate::transport::tls::Tls;
 
 /// A parsed `maniac://` URL. The option values may be percent-encoded.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Location {
+pub struct ClusterUrl {
     /// The addresses of one or more nodes, as `host:port`.
     pub addresses: Vec<String>,
     tls_cert: Option<PathBuf>,
@@ -27,12 +27,12 @@ pub struct Location {
     cache_dir: Option<PathBuf>,
 }
 
-impl Location {
+impl ClusterUrl {
     /// Parses a URL. Returns `None` if `text` does not start with `maniac://`.
     ///
     /// # Errors
     /// `BadNode` if the URL is invalid, or has a non-loopback address without TLS.
-    pub fn parse(text: &str) -> Result<Option<Location>, StoreError> {
+    pub fn parse(text: &str) -> Result<Option<ClusterUrl>, StoreError> {
         if SourceKind::of(text) != SourceKind::Cluster {
             return Ok(None);
         }
@@ -42,9 +42,9 @@ impl Location {
             ))
         };
         let url = SourceName::parse(text).map_err(invalid)?;
-        let mut location = Location {
+        let mut location = ClusterUrl {
             addresses: url.location.split(',').map(str::to_owned).collect(),
-            ..Location::default()
+            ..ClusterUrl::default()
         };
         for (name, value) in url.settings {
             let option = match name.as_str() {
@@ -99,8 +99,8 @@ mod tests {
 
     #[test]
     fn urls_are_distinguished_from_paths() {
-        assert_eq!(Location::parse("data/shop.maniac").unwrap(), None);
-        let location = Location::parse("maniac://127.0.0.1:1,[::1]:2/dev/x?cache_dir=/tmp/c")
+        assert_eq!(ClusterUrl::parse("data/shop.maniac").unwrap(), None);
+        let location = ClusterUrl::parse("maniac://127.0.0.1:1,[::1]:2/dev/x?cache_dir=/tmp/c")
             .unwrap()
             .unwrap();
         assert_eq!(location.addresses, ["127.0.0.1:1", "[::1]:2"]);
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_values_are_percent_decoded() {
-        let location = Location::parse("maniac://localhost:1/a%3Fb?tls_key=/x%20%26+100%")
+        let location = ClusterUrl::parse("maniac://localhost:1/a%3Fb?tls_key=/x%20%26+100%")
             .unwrap()
             .unwrap();
         assert_eq!(location.tls_key, Some("/x &+100%".into()));
@@ -127,7 +127,7 @@ mod tests {
             ),
             ("maniac://localhost:1/main?tls=no", "no setting tls"),
         ] {
-            let error = Location::parse(text).unwrap_err().to_string();
+            let error = ClusterUrl::parse(text).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

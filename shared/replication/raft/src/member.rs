@@ -51,7 +51,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The way in which a node gets its cluster.
-pub enum Origin {
+pub(crate) enum Origin {
     Existing,
     /// The node founds a cluster with these voters.
     Found(BTreeMap<u64, Address>),
@@ -63,7 +63,7 @@ pub enum Origin {
 ///
 /// It owns the node's runtime and holds the store's node lock, so at most one exists per store
 /// across all processes. Its methods block the calling thread.
-pub struct Member {
+pub(crate) struct Member {
     pub admin: Arc<Admin>,
     pub proposer: Arc<Proposer>,
     runtime: Mutex<Option<Runtime>>,
@@ -84,7 +84,7 @@ struct Standby {
 }
 
 /// Returns the reason why this process cannot run the node. A full disk could not record it.
-pub fn failure(store: &Store) -> Option<String> {
+pub(crate) fn failure(store: &Store) -> Option<String> {
     STANDBYS
         .lock()
         .iter()
@@ -94,7 +94,7 @@ pub fn failure(store: &Store) -> Option<String> {
 }
 
 /// Returns the store's node if this process runs it.
-pub fn running(store: &Store) -> Option<Arc<Member>> {
+pub(crate) fn running(store: &Store) -> Option<Arc<Member>> {
     RUNNING
         .lock()
         .iter()
@@ -140,7 +140,7 @@ fn transfer_in_background(store: Arc<Store>, to: u64) {
 }
 
 /// Runs the node as soon as no other process does, unless it is stopped or the store is closed.
-pub fn stand_by(
+pub(crate) fn stand_by(
     store: &Arc<Store>,
     config: &Config,
     failure: Option<String>,
@@ -192,7 +192,7 @@ pub fn stand_by(
 }
 
 /// Assembles the node on a new runtime.
-pub fn run(
+pub(crate) fn run(
     store: &Arc<Store>,
     config: &Config,
     lock: TaskLock,
@@ -394,7 +394,7 @@ impl Member {
 
     /// Commits an entry through the leader, possibly proposing it several times. See
     /// `Cluster::commit`.
-    pub fn commit(
+    pub(crate) fn commit(
         &self,
         entry: &EntryCopy,
         durability: Durability,
@@ -441,7 +441,11 @@ impl Member {
     }
 
     /// Acquires a branch's write lease. Returns `None` if another node holds it for too long.
-    pub fn lease(&self, branch: BranchId, timeout: Duration) -> Result<Option<Lease>, Status> {
+    pub(crate) fn lease(
+        &self,
+        branch: BranchId,
+        timeout: Duration,
+    ) -> Result<Option<Lease>, Status> {
         if let Some(lease) = self.admin.leasing.try_acquire(branch) {
             return Ok(Some(lease));
         }
@@ -453,7 +457,7 @@ impl Member {
     }
 
     /// Returns the leader's committed version, confirmed by a quorum.
-    pub fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
+    pub(crate) fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
         let proposer = self.proposer.clone();
         let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
         let response =

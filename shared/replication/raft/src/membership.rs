@@ -15,9 +15,9 @@ use openraft::Membership;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Address(pub String);
 
-pub type Members = Membership<u64, Address>;
+pub(crate) type Members = Membership<u64, Address>;
 
-pub fn encode(members: &Members) -> Vec<u8> {
+pub(crate) fn encode(members: &Members) -> Vec<u8> {
     let mut out = Vec::new();
     let count = |count: usize| (count as u32).to_le_bytes();
     let sets = members.get_joint_config();
@@ -39,14 +39,14 @@ pub fn encode(members: &Members) -> Vec<u8> {
 }
 
 /// Builds an entry without pages for Raft's own use. It inherits the previous entry's commit time.
-pub fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
+pub(crate) fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
     Draft::of_note(kind, Cow::Borrowed(note))
         .copy(0)
         .expect("encoding an entry without pages cannot fail")
 }
 
 /// Returns `None` if the bytes are not a valid membership.
-pub fn decode(mut bytes: &[u8]) -> Option<Members> {
+pub(crate) fn decode(mut bytes: &[u8]) -> Option<Members> {
     let mut sets = Vec::new();
     for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
         let ids = (0..u32::from_le_bytes(take(&mut bytes)?))

@@ -13,7 +13,7 @@ use crate::config::{Config, TIMEOUT, cluster_error};
 const MAX_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeFile {
+pub(crate) struct NodeFile {
     pub config: Config,
     /// The Unix socket of the process that runs the node.
     pub socket: PathBuf,
@@ -43,7 +43,7 @@ fn directory(store: &Store) -> Result<(u64, u64), StoreError> {
     Ok(stat.identity)
 }
 
-pub fn check_in_place(store: &Store) -> Result<(), StoreError> {
+pub(crate) fn check_in_place(store: &Store) -> Result<(), StoreError> {
     if store.is_in_place() {
         Ok(())
     } else {
@@ -54,7 +54,11 @@ pub fn check_in_place(store: &Store) -> Result<(), StoreError> {
 }
 
 impl NodeFile {
-    pub fn new(store: &Store, config: Config, socket: PathBuf) -> Result<NodeFile, StoreError> {
+    pub(crate) fn new(
+        store: &Store,
+        config: Config,
+        socket: PathBuf,
+    ) -> Result<NodeFile, StoreError> {
         let boot = store.disk().boot();
         Ok(NodeFile {
             config,
@@ -82,17 +86,17 @@ impl NodeFile {
     }
 
     /// Returns the node id under which the store last ran.
-    pub fn id(store: &Store) -> Option<u64> {
+    pub(crate) fn id(store: &Store) -> Option<u64> {
         NodeFile::written(store).map(|settings| settings.config.id)
     }
 
     /// Returns the configuration with which the store was last started.
-    pub fn config(store: &Store) -> Option<Config> {
+    pub(crate) fn config(store: &Store) -> Option<Config> {
         NodeFile::written(store).map(|settings| settings.config)
     }
 
     /// Saves the id of a node that has no cluster yet. `None` keeps the last reason.
-    pub fn set_waiting(
+    pub(crate) fn set_waiting(
         store: &Store,
         config: &Config,
         reason: Option<String>,
@@ -110,11 +114,11 @@ impl NodeFile {
         .write(store)
     }
 
-    pub fn refusal(store: &Store) -> Option<String> {
+    pub(crate) fn refusal(store: &Store) -> Option<String> {
         NodeFile::written(store)?.refusal
     }
 
-    pub fn refuse(store: &Store, config: &Config, reason: &str) -> Result<(), StoreError> {
+    pub(crate) fn refuse(store: &Store, config: &Config, reason: &str) -> Result<(), StoreError> {
         NodeFile {
             refusal: Some(reason.into()),
             ..NodeFile::new(store, config.clone(), PathBuf::new())?
@@ -123,7 +127,7 @@ impl NodeFile {
     }
 
     /// Fails if the node was refused, or is waiting for its cluster.
-    pub fn check_startable(store: &Store) -> Result<(), StoreError> {
+    pub(crate) fn check_startable(store: &Store) -> Result<(), StoreError> {
         let Some(NodeFile {
             refusal, waiting, ..
         }) = NodeFile::written(store)
@@ -139,7 +143,7 @@ impl NodeFile {
     }
 
     /// Reads the file of a node that was started since the last boot and has not been stopped.
-    pub fn current(store: &Store) -> Result<NodeFile, StoreError> {
+    pub(crate) fn current(store: &Store) -> Result<NodeFile, StoreError> {
         let settings = NodeFile::read(store);
         let is_current =
             |settings: &NodeFile| !settings.stopped && settings.boot == store.disk().boot();
@@ -171,11 +175,11 @@ impl NodeFile {
     }
 
     /// Returns how long a commit waits for a quorum.
-    pub fn timeout(store: &Store) -> Duration {
+    pub(crate) fn timeout(store: &Store) -> Duration {
         NodeFile::read(store).map_or(TIMEOUT, |settings| settings.config.timeout())
     }
 
-    pub fn write(&self, store: &Store) -> Result<(), StoreError> {
+    pub(crate) fn write(&self, store: &Store) -> Result<(), StoreError> {
         let disk = store.disk();
         let path = path_of(store);
         let bytes = serde_json::to_vec(self).map_err(cluster_error)?;
@@ -188,7 +192,7 @@ impl NodeFile {
     }
 
     /// Marks the node as stopped, so that no standby takes over.
-    pub fn stop(store: &Store) -> Result<(), StoreError> {
+    pub(crate) fn stop(store: &Store) -> Result<(), StoreError> {
         NodeFile::read(store).map_or(Ok(()), |settings| {
             NodeFile {
                 stopped: true,

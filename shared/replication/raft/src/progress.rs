@@ -15,36 +15,36 @@ enum Event {
 }
 
 #[derive(Clone)]
-pub struct ProgressSender(Sender<Event>);
+pub(crate) struct ProgressSender(Sender<Event>);
 
 // A send fails only if the committing thread has already returned.
 impl ProgressSender {
     /// Reports that the entry is in the local log as `version`.
-    pub fn written(&self, version: Version) {
+    pub(crate) fn written(&self, version: Version) {
         let _ = self.0.send(Event::Written(version));
     }
 
     /// Reports that `version` has reached the requested durability.
-    pub fn acknowledged(&self, version: Version) {
+    pub(crate) fn acknowledged(&self, version: Version) {
         let _ = self.0.send(Event::Acknowledged(version));
     }
 
-    pub fn decided(&self, outcome: Result<Version, CommitError>) {
+    pub(crate) fn decided(&self, outcome: Result<Version, CommitError>) {
         let _ = self.0.send(Event::Decided(outcome));
     }
 }
 
-pub struct Progress(Receiver<Event>);
+pub(crate) struct Progress(Receiver<Event>);
 
 impl Progress {
-    pub fn new() -> (ProgressSender, Progress) {
+    pub(crate) fn new() -> (ProgressSender, Progress) {
         let (sender, events) = channel();
         (ProgressSender(sender), Progress(events))
     }
 
     /// Waits for the final outcome or an early acknowledgement. `written` is called for each
     /// version that the entry gets, and must return true for that version to be acknowledged early.
-    pub fn follow(
+    pub(crate) fn follow(
         self,
         within: Duration,
         written: OnWritten<'_>,

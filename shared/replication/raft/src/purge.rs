@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Refreshes the store, builds snapshots and purges the log until the node stops. At most
 /// `catch_up_bytes` of additional log are kept for lagging followers.
-pub async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes: u64) {
+pub(crate) async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes: u64) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = raft.metrics().borrow_watched().clone();

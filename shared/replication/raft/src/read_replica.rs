@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::config::cluster_error;
-use crate::location::Location;
+use crate::location::ClusterUrl;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::storage::state_machine::referenced_version;
 use crate::transport::tls::{Tls, tls_hint};
@@ -60,7 +60,7 @@ const SILENT: &str = "no node is sending data";
 /// `Cluster` if no node responds or the replica cannot catch up. Also fails if the TLS files or the
 /// local store cannot be opened.
 pub fn open_read_replica(
-    location: &Location,
+    location: &ClusterUrl,
     key: &KeyChoice,
     with_history: bool,
 ) -> Result<Arc<Store>, StoreError> {

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// `BadNode` if a leader has had entries acknowledged by this node that its log lacks. The refusal
 /// is saved, because the next leader lacks the evidence.
-pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), StoreError> {
+pub(crate) fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), StoreError> {
     if let Some(reason) = NodeFile::refusal(store) {
         return Err(misconfigured(reason));
     }

@@ -8,19 +8,19 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::config::cluster_error;
 
-pub fn new_runtime(count: usize) -> Result<Runtime, StoreError> {
+pub(crate) fn new_runtime(count: usize) -> Result<Runtime, StoreError> {
     maniac_remote::new_runtime("maniac-raft", count).map_err(cluster_error)
 }
 
 /// A runtime that shuts down without blocking, so it can be dropped on one of its own threads.
-pub struct BackgroundRuntime(Option<Runtime>);
+pub(crate) struct BackgroundRuntime(Option<Runtime>);
 
 impl BackgroundRuntime {
-    pub fn start(count: usize) -> Result<BackgroundRuntime, StoreError> {
+    pub(crate) fn start(count: usize) -> Result<BackgroundRuntime, StoreError> {
         new_runtime(count).map(|runtime| BackgroundRuntime(Some(runtime)))
     }
 
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         self.0
             .as_ref()
             .expect("the runtime is taken only on drop")
@@ -39,7 +39,7 @@ impl Drop for BackgroundRuntime {
 
 /// Runs a future on a runtime and blocks until it finishes. Unlike `Handle::block_on`, this also
 /// works on a thread of the host's own runtime.
-pub fn wait<T: Send + 'static>(
+pub(crate) fn wait<T: Send + 'static>(
     on: &Handle,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, StoreError> {
@@ -54,7 +54,7 @@ pub fn wait<T: Send + 'static>(
 }
 
 /// Runs `work`. If it processes many bytes, the runtime's other tasks move to another thread.
-pub fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+pub(crate) fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes > 8 << 20 {
         tokio::task::block_in_place(work)
     } else {

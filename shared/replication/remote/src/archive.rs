@@ -42,12 +42,12 @@ pub fn use_archive(store: &Store) {
 }
 
 /// Returns the directory in a store that holds a span during its download.
-pub fn scratch_in(store: &Path) -> PathBuf {
+pub(crate) fn scratch_in(store: &Path) -> PathBuf {
     store.join("download")
 }
 
 /// Returns the directory for the same purpose, for a user who cannot write to the store.
-pub fn scratch_beside(replica: &Path) -> PathBuf {
+pub(crate) fn scratch_beside(replica: &Path) -> PathBuf {
     replica.with_extension("download.d")
 }
 

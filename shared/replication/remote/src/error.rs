@@ -221,7 +221,10 @@ impl From<LogError> for RemoteError {
 }
 
 /// Returns a function that adds the path and the action to an I/O error.
-pub fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> RemoteError + use<> {
+pub(crate) fn io(
+    path: &Path,
+    action: &'static str,
+) -> impl FnOnce(std::io::Error) -> RemoteError + use<> {
     let path = path.to_owned();
     move |source| {
         StoreError::from(LogError::Io {
@@ -275,7 +278,7 @@ const REMEDIES: [(&[&str], &str); 9] = [
 ];
 
 /// Returns true if the bucket itself does not exist, which servers report like a missing object.
-pub fn lacks_bucket(error: &object_store::Error) -> bool {
+pub(crate) fn lacks_bucket(error: &object_store::Error) -> bool {
     let text = error.to_string();
     NO_BUCKET
         .iter()
@@ -283,10 +286,10 @@ pub fn lacks_bucket(error: &object_store::Error) -> bool {
 }
 
 /// The message for the HTTP status 501.
-pub const NOT_IMPLEMENTED: &str = "501 Not Implemented";
+pub(crate) const NOT_IMPLEMENTED: &str = "501 Not Implemented";
 
 /// Returns true if the server does not implement a request, so that a retry cannot succeed.
-pub fn is_unsupported(error: &object_store::Error) -> bool {
+pub(crate) fn is_unsupported(error: &object_store::Error) -> bool {
     let text = error.to_string();
     let signs = [
         NOT_IMPLEMENTED,
@@ -298,7 +301,7 @@ pub fn is_unsupported(error: &object_store::Error) -> bool {
 }
 
 /// Returns the cause of a failed request and its remedy, without passwords, signatures and tokens.
-pub fn reason(error: &object_store::Error) -> String {
+pub(crate) fn reason(error: &object_store::Error) -> String {
     let mut text = error.to_string();
     let cause =
         std::iter::successors(std::error::Error::source(error), |error| error.source()).last();
@@ -319,7 +322,7 @@ pub fn reason(error: &object_store::Error) -> String {
 }
 
 /// Returns a URL without user, password and query, for messages.
-pub fn public_url(url: &str) -> String {
+pub(crate) fn public_url(url: &str) -> String {
     let scheme = url.find("://").map_or(0, |at| at + 3);
     let rest = url[scheme..].rsplit('@').next().unwrap_or_default();
     [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()

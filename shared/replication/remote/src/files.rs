@@ -14,17 +14,17 @@ use crate::error::{RemoteError, io};
 const READ_BYTES: usize = 1 << 20;
 
 /// Returns the disk that the crate's entry points use. Simulations pass their own.
-pub fn host_disk() -> Arc<dyn Disk> {
+pub(crate) fn host_disk() -> Arc<dyn Disk> {
     Arc::new(Os)
 }
 
-pub fn create_directories(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
+pub(crate) fn create_directories(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
     disk.create_directories(path)
         .map_err(io(path, "create the directory"))
 }
 
 /// Returns the full paths of a directory's entries.
-pub fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<PathBuf>, RemoteError> {
+pub(crate) fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<PathBuf>, RemoteError> {
     Ok(disk
         .list(directory)
         .map_err(io(directory, "list"))?
@@ -34,40 +34,40 @@ pub fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<PathBuf>, RemoteErr
 }
 
 /// Removes a file if it exists.
-pub fn remove(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
+pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
     ignore_missing(disk.remove(path)).map_err(io(path, "remove"))
 }
 
 /// Removes a directory and its contents if it exists.
-pub fn remove_directory(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
+pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
     ignore_missing(disk.remove_directory(path)).map_err(io(path, "remove"))
 }
 
-pub fn sync_directory(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
+pub(crate) fn sync_directory(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
     disk.sync_directory(path).map_err(io(path, "fsync"))
 }
 
-pub fn read_text(disk: &dyn Disk, path: &Path) -> std::io::Result<String> {
+pub(crate) fn read_text(disk: &dyn Disk, path: &Path) -> std::io::Result<String> {
     String::from_utf8(read_whole(disk, path, u64::MAX)?)
         .map_err(|error| std::io::Error::new(ErrorKind::InvalidData, error))
 }
 
 /// Overwrites a file in place, without fsync.
-pub fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
+pub(crate) fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
     disk.open(path, Open::Replace)
         .and_then(|file| file.write_all_at(bytes, 0))
         .map_err(io(path, "write"))
 }
 
 /// Overwrites a file in place, and syncs its contents.
-pub fn write_synced(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
+pub(crate) fn write_synced(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
     let file = disk.open(path, Open::Replace).map_err(io(path, "write"))?;
     file.write_all_at(bytes, 0)
         .and_then(|()| file.sync_all())
         .map_err(io(path, "write"))
 }
 
-pub fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
+pub(crate) fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result,
@@ -75,7 +75,7 @@ pub fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
 }
 
 /// Returns the checksum of the first `length` bytes that `read` supplies by offset.
-pub fn checksum_of<E>(
+pub(crate) fn checksum_of<E>(
     length: u64,
     read: impl Fn(u64, &mut [u8]) -> Result<(), E>,
 ) -> Result<u64, E> {

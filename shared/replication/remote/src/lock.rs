@@ -14,7 +14,7 @@ use crate::error::RemoteError;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits for the lock that excludes other threads and processes from a task on a store.
-pub fn lock_task(
+pub(crate) fn lock_task(
     disk: &dyn Disk,
     store: &Path,
     task: Task,
@@ -31,7 +31,7 @@ pub fn lock_task(
 }
 
 /// Waits for a mutex. `what` names the operation in the `Interrupted` error.
-pub fn lock<'a, T>(
+pub(crate) fn lock<'a, T>(
     shared: &'a Mutex<T>,
     what: &'static str,
     should_continue: ShouldContinue<'_>,

@@ -12,7 +12,7 @@ const NAME: &str = "SYNC_BUDGET";
 
 /// Twice the size of the data minus the cost of a clone, in compressed bytes, estimated from below.
 /// It is saved when dropped. Losing it only makes the next push measure both sizes.
-pub struct Budget {
+pub(crate) struct Budget {
     store: Arc<Store>,
     saved: [u64; 2],
     /// The id of a commit, and the budget after it.
@@ -20,7 +20,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub fn load(store: &Arc<Store>) -> Budget {
+    pub(crate) fn load(store: &Arc<Store>) -> Budget {
         let bytes = read_whole(&**store.disk(), &store.path().join(NAME), 64).unwrap_or_default();
         let saved = serde_json::from_slice(&bytes).unwrap_or_default();
         Budget {
@@ -30,7 +30,7 @@ impl Budget {
         }
     }
 
-    pub fn is_spent(&self, position: Position) -> bool {
+    pub(crate) fn is_spent(&self, position: Position) -> bool {
         self.after(position.id) == 0
     }
 
@@ -39,12 +39,12 @@ impl Budget {
         if id == commit_id { bytes } else { 0 }
     }
 
-    pub fn set(&self, position: Position, bytes: u64) {
+    pub(crate) fn set(&self, position: Position, bytes: u64) {
         self.state.set([position.id, bytes]);
     }
 
     /// Accounts for a commit or snapshot of `bytes`, which follows a state of `old_page_count` pages.
-    pub fn spend(&self, header: &Header, old_page_count: u32, bytes: u64) {
+    pub(crate) fn spend(&self, header: &Header, old_page_count: u32, bytes: u64) {
         let truncated = u64::from(old_page_count.saturating_sub(header.page_count))
             * u64::from(header.page_size);
         // A commit adds its size to a clone's cost, and may erase as much data.

@@ -14,7 +14,7 @@ use maniac_store::{OpenOptions, Store, Task, TaskLock, check_staging};
 
 use crate::error::{Result, SyncError};
 use crate::format::commit_name;
-use crate::location::Location;
+use crate::location::OriginLocation;
 use crate::objects::{Progress, check_key, read_header};
 use crate::origin::Origin;
 
@@ -28,7 +28,7 @@ const UNFINISHED: &str = "cloning";
 /// `Exists`, `Empty`, `Mismatch` for a wrong key, or an error of [`Origin::fetch`].
 pub fn clone(
     process: &Arc<Process>,
-    location: Location,
+    location: OriginLocation,
     path: &Path,
     should_continue: ShouldContinue<'_>,
     progress: Progress<'_>,
@@ -82,7 +82,7 @@ pub fn clone(
 
 fn fill(
     process: &Arc<Process>,
-    location: Location,
+    location: OriginLocation,
     path: &Path,
     key: Option<&GivenKey>,
     should_continue: ShouldContinue<'_>,

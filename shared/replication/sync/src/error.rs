@@ -7,7 +7,7 @@ use maniac_connection::ConnectionError;
 use maniac_remote::RemoteError;
 use maniac_store::{LogError, StoreError};
 
-pub type Result<T> = std::result::Result<T, SyncError>;
+pub(crate) type Result<T> = std::result::Result<T, SyncError>;
 
 /// An error in cloning, fetching or pushing. Repeating the operation is always safe.
 #[derive(Debug, thiserror::Error)]

@@ -12,26 +12,26 @@ use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};
 use maniac_remote::DecodeError;
 
 const FORMAT: u32 = 1;
-pub const HEADER: usize = 52;
+pub(crate) const HEADER: usize = 52;
 const MAGIC: &[u8; 4] = b"MNSY";
 const SNAPSHOT_MAGIC: &[u8; 4] = b"MNSS";
 const PAGE_PREFIX: usize = 12;
 const CHECKSUM: usize = 8;
 /// A part ends with the page that reaches this size, before compression.
-pub const PART_BYTES: usize = 8 << 20;
+pub(crate) const PART_BYTES: usize = 8 << 20;
 const MAX_PAGE_SIZE: usize = 1 << 16;
 const ZSTD_LEVEL: i32 = 3;
 
 /// The last object of the snapshot.
-pub const SNAPSHOT: &str = "snapshot";
+pub(crate) const SNAPSHOT: &str = "snapshot";
 
-pub fn commit_name(sequence: u64) -> String {
+pub(crate) fn commit_name(sequence: u64) -> String {
     format!("commits/{sequence:016x}")
 }
 
 /// Identifies a commit. The origin's first commit has the sequence number 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Position {
+pub(crate) struct Position {
     pub sequence: u64,
     /// 32 bits of the pushing store's id, followed by 32 random bits.
     pub id: u64,
@@ -40,7 +40,7 @@ pub struct Position {
 impl Position {
     /// Returns the position of the next commit, from a random id. The lowest 16 bits of its id are
     /// those of its parent plus one if and only if it is an upgrade.
-    pub fn next(self, id: u64, is_upgrade: bool) -> Position {
+    pub(crate) fn next(self, id: u64, is_upgrade: bool) -> Position {
         let marked = id & !0xffff | self.id.wrapping_add(1) & 0xffff;
         Position {
             sequence: self.sequence + 1,
@@ -54,7 +54,7 @@ impl Position {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     /// True if the pages are all those of the database at `position`. There is no parent then.
     pub is_snapshot: bool,
     pub position: Position,
@@ -68,7 +68,7 @@ pub struct Header {
 }
 
 impl Header {
-    pub fn part_name(&self, part: u32) -> String {
+    pub(crate) fn part_name(&self, part: u32) -> String {
         if self.is_snapshot {
             format!("snapshots/{:016x}-{part:08x}", self.position.sequence)
         } else {
@@ -105,7 +105,7 @@ impl Header {
     }
 
     /// Decodes the start of an object, without verifying its checksum.
-    pub fn decode(object: &[u8]) -> Result<Header, DecodeError> {
+    pub(crate) fn decode(object: &[u8]) -> Result<Header, DecodeError> {
         let bytes = object
             .first_chunk::<HEADER>()
             .filter(|bytes| bytes.starts_with(MAGIC) || bytes.starts_with(SNAPSHOT_MAGIC));
@@ -138,7 +138,7 @@ impl Header {
     }
 
     /// Decodes the header of a whole object, and verifies its checksum.
-    pub fn verify(object: &[u8]) -> Result<Header, DecodeError> {
+    pub(crate) fn verify(object: &[u8]) -> Result<Header, DecodeError> {
         Header::decode(
             strip_checksum(object).ok_or(DecodeError::Corrupt("it does not match its checksum"))?,
         )
@@ -147,15 +147,15 @@ impl Header {
 
 /// The uncompressed pages of one object.
 #[derive(Default)]
-pub struct Pages(Vec<u8>);
+pub(crate) struct Pages(Vec<u8>);
 
 impl Pages {
-    pub fn byte_count(&self) -> usize {
+    pub(crate) fn byte_count(&self) -> usize {
         self.0.len()
     }
 
     /// Adds a page as its difference from `old`, which is empty if there is no base.
-    pub fn push(&mut self, no: PageNo, old: &[u8], new: &[u8]) {
+    pub(crate) fn push(&mut self, no: PageNo, old: &[u8], new: &[u8]) {
         self.0.extend(no.0.to_le_bytes());
         self.0.extend(checksum(new).to_le_bytes());
         let start = self.0.len();
@@ -163,13 +163,13 @@ impl Pages {
         xor(&mut self.0[start..], old);
     }
 
-    pub fn iter(&self, page_size: u32) -> impl Iterator<Item = PageChange<'_>> {
+    pub(crate) fn iter(&self, page_size: u32) -> impl Iterator<Item = PageChange<'_>> {
         self.0
             .chunks_exact(PAGE_PREFIX + page_size as usize)
             .map(PageChange)
     }
 
-    pub fn encode(&self, header: &Header, key: Option<(&MasterKey, Nonce)>) -> Vec<u8> {
+    pub(crate) fn encode(&self, header: &Header, key: Option<(&MasterKey, Nonce)>) -> Vec<u8> {
         let mut body = Vec::with_capacity(zstd_safe::compress_bound(self.0.len()));
         zstd_safe::compress(&mut body, &self.0, ZSTD_LEVEL)
             .expect("the buffer has the maximum size");
@@ -187,7 +187,7 @@ impl Pages {
     }
 
     /// Decodes an object that [`Header::verify`] has accepted.
-    pub fn decode(object: &[u8], key: Option<&MasterKey>) -> Result<Pages, DecodeError> {
+    pub(crate) fn decode(object: &[u8], key: Option<&MasterKey>) -> Result<Pages, DecodeError> {
         let (header, body) = object[..object.len() - CHECKSUM].split_at(HEADER);
         let decrypt = |key: &MasterKey| {
             let (nonce, encrypted) = body.split_first_chunk::<NONCE>()?;
@@ -206,17 +206,17 @@ impl Pages {
     }
 }
 
-pub struct PageChange<'p>(&'p [u8]);
+pub(crate) struct PageChange<'p>(&'p [u8]);
 
 impl PageChange<'_> {
-    pub fn page_no(&self) -> PageNo {
+    pub(crate) fn page_no(&self) -> PageNo {
         PageNo(u32::from_le_bytes(
             *self.0.first_chunk().expect("a page has a prefix"),
         ))
     }
 
     /// Returns the new page, or `None` if `old` is not the page that the change was made from.
-    pub fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
         let mut page = self.0[PAGE_PREFIX..].to_vec();
         xor(&mut page, old);
         (checksum(&page).to_le_bytes() == self.0[4..PAGE_PREFIX]).then_some(page)

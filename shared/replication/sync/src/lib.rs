@@ -25,7 +25,7 @@ mod tracking;
 
 pub use clone::clone;
 pub use error::SyncError;
-pub use location::Location;
+pub use location::OriginLocation;
 pub use objects::Progress;
 pub use origin::{Origin, Transfer};
 pub use tracking::{Divergence, TRACKING_BRANCH, Tracking, is_upgrade};

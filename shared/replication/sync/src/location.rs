@@ -20,18 +20,18 @@ const MAX_BYTES: u64 = 1 << 20;
 static GIVEN_OPTIONS: ProcessSetting<BTreeMap<String, String>> = ProcessSetting::unset();
 
 /// A bucket, and the source of the key for its objects.
-pub struct Location {
+pub struct OriginLocation {
     pub(crate) bucket: Bucket,
     keyfile: Option<String>,
 }
 
-impl Location {
+impl OriginLocation {
     /// Parses a URL, or the path of a folder. `options` is empty or a JSON object, with the options
     /// of a bucket and `keyfile`. Nothing is requested yet.
     ///
     /// # Errors
     /// `Remote` if the URL or an option is invalid.
-    pub fn new(url: &str, options: &str) -> Result<Location> {
+    pub fn new(url: &str, options: &str) -> Result<OriginLocation> {
         let absolute =
             |path: &str| std::path::absolute(path).map_err(SyncError::io(path.as_ref(), "resolve"));
         let url = match url.contains("://") {
@@ -64,14 +64,14 @@ impl Location {
         if !options.is_empty() {
             GIVEN_OPTIONS.update(|given| drop(given.insert(bucket.url().to_owned(), options)));
         }
-        Ok(Location { bucket, keyfile })
+        Ok(OriginLocation { bucket, keyfile })
     }
 
     /// Returns the origin that a store remembers.
     ///
     /// # Errors
     /// `NoOrigin` if there is none, and `Local` if the setting cannot be read.
-    pub fn of(store: &Store) -> Result<Location> {
+    pub fn of(store: &Store) -> Result<OriginLocation> {
         let path = store.path().join(NAME);
         let setting = match read_whole(&**store.disk(), &path, MAX_BYTES) {
             Err(error) if error.kind() == NotFound => {
@@ -88,7 +88,7 @@ impl Location {
         let given = GIVEN_OPTIONS.get().remove(url);
         let bucket = Bucket::open(url, given.as_deref().or(options).unwrap_or_default())?;
         bucket.require_conditions("an origin")?;
-        Ok(Location {
+        Ok(OriginLocation {
             bucket,
             keyfile: keyfile.map(str::to_owned),
         })

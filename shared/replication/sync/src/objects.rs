@@ -10,14 +10,14 @@ use maniac_store::{Snapshot, Store, Transaction};
 
 use crate::error::{Result, SyncError};
 use crate::format::{HEADER, Header, PART_BYTES, Pages, Position};
-use crate::location::Location;
+use crate::location::OriginLocation;
 use crate::tracking::label;
 
 /// Receives the completed and the total bytes of a large commit.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
 
-pub struct Objects<'a> {
-    pub location: Location,
+pub(crate) struct Objects<'a> {
+    pub location: OriginLocation,
     pub key: Option<MasterKey>,
     pub should_continue: ShouldContinue<'a>,
     pub progress: Progress<'a>,
@@ -27,7 +27,7 @@ pub struct Objects<'a> {
 
 impl Objects<'_> {
     /// Returns the header of the first object of a commit.
-    pub fn header(&self, content: &Snapshot, position: Position, parent_id: u64) -> Header {
+    pub(crate) fn header(&self, content: &Snapshot, position: Position, parent_id: u64) -> Header {
         let page_size = content.page_size() as u32;
         let page_count = content.page_count();
         let key_id = self.key.as_ref().map_or(0, |key| key.id().0);
@@ -44,7 +44,7 @@ impl Objects<'_> {
 
     /// Uploads all but the last part of the difference from `base`, and returns that one. Its
     /// header is left in `header`.
-    pub fn upload_parts(
+    pub(crate) fn upload_parts(
         &self,
         base: Option<&Snapshot>,
         content: &Snapshot,
@@ -63,7 +63,7 @@ impl Objects<'_> {
     }
 
     /// Returns the size that all pages of `content` would have as objects.
-    pub fn measure(&self, content: &Snapshot, mut header: Header) -> Result<u64> {
+    pub(crate) fn measure(&self, content: &Snapshot, mut header: Header) -> Result<u64> {
         let mut bytes = 0;
         let last = self.encode(None, content, &mut header, &mut |_, object| {
             bytes += object.len();
@@ -116,7 +116,7 @@ impl Objects<'_> {
     }
 
     /// Applies the object `name`, which has `header`, and its earlier parts to `base`.
-    pub fn download(
+    pub(crate) fn download(
         &self,
         base: &Snapshot,
         name: &str,
@@ -176,12 +176,12 @@ impl Objects<'_> {
         self.bytes.update(|bytes| bytes + object.len() as u64);
     }
 
-    pub fn read_header(&self, name: &str) -> Result<Option<Header>> {
+    pub(crate) fn read_header(&self, name: &str) -> Result<Option<Header>> {
         read_header(&self.location, name, self.should_continue)
     }
 }
 
-pub fn random(store: &Store) -> Result<u128> {
+pub(crate) fn random(store: &Store) -> Result<u128> {
     store
         .disk()
         .random()
@@ -199,8 +199,8 @@ fn base_page(base: Option<&Snapshot>, no: PageNo) -> Result<Cow<'_, [u8]>> {
 }
 
 /// Returns the header of an object, or `None` if the origin does not have it.
-pub fn read_header(
-    location: &Location,
+pub(crate) fn read_header(
+    location: &OriginLocation,
     name: &str,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<Header>> {
@@ -215,7 +215,7 @@ pub fn read_header(
     }
 }
 
-pub fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
+pub(crate) fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
     let reason = match (header.key_id, key.map(MasterKey::id)) {
         (needed, given) if needed == given.map_or(0, |id| id.0) => return Ok(()),
         (0, _) => "is not encrypted, so it cannot be used with a key".to_owned(),

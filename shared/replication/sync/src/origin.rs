@@ -13,7 +13,7 @@ use maniac_store::{Durability, Snapshot, Store, Task, TaskLock, VersionRef};
 use crate::budget::Budget;
 use crate::error::{Result, SyncError};
 use crate::format::{Header, Position, commit_name};
-use crate::location::Location;
+use crate::location::OriginLocation;
 use crate::objects::{Objects, Progress, check_key, random};
 use crate::snapshots::Snapshots;
 use crate::tracking::{TRACKING_BRANCH, Tracking, label};
@@ -54,7 +54,7 @@ impl<'a> Origin<'a> {
     pub fn open(
         process: &'a Arc<Process>,
         store: &Arc<Store>,
-        location: Location,
+        location: OriginLocation,
         should_continue: ShouldContinue<'a>,
         progress: Progress<'a>,
     ) -> Result<Origin<'a>> {

@@ -17,7 +17,7 @@ use crate::tracking::Tracking;
 /// from 200 is the least budget, and so limits how often the data is measured.
 const MAX_COST_PERCENT: u64 = 175;
 
-pub struct Snapshots<'s>(pub &'s Objects<'s>);
+pub(crate) struct Snapshots<'s>(pub &'s Objects<'s>);
 
 /// Returns the sequence number or the id with which an object's name in `folder` begins.
 fn number(object: &ListedObject, folder: &str) -> Option<u64> {
@@ -40,7 +40,7 @@ impl Snapshots<'_> {
     }
 
     /// Downloads the snapshot into an empty database. Returns `None` if there is no usable one.
-    pub fn download(&self, empty: &Snapshot) -> Result<Option<(Header, Transaction)>> {
+    pub(crate) fn download(&self, empty: &Snapshot) -> Result<Option<(Header, Transaction)>> {
         let mut failed = None;
         while let Some((object, _)) = self
             .0
@@ -86,7 +86,7 @@ impl Snapshots<'_> {
     }
 
     /// Makes the tracking branch the snapshot if a clone costs too much. Returns the new budget.
-    pub fn compact(&self, tracking: &Tracking) -> Result<u64> {
+    pub(crate) fn compact(&self, tracking: &Tracking) -> Result<u64> {
         let bucket = &self.0.location.bucket;
         let should_continue = self.0.should_continue;
         let (mut sequence, mut version) = self.current()?;

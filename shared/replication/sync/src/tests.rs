@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::error::Result;
 use crate::format::{HEADER, commit_name};
-use crate::{Location, Origin, Tracking, clone};
+use crate::{Origin, OriginLocation, Tracking, clone};
 
 const PAGE_SIZE: usize = 512;
 
@@ -49,7 +49,7 @@ impl World {
     /// Runs steps such as "a write, a push", and stops at the first error.
     fn run(&self, steps: &str) -> Result<()> {
         for (name, action) in steps.split(", ").map(|step| step.split_once(' ').unwrap()) {
-            let location = || Location::new(self.path("origin").to_str().unwrap(), "");
+            let location = || OriginLocation::new(self.path("origin").to_str().unwrap(), "");
             let origin = || {
                 Origin::open(
                     &self.process,

@@ -14,11 +14,11 @@ const MAX_UNUSED: usize = 4;
 
 /// The captures of one store by branch, with the most recently opened one last.
 #[derive(Default)]
-pub struct Captures(Mutex<Vec<(BranchId, Arc<Capture>)>>);
+pub(crate) struct Captures(Mutex<Vec<(BranchId, Arc<Capture>)>>);
 
 impl Captures {
     /// Returns the capture for a new connection to a branch.
-    pub fn of(&self, branch: BranchId) -> Arc<Capture> {
+    pub(crate) fn of(&self, branch: BranchId) -> Arc<Capture> {
         let mut captures = self.0.lock();
         let known = captures
             .iter()
@@ -39,7 +39,7 @@ impl Captures {
     }
 
     /// Returns true if a connection to the store is open.
-    pub fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         self.0
             .lock()
             .iter()
@@ -50,7 +50,7 @@ impl Captures {
 /// Caches the page tracker of one branch for all connections of this process. The holder of the
 /// branch's write lock takes the tracker and returns it. A missing tracker is rebuilt.
 #[derive(Default)]
-pub struct Capture(Mutex<Option<CachedTracker>>);
+pub(crate) struct Capture(Mutex<Option<CachedTracker>>);
 
 struct CachedTracker {
     version: Version,
@@ -60,7 +60,7 @@ struct CachedTracker {
 }
 
 /// A transaction's changes, and the tracker update to apply once they are logged.
-pub struct Captured {
+pub(crate) struct Captured {
     pub payload: Payload,
     /// `None` if readers will derive the changeset from the pages.
     pub follow: Option<(Box<CommitTracker>, TrackerUpdate)>,
@@ -68,7 +68,7 @@ pub struct Captured {
 
 impl Capture {
     /// Computes the changeset, or marks the entry so that its readers derive it.
-    pub fn decode(
+    pub(crate) fn decode(
         &self,
         transaction: &Transaction,
         changed: &[PageNo],
@@ -138,7 +138,7 @@ impl Capture {
     }
 
     /// Advances the cached tracker to a version that has been logged.
-    pub fn follow(
+    pub(crate) fn follow(
         &self,
         follow: Option<(Box<CommitTracker>, TrackerUpdate)>,
         version: Version,

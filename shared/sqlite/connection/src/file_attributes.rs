@@ -16,14 +16,14 @@ use maniac_disk::Access;
 use crate::page_one::{CHANGE_COUNTER, LABEL, u32_at};
 
 /// All bytes of the header that belong to the store. They are zero in a plain file.
-pub const BYTES: Range<usize> = LABEL.start..FLAGS + 1;
+pub(crate) const BYTES: Range<usize> = LABEL.start..FLAGS + 1;
 const FLAGS: usize = LABEL.end;
 const HAS_ACCESS: u8 = 1;
 const HAS_WAL: u8 = 2;
 
 /// Returns the file's access and its blocked bits, unless another writer than the capture has
 /// committed this version.
-pub fn access(page: &[u8]) -> Option<(Access, u32)> {
+pub(crate) fn access(page: &[u8]) -> Option<(Access, u32)> {
     let [user, group, mode, counter] =
         [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
     let is_valid = page[FLAGS] & HAS_ACCESS != 0 && counter == u32_at(page, CHANGE_COUNTER);
@@ -38,7 +38,7 @@ pub fn access(page: &[u8]) -> Option<(Access, u32)> {
 }
 
 /// Records the file's access in a page that has its final change counter.
-pub fn set_access(page: &mut [u8], (Access { user, group, mode }, blocked): (Access, u32)) {
+pub(crate) fn set_access(page: &mut [u8], (Access { user, group, mode }, blocked): (Access, u32)) {
     let fields = [
         user,
         group,
@@ -50,16 +50,16 @@ pub fn set_access(page: &mut [u8], (Access { user, group, mode }, blocked): (Acc
     page[FLAGS] |= HAS_ACCESS;
 }
 
-pub fn has_wal(page: &[u8]) -> bool {
+pub(crate) fn has_wal(page: &[u8]) -> bool {
     page[FLAGS] & HAS_WAL != 0
 }
 
-pub fn set_wal(page: &mut [u8], has_wal: bool) {
+pub(crate) fn set_wal(page: &mut [u8], has_wal: bool) {
     page[FLAGS] = page[FLAGS] & !HAS_WAL | if has_wal { HAS_WAL } else { 0 };
 }
 
 /// Returns the label of a tracking branch, or zeroes.
-pub fn label(page: &[u8]) -> [u8; 16] {
+pub(crate) fn label(page: &[u8]) -> [u8; 16] {
     if page[FLAGS] & HAS_ACCESS == 0 {
         page[LABEL].try_into().expect("16 bytes")
     } else {
@@ -67,7 +67,7 @@ pub fn label(page: &[u8]) -> [u8; 16] {
     }
 }
 
-pub fn set_label(page: &mut [u8], label: [u8; 16]) {
+pub(crate) fn set_label(page: &mut [u8], label: [u8; 16]) {
     page[LABEL].copy_from_slice(&label);
     page[FLAGS] &= !HAS_ACCESS;
 }

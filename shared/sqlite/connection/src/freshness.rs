@@ -75,7 +75,7 @@ pub(crate) struct Freshness {
 
 impl Freshness {
     /// Waits until the node satisfies the read level.
-    pub fn catch_up(&mut self, store: &Arc<Store>) -> Result<(), StoreError> {
+    pub(crate) fn catch_up(&mut self, store: &Arc<Store>) -> Result<(), StoreError> {
         let outcome = self.level.catch_up(store);
         self.has_failed = outcome.is_err();
         self.is_deferred = false;
@@ -84,7 +84,7 @@ impl Freshness {
 
     /// Catches up before a transaction takes its snapshot, as far as its purpose needs that.
     /// `is_woken` is true if the busy handler has just slept in the write queue.
-    pub fn before_snapshot(
+    pub(crate) fn before_snapshot(
         &mut self,
         store: &Arc<Store>,
         purpose: &dyn Fn() -> LockPurpose,
@@ -153,7 +153,7 @@ impl Freshness {
     }
 
     /// Records that a statement did not get the write lock, so that its retry is recognized.
-    pub fn record_refusal(&mut self, store: &Store, purpose: &dyn Fn() -> LockPurpose) {
+    pub(crate) fn record_refusal(&mut self, store: &Store, purpose: &dyn Fn() -> LockPurpose) {
         if store.is_replica()
             && let LockPurpose::Write(statement) = purpose()
         {
@@ -166,7 +166,7 @@ impl Freshness {
     }
 
     /// Completes a deferred catch-up under the write lock. Returns true if there was one.
-    pub fn after_write_lock(&mut self, store: &Arc<Store>) -> Result<bool, StoreError> {
+    pub(crate) fn after_write_lock(&mut self, store: &Arc<Store>) -> Result<bool, StoreError> {
         self.refusal = None;
         if !self.is_deferred {
             return Ok(false);

@@ -39,12 +39,12 @@ pub(crate) type SharedMember = Arc<Mutex<Option<Member>>>;
 pub(crate) struct Groups(Mutex<HashMap<Vec<u8>, Vec<SharedMember>>>);
 
 impl Groups {
-    pub fn open(&self, name: &[u8]) {
+    pub(crate) fn open(&self, name: &[u8]) {
         self.0.lock().insert(name.to_vec(), Vec::new());
     }
 
     /// Adds a member to the named group. Returns the member if no such group exists.
-    pub fn join(&self, name: &[u8], member: Member) -> Result<SharedMember, Box<Member>> {
+    pub(crate) fn join(&self, name: &[u8], member: Member) -> Result<SharedMember, Box<Member>> {
         match self.0.lock().get_mut(name) {
             Some(members) => {
                 let shared = Arc::new(Mutex::new(Some(member)));
@@ -55,11 +55,11 @@ impl Groups {
         }
     }
 
-    pub fn close(&self, name: &[u8]) {
+    pub(crate) fn close(&self, name: &[u8]) {
         self.0.lock().remove(name);
     }
 
-    pub fn commit(&self, name: &[u8]) -> Result<(), ConnectionError> {
+    pub(crate) fn commit(&self, name: &[u8]) -> Result<(), ConnectionError> {
         let members = self.0.lock().remove(name);
         members.map_or(Ok(()), |members| commit_all(&members))
     }

@@ -8,7 +8,7 @@ const LENGTH: usize = 8;
 
 /// Returns the length of the checksum at the end of each page, given page 1. Like the shim, this
 /// takes exactly eight reserved bytes as a checksum.
-pub fn length(first: &[u8]) -> usize {
+pub(crate) fn length(first: &[u8]) -> usize {
     if usize::from(first[RESERVED_BYTES]) == LENGTH {
         LENGTH
     } else {
@@ -17,7 +17,7 @@ pub fn length(first: &[u8]) -> usize {
 }
 
 /// Computes the checksum of a page, and stores it in the page's last bytes.
-pub fn update(page: &mut [u8]) {
+pub(crate) fn update(page: &mut [u8]) {
     let (content, checksum) = page.split_at_mut(page.len() - LENGTH);
     let sums = content.as_chunks::<4>().0.as_chunks::<2>().0.iter().fold(
         [0u32; 2],

@@ -19,19 +19,19 @@ use maniac_store::{StoreError, Transaction};
 use crate::error::ConnectionError;
 
 /// The offset of the change counter. SQLite reads 16 bytes here when it takes a SHARED lock.
-pub const CHANGE_COUNTER: usize = 24;
+pub(crate) const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
 const SCHEMA_COOKIE: usize = 40;
-pub const LABEL: Range<usize> = 72..88;
+pub(crate) const LABEL: Range<usize> = 72..88;
 const VALID_FOR: usize = 92;
 
-pub fn u32_at(page: &[u8], at: usize) -> u32 {
+pub(crate) fn u32_at(page: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(page[at..at + 4].try_into().expect("four bytes"))
 }
 
 /// Returns true if the header can be parsed, and so may be edited. SQLCipher encrypts page 1 above
 /// the VFS, optionally after a plain prefix, and a change of any encrypted byte destroys the page.
-pub fn is_plain(page: &[u8]) -> bool {
+pub(crate) fn is_plain(page: &[u8]) -> bool {
     // The root of `sqlite_schema` follows the header. Its cell pointers must fit in the page.
     let parse = |header: Header| TreePage::parse(PageNo(1), page.into(), header.usable);
     Header::read(page)
@@ -52,14 +52,14 @@ pub fn check_is_plain(pages: &dyn PageSource) -> Result<(), ConnectionError> {
 }
 
 /// Returns a copy of page 1 that may be edited.
-pub fn editable(pages: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
+pub(crate) fn editable(pages: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
     Some(pages.page(PageNo(1))?.into_owned())
         .filter(|page| is_plain(page))
         .ok_or(ConnectionError::OpaqueHeader)
 }
 
 /// Returns the schema cookie, or `None` if page 1 is missing or unreadable.
-pub fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
+pub(crate) fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
     let mut cookie = [0; 4];
     (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok())
         .then_some(cookie)
@@ -67,7 +67,7 @@ pub fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
 
 /// Returns the header fields from the schema cookie through the application id, or `None` if page 1
 /// is missing or unreadable.
-pub fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
+pub(crate) fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
     let mut settings = [0; 32];
     (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut settings).is_ok())
         .then_some(settings)
@@ -75,7 +75,7 @@ pub fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
 
 /// Rejects a page 1 whose header declares another page size than its length. VACUUM and the backup
 /// API change the page size in this way: they write new pages in units of the old size.
-pub fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
     let asked = match page.strip_prefix(b"SQLite format 3\0") {
         Some([0, 1, ..]) => 1 << 16,
         Some([high, low, ..]) => u32::from(u16::from_be_bytes([*high, *low])),
@@ -91,7 +91,7 @@ pub fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
 
 /// Truncates the database to the page count in its header. SQLite truncates only after the commit,
 /// which is too late for an immutable version.
-pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionError> {
+pub(crate) fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionError> {
     if transaction.page_count() == 0 {
         return Ok(());
     }
@@ -113,7 +113,7 @@ pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionErro
 
 /// Increments the change counter. In exclusive locking mode SQLite increments it only once, because
 /// it assumes that there are no other readers. A store allows other readers.
-pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError> {
+pub(crate) fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError> {
     let counter = u32_at(&transaction.base().page(PageNo(1))?, CHANGE_COUNTER)
         .wrapping_add(1)
         .to_be_bytes();
@@ -124,12 +124,12 @@ pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError
 }
 
 /// Returns the schema cookie of page 1.
-pub fn cookie_of(page: &[u8]) -> u32 {
+pub(crate) fn cookie_of(page: &[u8]) -> u32 {
     u32_at(page, SCHEMA_COOKIE)
 }
 
 /// Copies the fields that [`stamp`] sets, and the number of the SQLite release that wrote them.
-pub fn copy_counters(from: &[u8], to: &mut [u8]) {
+pub(crate) fn copy_counters(from: &[u8], to: &mut [u8]) {
     for field in [
         CHANGE_COUNTER..PAGE_COUNT + 4,
         SCHEMA_COOKIE..SCHEMA_COOKIE + 4,
@@ -141,7 +141,7 @@ pub fn copy_counters(from: &[u8], to: &mut [u8]) {
 
 /// Updates page 1 as SQLite does for a commit with a rollback journal: increments the change
 /// counter, and sets the page count and the schema cookie.
-pub fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
+pub(crate) fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
     let counter = u32_at(page, CHANGE_COUNTER).wrapping_add(1);
     for (at, value) in [
         (CHANGE_COUNTER, counter),
@@ -154,11 +154,11 @@ pub fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
 }
 
 /// The file format version bytes: 1 for a rollback journal, 2 for WAL.
-pub const FORMAT_VERSIONS: Range<usize> = 18..20;
+pub(crate) const FORMAT_VERSIONS: Range<usize> = 18..20;
 
 /// Returns page 1 with its WAL flags cleared, or `None` if they are not set. A database that is
 /// copied into a store may have them, but a store has no WAL file.
-pub fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
     (page.get(FORMAT_VERSIONS) == Some(&[2, 2]) && is_plain(page)).then(|| {
         let mut page = page.to_vec();
         page[FORMAT_VERSIONS].fill(1);
@@ -168,7 +168,7 @@ pub fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns true if both databases have the same readable `sqlite_schema`, so that they may share a
 /// schema cookie.
-pub fn has_same_schema(one: &dyn PageSource, other: &dyn PageSource) -> bool {
+pub(crate) fn has_same_schema(one: &dyn PageSource, other: &dyn PageSource) -> bool {
     let rows = |pages| Schema::read(pages).ok().map(|schema| schema.rows);
     rows(one).is_some_and(|one| rows(other) == Some(one))
 }

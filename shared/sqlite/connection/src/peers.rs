@@ -58,7 +58,7 @@ pub(crate) enum Joining {
 
 impl WriterRegistration {
     /// Registers a database that has taken EXCLUSIVE.
-    pub fn new(
+    pub(crate) fn new(
         writers: Arc<Writers>,
         connection: ConnectionId,
         journalled: Journalled,
@@ -76,7 +76,7 @@ impl WriterRegistration {
     }
 
     /// Adds a synced member. `elsewhere` is true if another VFS owns the super-journal.
-    pub fn join(&self, member: Member, elsewhere: bool) -> Joining {
+    pub(crate) fn join(&self, member: Member, elsewhere: bool) -> Joining {
         let mut all = self.writers.0.lock();
         let Some(writers) = all.get_mut(&self.connection) else {
             return Joining::Alone(member);
@@ -104,7 +104,7 @@ impl WriterRegistration {
     }
 
     /// Commits all that are synced.
-    pub fn commit_synced(&self) -> Result<(), ConnectionError> {
+    pub(crate) fn commit_synced(&self) -> Result<(), ConnectionError> {
         let ready = self
             .writers
             .0
@@ -114,7 +114,7 @@ impl WriterRegistration {
         self.commit(&ready)
     }
 
-    pub fn commit(&self, members: &[SharedMember]) -> Result<(), ConnectionError> {
+    pub(crate) fn commit(&self, members: &[SharedMember]) -> Result<(), ConnectionError> {
         commit_all(members).inspect_err(|_| {
             // A later commit must not include the members of this failed one.
             if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
@@ -126,7 +126,7 @@ impl WriterRegistration {
     }
 
     /// Withdraws the database from a multi-database commit.
-    pub fn leave(&self) {
+    pub(crate) fn leave(&self) {
         if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
             for writer in writers.iter_mut().filter(|writer| self.is(writer)) {
                 writer.member = None;

@@ -104,7 +104,7 @@ pub(crate) struct WriteState {
 }
 
 impl State {
-    pub fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> Level {
         match self {
             State::Unlocked(_) | State::Broken => Level::Unlocked,
             State::Reading(_) => Level::Shared,
@@ -114,7 +114,7 @@ impl State {
         }
     }
 
-    pub fn write_state(&mut self) -> Option<&mut WriteState> {
+    pub(crate) fn write_state(&mut self) -> Option<&mut WriteState> {
         match self {
             State::Reserved(Reserved { write_state, .. })
             | State::Writing(Writing { write_state, .. })
@@ -124,7 +124,7 @@ impl State {
     }
 
     /// Returns the write lock of a transaction that has not written yet.
-    pub fn reserved_lock(&self) -> Option<&WriteLock> {
+    pub(crate) fn reserved_lock(&self) -> Option<&WriteLock> {
         if let State::Reserved(reserved) = self {
             Some(&reserved.lock)
         } else {
@@ -133,7 +133,7 @@ impl State {
     }
 
     /// Returns the place for the pages that a writer reads before its first write.
-    pub fn verified_pages(&mut self) -> Option<&mut VerifiedPages> {
+    pub(crate) fn verified_pages(&mut self) -> Option<&mut VerifiedPages> {
         if let State::Reserved(reserved) = self {
             Some(&mut reserved.write_state.verified)
         } else {
@@ -142,7 +142,7 @@ impl State {
     }
 
     /// Returns the pages that reads see, or `None` if no snapshot is pinned.
-    pub fn pages(&self) -> Result<Option<&dyn PageSource>, ConnectionError> {
+    pub(crate) fn pages(&self) -> Result<Option<&dyn PageSource>, ConnectionError> {
         Ok(match self {
             State::Writing(writing) => Some(&writing.transaction),
             State::Broken => return Err(ConnectionError::Broken),
@@ -151,7 +151,7 @@ impl State {
     }
 
     /// Returns the pinned snapshot, without the transaction's own writes.
-    pub fn snapshot(&self) -> Option<&Snapshot> {
+    pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
         match self {
             State::Unlocked(_) | State::Broken => None,
             State::Reading(Reading { snapshot, .. })
@@ -163,7 +163,7 @@ impl State {
 
     /// Waits until the pinned version is visible to all readers. A writer may build on a version
     /// that is not yet synced or replicated, but must not report results from it.
-    pub fn await_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn await_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
         match self
             .snapshot()
             .and_then(|snapshot| Some((snapshot, snapshot.truncations()?)))
@@ -179,7 +179,7 @@ impl State {
 
     /// Like `await_published`, but does not wait for this connection's own last commit, which was
     /// already acknowledged.
-    pub fn await_reads_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn await_reads_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
         if self.snapshot().is_some_and(Snapshot::is_acknowledged) {
             Ok(())
         } else {
@@ -188,7 +188,7 @@ impl State {
     }
 
     /// From no lock to SHARED.
-    pub fn pin(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
+    pub(crate) fn pin(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
         let mut lock = match self {
             State::Unlocked(lock) => lock,
             State::Broken => return (self, Err(ConnectionError::Broken)),
@@ -217,7 +217,7 @@ impl State {
     }
 
     /// Moves from SHARED to RESERVED, if the snapshot is still the head of the branch.
-    pub fn reserve(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
+    pub(crate) fn reserve(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
         let State::Reading(Reading {
             snapshot,
             mut lock,
@@ -264,7 +264,7 @@ impl State {
     }
 
     /// Starts a write transaction at RESERVED, abandoning any unfinished multi-database commit.
-    pub fn begin(self) -> State {
+    pub(crate) fn begin(self) -> State {
         match self.withdraw() {
             State::Reserved(Reserved {
                 snapshot,
@@ -292,7 +292,7 @@ impl State {
     }
 
     /// Downgrades to SHARED: discards uncommitted writes and releases the write lock.
-    pub fn stop_writing(self) -> State {
+    pub(crate) fn stop_writing(self) -> State {
         let (snapshot, mut lock, refused) = match self.withdraw() {
             State::Reading(Reading {
                 snapshot,
@@ -322,7 +322,7 @@ impl State {
 
     /// Releases all locks. Returns the queue ticket if the last request for the write lock was
     /// refused.
-    pub fn unlock(self) -> (State, Option<Arc<QueueTicket>>) {
+    pub(crate) fn unlock(self) -> (State, Option<Arc<QueueTicket>>) {
         match self.stop_writing() {
             State::Reading(Reading { lock, refused, .. }) => {
                 let turn = lock
@@ -445,7 +445,7 @@ fn lock_head(
 impl Writing {
     /// Reacquires the write lock for a commit if necessary. The lock passes early to waiting
     /// writers, and in exclusive locking mode SQLite does not request it again.
-    pub fn hold_lock(&mut self) -> Result<(), ConnectionError> {
+    pub(crate) fn hold_lock(&mut self) -> Result<(), ConnectionError> {
         if self.lock.is_held() {
             return Ok(());
         }
@@ -460,7 +460,7 @@ impl Writing {
     }
 
     /// Returns to RESERVED after a rollback or an empty transaction.
-    pub fn undone(self) -> State {
+    pub(crate) fn undone(self) -> State {
         let Writing {
             transaction,
             lock,
@@ -475,7 +475,7 @@ impl Writing {
 }
 
 impl Joined {
-    pub fn new(member: SharedMember, snapshot: Snapshot, write_state: WriteState) -> Joined {
+    pub(crate) fn new(member: SharedMember, snapshot: Snapshot, write_state: WriteState) -> Joined {
         Joined {
             snapshot,
             member,
@@ -494,7 +494,7 @@ impl Joined {
 
     /// Completes a multi-database commit. All changed databases are synced by now, so members that
     /// still wait for an unchanged writer are committed here.
-    pub fn finish(self, view: &mut View) -> Step {
+    pub(crate) fn finish(self, view: &mut View) -> Step {
         let waits = self
             .member
             .lock()

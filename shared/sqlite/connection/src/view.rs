@@ -28,7 +28,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub fn new(store: Arc<Store>, branch: BranchId, fixed: Option<Version>) -> View {
+    pub(crate) fn new(store: Arc<Store>, branch: BranchId, fixed: Option<Version>) -> View {
         let cache = Arc::<SnapshotCache>::default();
         // A fixed version must stay readable after it has been pruned.
         if fixed.is_none() {
@@ -46,16 +46,16 @@ impl View {
         }
     }
 
-    pub fn store(&self) -> &Arc<Store> {
+    pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    pub fn branch(&self) -> BranchId {
+    pub(crate) fn branch(&self) -> BranchId {
         self.branch
     }
 
     /// Returns the snapshot for a read that starts now.
-    pub fn newest(&mut self) -> Result<Snapshot, ConnectionError> {
+    pub(crate) fn newest(&mut self) -> Result<Snapshot, ConnectionError> {
         if mem::take(&mut self.failed) {
             *self.cache.recent.lock() = None;
             self.store.replication_target().reload_checkpoints()?;
@@ -75,7 +75,7 @@ impl View {
     }
 
     /// Waits until this node satisfies the read level.
-    pub fn catch_up(&mut self) -> Result<(), ConnectionError> {
+    pub(crate) fn catch_up(&mut self) -> Result<(), ConnectionError> {
         if self.fixed.is_none() {
             self.freshness.catch_up(&self.store)?;
         }
@@ -83,7 +83,7 @@ impl View {
     }
 
     /// Like `catch_up`, before a transaction. See `Freshness::before_snapshot`.
-    pub fn catch_up_for(
+    pub(crate) fn catch_up_for(
         &mut self,
         purpose: &dyn Fn() -> LockPurpose,
         is_woken: bool,
@@ -97,7 +97,7 @@ impl View {
 
     /// Returns the snapshot for a new read transaction, including commits that a crashed writer
     /// logged but did not publish.
-    pub fn pin(&mut self) -> Result<Snapshot, ConnectionError> {
+    pub(crate) fn pin(&mut self) -> Result<Snapshot, ConnectionError> {
         self.store.cluster_node().check_confirmed()?;
         if self.fixed.is_none() {
             self.store.appender().publish_abandoned(self.branch)?;
@@ -121,7 +121,7 @@ impl View {
 
     /// Fails if the branch follows a plain file. A capture begins with a commit, so the setting is
     /// not read again while this connection has made the newest one.
-    pub fn check_not_followed(&self) -> Result<(), ConnectionError> {
+    pub(crate) fn check_not_followed(&self) -> Result<(), ConnectionError> {
         if self.branch != BranchId::MAIN
             || self.last_commit == Some(self.store.head())
             || self.store.is_replica()
@@ -135,13 +135,13 @@ impl View {
     }
 
     /// Records that a page could not be read.
-    pub fn note_failure(&mut self, error: &ConnectionError) {
+    pub(crate) fn note_failure(&mut self, error: &ConnectionError) {
         self.store.corruption_marker().record(error.kind(), error);
         self.failed = true;
     }
 
     /// Returns and caches the snapshot of a version that this connection has just committed.
-    pub fn committed(
+    pub(crate) fn committed(
         &mut self,
         version: Version,
         lock: &WriteLock,
@@ -162,7 +162,7 @@ impl View {
     }
 
     /// Like `committed`, for a version that the cluster may not have committed yet.
-    pub fn held(
+    pub(crate) fn held(
         &mut self,
         version: Version,
         held: PendingCommit,
@@ -190,7 +190,7 @@ impl View {
 
     /// Returns true if the log was truncated since the last call. The host must then discard its
     /// page cache, because truncated version numbers are reused.
-    pub fn was_truncated(&mut self) -> bool {
+    pub(crate) fn was_truncated(&mut self) -> bool {
         let truncations = self.store.truncations();
         let lost = truncations != mem::replace(&mut self.truncations, truncations);
         if lost {

@@ -25,7 +25,7 @@ struct Run {
 }
 
 impl CellList {
-    pub fn push(&mut self, CellId { page, index }: CellId) {
+    pub(crate) fn push(&mut self, CellId { page, index }: CellId) {
         if let Some(run) = self.0.back_mut().filter(|run| run.page == page)
             && let Some(bit) = index
                 .checked_sub(run.first)
@@ -42,7 +42,7 @@ impl CellList {
         }
     }
 
-    pub fn pop(&mut self) -> Option<CellId> {
+    pub(crate) fn pop(&mut self) -> Option<CellId> {
         let run = self.0.front_mut()?;
         let id = CellId {
             page: run.page,
@@ -55,11 +55,11 @@ impl CellList {
         Some(id)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0
             .iter()
             .map(|run| u64::from(run.cells.count_ones()))
@@ -74,15 +74,15 @@ pub(crate) struct CellReader<'a, 's> {
 }
 
 impl<'a, 's> CellReader<'a, 's> {
-    pub fn new(db: Option<&'a Database<'s>>) -> Self {
+    pub(crate) fn new(db: Option<&'a Database<'s>>) -> Self {
         CellReader { db, page: None }
     }
 
-    pub fn cell(&mut self, id: CellId) -> Result<Cell<'_>, FormatError> {
+    pub(crate) fn cell(&mut self, id: CellId) -> Result<Cell<'_>, FormatError> {
         self.page(PageNo(id.page))?.cell(id.index.into())
     }
 
-    pub fn cell_at(
+    pub(crate) fn cell_at(
         &mut self,
         position: Option<(PageNo, usize)>,
     ) -> Result<Option<Cell<'_>>, FormatError> {

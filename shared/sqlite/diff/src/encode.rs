@@ -13,7 +13,7 @@ pub(crate) struct RowEncoder<'a> {
 }
 
 impl<'a> RowEncoder<'a> {
-    pub fn new(layout: &'a RowLayout, rowid_first: bool) -> RowEncoder<'a> {
+    pub(crate) fn new(layout: &'a RowLayout, rowid_first: bool) -> RowEncoder<'a> {
         RowEncoder {
             layout,
             rowid_first,
@@ -21,7 +21,7 @@ impl<'a> RowEncoder<'a> {
     }
 
     /// Appends a row to `out`.
-    pub fn encode(
+    pub(crate) fn encode(
         &self,
         rowid: i64,
         payload: &[u8],

@@ -53,7 +53,7 @@ impl Sample {
 
 impl TablePages<'_, '_> {
     /// Estimates the size of the changes.
-    pub fn extent(&self) -> Result<Extent, DiffError> {
+    pub(crate) fn extent(&self) -> Result<Extent, DiffError> {
         let &TablePages { old, new, diff, .. } = self;
         let by_rowid = !self.table.without_rowid;
         let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid, CELLS)
@@ -75,7 +75,7 @@ impl TablePages<'_, '_> {
 
     /// Estimates the changes by operation. It samples whole pages, so that it finds changes of
     /// every second row as well as of one row in each page.
-    pub fn estimate(&self) -> Result<RowCounts, DiffError> {
+    pub(crate) fn estimate(&self) -> Result<RowCounts, DiffError> {
         let &TablePages { old, new, diff, .. } = self;
         let by_rowid = !self.table.without_rowid;
         // Leaves alternate with single interior cells, so a regular sample could miss all of them.
@@ -116,7 +116,7 @@ impl TablePages<'_, '_> {
     }
 
     /// Returns true if comparing the rows costs little more than sampling them.
-    pub fn is_small(&self) -> Result<bool, DiffError> {
+    pub(crate) fn is_small(&self) -> Result<bool, DiffError> {
         const MAX_SEGMENTS: usize = 256;
         const MAX_BYTES: u64 = 1 << 20;
         Ok(self.diff.old.len() + self.diff.new.len() <= MAX_SEGMENTS

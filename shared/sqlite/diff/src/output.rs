@@ -28,7 +28,7 @@ pub(crate) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    pub fn new(name: Cow<'a, str>, key: Cow<'a, [u8]>) -> Output<'a> {
+    pub(crate) fn new(name: Cow<'a, str>, key: Cow<'a, [u8]>) -> Output<'a> {
         let mut inserts = Vec::with_capacity(INITIAL_CAPACITY);
         TableHeader {
             name: &name,
@@ -48,7 +48,7 @@ impl<'a> Output<'a> {
     }
 
     /// Starts a change. Returns the buffer to append its record to, and the change's offset.
-    pub fn start(&mut self, op: Op) -> (&mut Vec<u8>, usize) {
+    pub(crate) fn start(&mut self, op: Op) -> (&mut Vec<u8>, usize) {
         let buffer = if op == Op::Delete {
             &mut self.deletes
         } else {
@@ -60,7 +60,7 @@ impl<'a> Output<'a> {
     }
 
     /// Removes the change that begins at `start` and returns its record.
-    pub fn pop(&mut self, op: Op, start: usize) -> Vec<u8> {
+    pub(crate) fn pop(&mut self, op: Op, start: usize) -> Vec<u8> {
         let buffer = if op == Op::Delete {
             &mut self.deletes
         } else {
@@ -73,7 +73,7 @@ impl<'a> Output<'a> {
 
     /// Completes the change that begins at `start`. `paired` means that no row of the other
     /// snapshot can have the same key.
-    pub fn end(&mut self, op: Op, start: usize, paired: bool) {
+    pub(crate) fn end(&mut self, op: Op, start: usize, paired: bool) {
         let (buffer, unpaired) = match op {
             Op::Delete => (&self.deletes, &mut self.unpaired_old),
             _ => (&self.inserts, &mut self.unpaired_new),
@@ -84,7 +84,7 @@ impl<'a> Output<'a> {
     }
 
     /// Adds an update, given the complete old and new records.
-    pub fn update(&mut self, old: &[u8], new: &[u8]) {
+    pub(crate) fn update(&mut self, old: &[u8], new: &[u8]) {
         let header = TableHeader {
             name: &self.name,
             key: &self.key,
@@ -101,7 +101,7 @@ impl<'a> Output<'a> {
 
     /// Pairs the remaining rows and appends the table's changes, if any. Deletes come first, then
     /// updates, then inserts, so that a row can take a unique value that another row has released.
-    pub fn finish(mut self, changeset: &mut Vec<u8>) {
+    pub(crate) fn finish(mut self, changeset: &mut Vec<u8>) {
         self.pair();
         let updates = self.updates.take();
         let (header, inserts) = self.inserts.split_at(self.header_len);

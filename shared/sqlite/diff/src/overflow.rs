@@ -30,11 +30,11 @@ pub(crate) struct OverflowMap {
 }
 
 impl OverflowMap {
-    pub fn owner(&self, page: PageNo) -> Option<PageNo> {
+    pub(crate) fn owner(&self, page: PageNo) -> Option<PageNo> {
         self.owners.get(self.heads.get(&page)?).copied()
     }
 
-    pub fn add(&mut self, db: &Database<'_>, cell: &Cell<'_>) -> Result<(), FormatError> {
+    pub(crate) fn add(&mut self, db: &Database<'_>, cell: &Cell<'_>) -> Result<(), FormatError> {
         let Some(head) = cell.overflow else {
             return Ok(());
         };
@@ -45,13 +45,13 @@ impl OverflowMap {
         Ok(())
     }
 
-    pub fn merge(&mut self, newer: OverflowMap) {
+    pub(crate) fn merge(&mut self, newer: OverflowMap) {
         self.heads.extend(newer.heads);
         self.owners.extend(newer.owners);
     }
 
     /// Returns true if this map contains every entry of `exact`.
-    pub fn covers(&self, exact: &OverflowMap) -> bool {
+    pub(crate) fn covers(&self, exact: &OverflowMap) -> bool {
         exact
             .heads
             .iter()
@@ -77,7 +77,11 @@ pub(crate) struct Chains {
 
 impl Chains {
     /// Returns true if the overflow chain of an unchanged cell may contain a dirty page.
-    pub fn may_differ(&self, db: &Database<'_>, cell: &Cell<'_>) -> Result<bool, FormatError> {
+    pub(crate) fn may_differ(
+        &self,
+        db: &Database<'_>,
+        cell: &Cell<'_>,
+    ) -> Result<bool, FormatError> {
         let Some(head) = cell.overflow else {
             return Ok(false);
         };
@@ -94,7 +98,7 @@ impl Chains {
 
     /// Removes from `left` the overflow pages of the cells in `segments`. Only chains whose first
     /// page is dirty are followed if `rewritten` is true, and only the others if it is false.
-    pub fn explain_by_cells(
+    pub(crate) fn explain_by_cells(
         &self,
         db: &Database<'_>,
         segments: &[Segment],

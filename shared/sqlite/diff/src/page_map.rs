@@ -38,7 +38,7 @@ pub(crate) struct MapDelta {
 
 impl PageMap {
     /// Maps all b-trees of a schema by reading their interior pages.
-    pub fn build(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
+    pub(crate) fn build(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
         let mut map = PageMap::empty(db);
         for root in std::iter::once(PageNo(1)).chain(schema.roots()) {
             map.add(db, root).map_err(|(error, _)| error)?;
@@ -47,7 +47,7 @@ impl PageMap {
     }
 
     /// Maps `sqlite_schema`, and only the roots of the other b-trees.
-    pub fn of_roots(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
+    pub(crate) fn of_roots(db: &Database<'_>, schema: &Schema) -> Result<PageMap, FormatError> {
         let mut map = PageMap {
             is_incomplete: true,
             ..PageMap::empty(db)
@@ -57,7 +57,7 @@ impl PageMap {
         Ok(map)
     }
 
-    pub fn empty(db: &Database<'_>) -> PageMap {
+    pub(crate) fn empty(db: &Database<'_>) -> PageMap {
         PageMap {
             parents: vec![NONE; db.page_count() as usize + 1],
             ..PageMap::default()
@@ -66,7 +66,7 @@ impl PageMap {
 
     /// Adds the pages of a b-tree. After an error the map contains some of them. If the tree
     /// overlaps another one, the error includes that tree's root.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         db: &Database<'_>,
         root: PageNo,
@@ -106,7 +106,7 @@ impl PageMap {
     }
 
     /// Maps the children of a page. Returns false if the page is unmapped or already expanded.
-    pub fn expand(&mut self, db: &Database<'_>, page: PageNo) -> Result<bool, FormatError> {
+    pub(crate) fn expand(&mut self, db: &Database<'_>, page: PageNo) -> Result<bool, FormatError> {
         let is_new = self.parent(page).is_some() && self.expanded.insert(page);
         if is_new {
             db.tree_page(page, page, 0)?
@@ -119,7 +119,7 @@ impl PageMap {
     /// Forgets the descendants that the `dirty` pages have in `old`. The other entries stay valid,
     /// because a page leaves its b-tree only through a change of one of its ancestors. The schema
     /// must be unchanged.
-    pub fn invalidate(
+    pub(crate) fn invalidate(
         &mut self,
         old: &Database<'_>,
         dirty: &[PageNo],
@@ -150,17 +150,17 @@ impl PageMap {
     }
 
     /// Returns true if every page of every b-tree is mapped.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         !self.is_incomplete
     }
 
     /// Returns true if the children of an interior page are mapped.
-    pub fn is_expanded(&self, page: PageNo) -> bool {
+    pub(crate) fn is_expanded(&self, page: PageNo) -> bool {
         self.is_complete() || self.expanded.contains(&page)
     }
 
     /// Returns true if this map has exactly the roots and the children of its expanded pages.
-    pub fn agrees_with(&self, complete: &PageMap) -> bool {
+    pub(crate) fn agrees_with(&self, complete: &PageMap) -> bool {
         let expected = |&parent: &u32| {
             if parent == ROOT || self.expanded.contains(&PageNo(parent)) {
                 parent
@@ -179,11 +179,11 @@ impl PageMap {
             && (self.is_incomplete || self.parents == complete.parents)
     }
 
-    pub fn page_count(&self) -> u32 {
+    pub(crate) fn page_count(&self) -> u32 {
         self.parents.len().saturating_sub(1) as u32
     }
 
-    pub fn parent(&self, page: PageNo) -> Option<Parent> {
+    pub(crate) fn parent(&self, page: PageNo) -> Option<Parent> {
         match self.parents.get(page.0 as usize) {
             None | Some(&NONE) => None,
             Some(&ROOT) => Some(Parent::Root),
@@ -192,7 +192,7 @@ impl PageMap {
     }
 
     /// Returns the root of the b-tree that contains `page`.
-    pub fn root_of(&self, page: PageNo) -> Option<PageNo> {
+    pub(crate) fn root_of(&self, page: PageNo) -> Option<PageNo> {
         let mut page = page;
         for _ in 0..MAX_DEPTH {
             match self.parent(page)? {
@@ -203,7 +203,7 @@ impl PageMap {
         None
     }
 
-    pub fn apply(&mut self, delta: MapDelta, page_count: u32) {
+    pub(crate) fn apply(&mut self, delta: MapDelta, page_count: u32) {
         self.parents.resize(page_count as usize + 1, NONE);
         for page in delta.removed {
             self.remove(page);

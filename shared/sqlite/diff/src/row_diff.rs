@@ -45,7 +45,7 @@ pub(crate) struct TableShape {
 
 impl TableShape {
     /// Returns the shape of a table that exists in the new snapshot.
-    pub fn new(
+    pub(crate) fn new(
         pair: &TableMatch,
         table: &Table,
         selection: Selection,
@@ -116,7 +116,7 @@ impl TableShape {
     }
 
     /// Returns the shape of `sqlite_schema`: five columns, keyed by rowid.
-    pub fn of_schema(old: Option<&Database<'_>>, new: Option<&Database<'_>>) -> TableShape {
+    pub(crate) fn of_schema(old: Option<&Database<'_>>, new: Option<&Database<'_>>) -> TableShape {
         let layout = |db: Option<&Database<'_>>| RowLayout {
             encoding: db.map(|db| db.header().encoding).unwrap_or_default(),
             sources: (0..5)
@@ -140,7 +140,7 @@ impl TableShape {
         }
     }
 
-    pub fn header(&self) -> TableHeader<'_> {
+    pub(crate) fn header(&self) -> TableHeader<'_> {
         TableHeader {
             name: &self.name,
             key: &self.key,
@@ -148,14 +148,14 @@ impl TableShape {
     }
 
     /// Returns true if a field of the new records is a column of the changeset, outside its key.
-    pub fn is_plain_field(&self, field: usize) -> bool {
+    pub(crate) fn is_plain_field(&self, field: usize) -> bool {
         let is_it = |source: &FieldSource| matches!(source, FieldSource::Field { index, .. } if *index == field);
         let column = self.new.sources.iter().position(is_it);
         column.is_some_and(|column| self.key[column + usize::from(self.rowid_first)] == 0)
     }
 
     /// Returns the key fields of an encoded changeset record.
-    pub fn key_of<'r>(&self, record: &'r [u8]) -> impl Iterator<Item = &'r [u8]> {
+    pub(crate) fn key_of<'r>(&self, record: &'r [u8]) -> impl Iterator<Item = &'r [u8]> {
         let fields = Record::parse(record, self.key.len())
             .into_iter()
             .flat_map(|record| record.fields());
@@ -166,7 +166,7 @@ impl TableShape {
     }
 
     /// Returns true if the key of an encoded changeset record contains NULL.
-    pub fn has_null_key(&self, record: &[u8]) -> bool {
+    pub(crate) fn has_null_key(&self, record: &[u8]) -> bool {
         if self.nullable_key.is_empty() {
             return false;
         }
@@ -215,7 +215,7 @@ impl Step {
 }
 
 impl<'a, 's> RowDiffer<'a, 's> {
-    pub fn new(
+    pub(crate) fn new(
         shape: &'a TableShape,
         old_db: Option<&'a Database<'s>>,
         new_db: Option<&'a Database<'s>>,
@@ -238,19 +238,19 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Also records the positions of the changed rows. The changeset is abandoned at the first row
     /// that has overflow pages.
-    pub fn with_references(self, references: Option<&'a mut RowReferences>) -> Self {
+    pub(crate) fn with_references(self, references: Option<&'a mut RowReferences>) -> Self {
         RowDiffer { references, ..self }
     }
 
     /// Compares the rows of a tree's segments and appends what changed to a changeset.
-    pub fn run(mut self, diff: &TreeDiff, changeset: &mut Vec<u8>) -> Result<(), DiffError> {
+    pub(crate) fn run(mut self, diff: &TreeDiff, changeset: &mut Vec<u8>) -> Result<(), DiffError> {
         self.walk(diff, |differ, old, new, _| differ.record(old, new))?;
         self.finish(changeset);
         Ok(())
     }
 
     /// Visits each deleted row, inserted row, and pair of rows that may differ, in b-tree order.
-    pub fn walk(
+    pub(crate) fn walk(
         &mut self,
         diff: &TreeDiff,
         mut visit: impl FnMut(
@@ -293,19 +293,27 @@ impl<'a, 's> RowDiffer<'a, 's> {
     }
 
     /// Replaces `record` by the changeset record of an old row.
-    pub fn encode_old(&self, cell: &Cell<'_>, record: &mut Vec<u8>) -> Result<(), DiffError> {
+    pub(crate) fn encode_old(
+        &self,
+        cell: &Cell<'_>,
+        record: &mut Vec<u8>,
+    ) -> Result<(), DiffError> {
         record.clear();
         encode(self.old_db, self.old, cell, record).map_err(DiffError::Old)
     }
 
     /// Replaces `record` by the changeset record of a new row.
-    pub fn encode_new(&self, cell: &Cell<'_>, record: &mut Vec<u8>) -> Result<(), DiffError> {
+    pub(crate) fn encode_new(
+        &self,
+        cell: &Cell<'_>,
+        record: &mut Vec<u8>,
+    ) -> Result<(), DiffError> {
         record.clear();
         encode(self.new_db, self.new, cell, record).map_err(DiffError::New)
     }
 
     /// Compares two versions of a leaf, which are known to be equal from byte `changed_end` on.
-    pub fn compare_leaf(
+    pub(crate) fn compare_leaf(
         &mut self,
         old: &TreePage<'_>,
         new: &TreePage<'_>,
@@ -357,7 +365,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
     }
 
     /// Records a deleted row, an inserted row, or two rows with the same b-tree key.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         old: Option<&Cell<'_>>,
         new: Option<&Cell<'_>>,
@@ -377,7 +385,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
     }
 
     /// Appends what changed to a changeset.
-    pub fn finish(self, changeset: &mut Vec<u8>) {
+    pub(crate) fn finish(self, changeset: &mut Vec<u8>) {
         if let Some(references) = self.references {
             references.end_table();
         }

@@ -19,7 +19,7 @@ pub(crate) struct Cells<'s, 'g> {
 
 impl<'s, 'g> Cells<'s, 'g> {
     /// Starts on the first cell. Without a database there are no segments.
-    pub fn new(
+    pub(crate) fn new(
         db: Option<&Database<'s>>,
         segments: &'g [Segment],
     ) -> Result<Cells<'s, 'g>, FormatError> {
@@ -77,7 +77,7 @@ impl<'s, 'g> Cells<'s, 'g> {
 
     /// Returns the current cell, or `None` at the end.
     #[inline]
-    pub fn current(&self) -> Result<Option<Cell<'_>>, FormatError> {
+    pub(crate) fn current(&self) -> Result<Option<Cell<'_>>, FormatError> {
         self.page
             .as_ref()
             .map(|page| page.cell(self.cell))
@@ -86,7 +86,7 @@ impl<'s, 'g> Cells<'s, 'g> {
 
     /// Identifies the current cell. The result is meaningless at the end.
     #[inline]
-    pub fn id(&self) -> CellId {
+    pub(crate) fn id(&self) -> CellId {
         CellId {
             page: self.page.as_ref().map_or(0, |page| page.no().0),
             index: self.cell as u16,
@@ -94,7 +94,7 @@ impl<'s, 'g> Cells<'s, 'g> {
     }
 
     #[inline]
-    pub fn advance(&mut self) -> Result<(), FormatError> {
+    pub(crate) fn advance(&mut self) -> Result<(), FormatError> {
         self.cell += 1;
         if self.cell < self.end {
             Ok(())
@@ -105,7 +105,7 @@ impl<'s, 'g> Cells<'s, 'g> {
 
     /// Skips the unchanged leading and trailing cells, if both cursors are at the start of the same
     /// leaf. `other` is the cursor of the new snapshot.
-    pub fn skip_same(&mut self, other: &mut Cells<'_, '_>) -> Result<(), FormatError> {
+    pub(crate) fn skip_same(&mut self, other: &mut Cells<'_, '_>) -> Result<(), FormatError> {
         let (Some(old_page), Some(new_page)) = (&self.page, &other.page) else {
             return Ok(());
         };

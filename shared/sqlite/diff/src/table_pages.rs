@@ -32,7 +32,7 @@ pub(crate) type TableVisitor<'f> =
     &'f mut dyn FnMut(&TablePages<'_, '_>) -> Result<bool, DiffError>;
 
 impl<'a, 's> TablePages<'a, 's> {
-    pub fn differ(&self) -> RowDiffer<'a, 's> {
+    pub(crate) fn differ(&self) -> RowDiffer<'a, 's> {
         RowDiffer::new(self.shape, self.old.db, self.new.db, self.chains)
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Touched {
 }
 
 impl Touched {
-    pub fn new(map: &PageMap, dirty: &[PageNo]) -> Touched {
+    pub(crate) fn new(map: &PageMap, dirty: &[PageNo]) -> Touched {
         let mut touched = Touched::default();
         for &page in dirty {
             touched.add(map, page);
@@ -27,7 +27,7 @@ impl Touched {
     }
 
     /// Marks a page as dirty and its ancestors as touched.
-    pub fn add(&mut self, map: &PageMap, page: PageNo) {
+    pub(crate) fn add(&mut self, map: &PageMap, page: PageNo) {
         self.dirty.insert(page);
         let mut page = page;
         while let Some(parent) = map.parent(page) {
@@ -47,24 +47,24 @@ impl Touched {
         }
     }
 
-    pub fn is_dirty(&self, page: PageNo) -> bool {
+    pub(crate) fn is_dirty(&self, page: PageNo) -> bool {
         self.dirty.contains(&page)
     }
 
-    pub fn is_touched(&self, page: PageNo) -> bool {
+    pub(crate) fn is_touched(&self, page: PageNo) -> bool {
         self.seen.contains(&page)
     }
 
-    pub fn dirty(&self) -> impl Iterator<Item = PageNo> + '_ {
+    pub(crate) fn dirty(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.dirty.iter().copied()
     }
 
-    pub fn children(&self, page: PageNo) -> &[PageNo] {
+    pub(crate) fn children(&self, page: PageNo) -> &[PageNo] {
         self.children.get(&page).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the roots of the old snapshot's b-trees that contain a dirty page.
-    pub fn roots(&self) -> &FxHashSet<PageNo> {
+    pub(crate) fn roots(&self) -> &FxHashSet<PageNo> {
         &self.roots
     }
 }

@@ -34,25 +34,32 @@ pub(crate) struct SchemaStep {
 }
 
 impl SchemaStep {
-    pub fn is_none(&self) -> bool {
+    pub(crate) fn is_none(&self) -> bool {
         self.changes.rows.is_empty() && self.changes.tables.is_empty()
     }
 }
 
 impl TrackedSchema {
-    pub fn none(selection: Selection) -> TrackedSchema {
+    pub(crate) fn none(selection: Selection) -> TrackedSchema {
         TrackedSchema {
             selection,
             ..TrackedSchema::default()
         }
     }
 
-    pub fn read(db: &Database<'_>, selection: Selection) -> Result<TrackedSchema, FormatError> {
+    pub(crate) fn read(
+        db: &Database<'_>,
+        selection: Selection,
+    ) -> Result<TrackedSchema, FormatError> {
         TrackedSchema::none(selection).with(Schema::read_from(db)?, db)
     }
 
     /// Indexes `schema`, the schema of `db`. Tables shared with `self` keep their shapes.
-    pub fn with(&self, schema: Schema, db: &Database<'_>) -> Result<TrackedSchema, FormatError> {
+    pub(crate) fn with(
+        &self,
+        schema: Schema,
+        db: &Database<'_>,
+    ) -> Result<TrackedSchema, FormatError> {
         let mut owners = FxHashMap::default();
         for row in schema.rows.iter().filter(|row| row.root != 0) {
             if let Some(other) = owners.insert(row.root, row.rowid) {
@@ -75,7 +82,11 @@ impl TrackedSchema {
 
     /// Returns the step to the schema of `db`, which differs only in the given `sqlite_schema`
     /// rows.
-    pub fn step(&self, db: &Database<'_>, rowids: &[i64]) -> Result<SchemaStep, FormatError> {
+    pub(crate) fn step(
+        &self,
+        db: &Database<'_>,
+        rowids: &[i64],
+    ) -> Result<SchemaStep, FormatError> {
         let changes = self.schema.changes(db, rowids)?;
         let has_changed = |rowid: &i64| {
             changes
@@ -111,7 +122,7 @@ impl TrackedSchema {
     }
 
     /// Returns the step to `newer`, which must share the `Arc`s of unchanged objects with `self`.
-    pub fn step_to(&self, newer: &TrackedSchema) -> SchemaStep {
+    pub(crate) fn step_to(&self, newer: &TrackedSchema) -> SchemaStep {
         let rows = differing(&self.schema.rows, &newer.schema.rows, |row| row.rowid);
         let tables = differing(&self.schema.tables, &newer.schema.tables, |table| {
             table.schema_rowid
@@ -129,7 +140,7 @@ impl TrackedSchema {
         }
     }
 
-    pub fn apply(&mut self, step: SchemaStep) {
+    pub(crate) fn apply(&mut self, step: SchemaStep) {
         let SchemaStep { changes, tracked } = step;
         for row in changes.rows.iter().flat_map(|row| &row.old) {
             _ = self.owners.remove(&row.root);
@@ -149,12 +160,12 @@ impl TrackedSchema {
     }
 
     /// Returns the root pages of the tracked tables.
-    pub fn roots(&self) -> impl Iterator<Item = PageNo> + '_ {
+    pub(crate) fn roots(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.by_root.keys().copied()
     }
 
     /// Returns true if this incrementally maintained schema equals a freshly read one.
-    pub fn agrees_with(&self, fresh: &TrackedSchema) -> bool {
+    pub(crate) fn agrees_with(&self, fresh: &TrackedSchema) -> bool {
         let same = |(root, (table, _)): (&PageNo, &TrackedTable)| {
             fresh.by_root.get(root).is_some_and(|(t, _)| t == table)
         };

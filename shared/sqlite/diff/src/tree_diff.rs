@@ -56,7 +56,7 @@ struct Walk<'a, 's, 'd> {
 impl<'s> TreeDiffer<'_, 's> {
     /// Compares the old and new versions of a b-tree, and adds the page map changes to `delta`. A
     /// root is `None` if the tree does not exist in that snapshot.
-    pub fn run(
+    pub(crate) fn run(
         &self,
         old_root: Option<PageNo>,
         new_root: Option<PageNo>,

@@ -11,11 +11,11 @@ use maniac_store::{Entry, EntryKind, Snapshot};
 
 /// Decides whether to derive a table's rows, given the version, the table at that version, and the
 /// estimated size of its changes.
-pub type EntryFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
+pub(crate) type EntryFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
 
 /// Returns one transaction that stands for all those between two versions. Its changesets have yet
 /// to be derived.
-pub fn spanning_entry(
+pub(crate) fn spanning_entry(
     branch: BranchId,
     [base, version]: [Version; 2],
     time_ms: i64,
@@ -46,7 +46,7 @@ pub fn spanning_entry(
 
 /// Derives the changesets of an entry from its pages, or from its references if it has any. The
 /// rows of tables that `wanted` rejects are omitted. After an error, the entry is unchanged.
-pub fn derive_changesets(
+pub(crate) fn derive_changesets(
     entry: &mut Entry,
     [before, after]: [&Snapshot; 2],
     wanted: EntryFilter<'_>,
@@ -78,7 +78,7 @@ pub fn derive_changesets(
 
 /// Returns the changeset of `sqlite_schema` and the positions of the changed rows. `tracker` is at
 /// `before`.
-pub fn list_rows(
+pub(crate) fn list_rows(
     tracker: Tracker,
     [before, after]: [&Snapshot; 2],
     pages: &[PageNo],
@@ -96,13 +96,13 @@ pub fn list_rows(
 const MAX_MAPPED_BYTES: usize = 32 << 20;
 
 /// Wraps a snapshot whose pages are read only once, and limits its resident memory.
-pub struct ScannedSnapshot<'s> {
+pub(crate) struct ScannedSnapshot<'s> {
     snapshot: &'s Snapshot,
     pages_read: AtomicUsize,
 }
 
 impl ScannedSnapshot<'_> {
-    pub fn new(snapshot: &Snapshot) -> ScannedSnapshot<'_> {
+    pub(crate) fn new(snapshot: &Snapshot) -> ScannedSnapshot<'_> {
         ScannedSnapshot {
             snapshot,
             pages_read: AtomicUsize::new(0),

@@ -15,14 +15,14 @@ const MAX_PAGE_BYTES: usize = 32 << 20;
 const MAX_ROW_BYTES: u64 = 128 << 20;
 
 /// The changed tables with their numbers of changed rows.
-pub struct Counts {
+pub(crate) struct Counts {
     pub tables: Vec<(String, RowCounts)>,
     /// True if the numbers come from samples, which can miss an operation or a table.
     pub is_estimate: bool,
 }
 
 /// Counts the rows of an entry whose changesets are not logged, and fills in its schema changes.
-pub fn derive_counts(
+pub(crate) fn derive_counts(
     entry: &mut Entry,
     [before, after]: [&Snapshot; 2],
 ) -> Result<Counts, DiffError> {
@@ -41,7 +41,7 @@ pub fn derive_counts(
 }
 
 /// Like [`derive_counts`], but returns `None` instead of an estimate.
-pub fn exact_counts(
+pub(crate) fn exact_counts(
     entry: &mut Entry,
     [before, after]: [&Snapshot; 2],
 ) -> Result<Option<Vec<(String, RowCounts)>>, DiffError> {
@@ -70,7 +70,7 @@ pub fn exact_counts(
 }
 
 /// Counts the changed rows of each table.
-pub fn count_rows(changeset: &[u8]) -> Result<Counts, ChangesetError> {
+pub(crate) fn count_rows(changeset: &[u8]) -> Result<Counts, ChangesetError> {
     let mut tables: Vec<(String, RowCounts)> = Vec::new();
     let mut indexes = HashMap::new();
     let mut at = 0;

@@ -68,7 +68,7 @@ pub fn table_difference(
 }
 
 /// Returns the row changes of [`difference_in_pieces`] as one changeset.
-pub fn whole_difference(from: &Snapshot, to: &Snapshot) -> Result<Vec<u8>, HistoryError> {
+pub(crate) fn whole_difference(from: &Snapshot, to: &Snapshot) -> Result<Vec<u8>, HistoryError> {
     match logged(from, to) {
         Some((_, changeset)) => Ok(changeset),
         None => Ok(

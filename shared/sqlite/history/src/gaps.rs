@@ -17,7 +17,7 @@ use maniac_store::{Entry, Snapshot, Unreadable};
 use crate::{HistoryError, JsonObject, Stream};
 
 #[derive(Default)]
-pub struct Gaps {
+pub(crate) struct Gaps {
     /// The unreadable tables, by their rowids in `sqlite_schema`.
     tables: BTreeMap<i64, Gap>,
     /// While the whole database is unreadable, the last version at which it was not.
@@ -56,19 +56,19 @@ struct Side {
 type Changesets = (Vec<u8>, Vec<u8>);
 
 impl Gaps {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.tables.is_empty() && self.all_unreadable_since.is_none()
     }
 }
 
 /// Derives the changes of the readable tables, and records the other tables in `gaps`.
-pub struct GapReader<'t> {
+pub(crate) struct GapReader<'t> {
     pub stream: &'t Stream,
     pub gaps: &'t mut Gaps,
 }
 
 impl GapReader<'_> {
-    pub fn derive_changes(&mut self, entry: &mut Entry) -> Result<(), HistoryError> {
+    pub(crate) fn derive_changes(&mut self, entry: &mut Entry) -> Result<(), HistoryError> {
         (entry.schema, entry.changeset) = Changesets::default();
         entry.unreadable.clear();
         let before = self.before(entry.base)?;

@@ -18,24 +18,24 @@ use crate::schemas::{schema_failed, sound_schema_of};
 use crate::{HistoryError, Stream};
 
 /// The operations on rows, with their names in `maniac_log`.
-pub const ROW_OPERATIONS: [(&str, Op); 3] = [
+pub(crate) const ROW_OPERATIONS: [(&str, Op); 3] = [
     ("insert", Op::Insert),
     ("update", Op::Update),
     ("delete", Op::Delete),
 ];
 
 /// An entry with what it has changed.
-pub struct Summary {
+pub(crate) struct Summary {
     pub entry: Entry,
     pub counts: Counts,
     pub objects: Vec<ObjectChange>,
 }
 
-pub type Summaries = Box<dyn Iterator<Item = Result<Summary, HistoryError>> + Send>;
+pub(crate) type Summaries = Box<dyn Iterator<Item = Result<Summary, HistoryError>> + Send>;
 
 /// The conditions that one change of an entry must meet.
 #[derive(Clone)]
-pub struct LogSearch {
+pub(crate) struct LogSearch {
     store: Arc<Store>,
     branch: BranchId,
     table: Option<String>,
@@ -45,7 +45,7 @@ pub struct LogSearch {
 
 impl LogSearch {
     /// `operations` is a list of names, separated by commas.
-    pub fn new(
+    pub(crate) fn new(
         store: &Arc<Store>,
         branch: BranchId,
         table: Option<String>,
@@ -71,7 +71,11 @@ impl LogSearch {
     }
 
     /// Returns the matching entries after `after`, up to and including `up_to`.
-    pub fn by_table(self, after: Version, up_to: Version) -> Result<Summaries, HistoryError> {
+    pub(crate) fn by_table(
+        self,
+        after: Version,
+        up_to: Version,
+    ) -> Result<Summaries, HistoryError> {
         let mut entries = Stream::new(&self.store, self.branch)
             .entries(after)?
             .up_to(up_to);
@@ -89,7 +93,7 @@ impl LogSearch {
     }
 
     /// Like `by_table`, for the changes of one row. Other entries are not counted.
-    pub fn by_key(
+    pub(crate) fn by_key(
         self,
         key: String,
         after: Version,

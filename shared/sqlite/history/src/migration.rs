@@ -59,7 +59,7 @@ impl Role {
     reason = "docs/guides/migrations.md describes the states"
 )]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
+pub enum MigrationState {
     Created,
     ApplyingDdl,
     ReplayingChangesets,
@@ -69,20 +69,20 @@ pub enum State {
     Failed,
 }
 
-impl State {
-    const NAMES: [(State, &str); 7] = [
-        (State::Created, "Created"),
-        (State::ApplyingDdl, "ApplyingDDL"),
-        (State::ReplayingChangesets, "ReplayingChangesets"),
-        (State::ReadyForCutover, "ReadyForCutover"),
-        (State::Cutover, "Cutover"),
-        (State::Completed, "Completed"),
-        (State::Failed, "Failed"),
+impl MigrationState {
+    const NAMES: [(MigrationState, &str); 7] = [
+        (MigrationState::Created, "Created"),
+        (MigrationState::ApplyingDdl, "ApplyingDDL"),
+        (MigrationState::ReplayingChangesets, "ReplayingChangesets"),
+        (MigrationState::ReadyForCutover, "ReadyForCutover"),
+        (MigrationState::Cutover, "Cutover"),
+        (MigrationState::Completed, "Completed"),
+        (MigrationState::Failed, "Failed"),
     ];
 
     /// Returns the name that `maniac_migrations` shows.
     pub fn name(self) -> &'static str {
-        State::NAMES[self as usize].1
+        MigrationState::NAMES[self as usize].1
     }
 }
 
@@ -97,7 +97,7 @@ pub struct Record {
     /// The SQL script.
     pub script: String,
     /// The last state that was saved.
-    pub state: State,
+    pub state: MigrationState,
     /// The estimated progress of the script.
     pub percent: u8,
     /// Why the migration has failed, or why its cutover is held.
@@ -150,8 +150,8 @@ impl Record {
             branch: branch.name.clone(),
         })?;
         // The process may have ended between the switch and its record.
-        if record.state == State::Cutover && record.cutover_version()?.is_some() {
-            record.state = State::Completed;
+        if record.state == MigrationState::Cutover && record.cutover_version()?.is_some() {
+            record.state = MigrationState::Completed;
         }
         Ok(Some(record))
     }
@@ -179,10 +179,10 @@ impl Record {
             name: name.to_owned(),
             source: BranchId(source.as_integer()?.try_into().ok()?),
             script: text(script)?,
-            state: State::NAMES
+            state: MigrationState::NAMES
                 .into_iter()
                 .find(|(_, name)| *name == state)
-                .map_or(State::Failed, |(state, _)| state),
+                .map_or(MigrationState::Failed, |(state, _)| state),
             percent: percent.as_integer()?.try_into().ok()?,
             error: text(error),
             foreign_keys: foreign_keys.as_integer() == Some(1),
@@ -198,7 +198,10 @@ impl Record {
 
     /// Returns the content before and after the cutover, if the migration is completed.
     pub fn around_cutover(&self) -> Result<Option<[Snapshot; 2]>, HistoryError> {
-        let Some(after) = self.migrated()?.filter(|_| self.state == State::Completed) else {
+        let Some(after) = self
+            .migrated()?
+            .filter(|_| self.state == MigrationState::Completed)
+        else {
             return Ok(None);
         };
         let before = self

@@ -17,10 +17,10 @@ use crate::schemas::{part_of, schema_failed, sound_schema_of};
 use crate::{HistoryError, RowKey};
 
 /// A value for each column of a table. A generated column has `None`.
-pub type Values = Vec<Option<Value<'static>>>;
+pub(crate) type Values = Vec<Option<Value<'static>>>;
 
 /// A row, by the name of its table and its key.
-pub struct RowProbe {
+pub(crate) struct RowProbe {
     pub table: String,
     text: String,
     /// The parsed `text`, once a definition of the table has been seen.
@@ -28,7 +28,7 @@ pub struct RowProbe {
 }
 
 /// A row before and after a change.
-pub struct RowStep {
+pub(crate) struct RowStep {
     pub tables: TableMatch,
     pub old: Option<Values>,
     pub new: Option<Values>,
@@ -38,7 +38,11 @@ pub struct RowStep {
 
 impl RowProbe {
     /// The key refers to the table's columns at `snapshot`, if the table exists there.
-    pub fn new(snapshot: &Snapshot, table: String, text: String) -> Result<RowProbe, HistoryError> {
+    pub(crate) fn new(
+        snapshot: &Snapshot,
+        table: String,
+        text: String,
+    ) -> Result<RowProbe, HistoryError> {
         let key = part_of(snapshot, [&*table])?
             .table(&table)
             .map(|table| RowKey::parse(&text, table))
@@ -47,7 +51,7 @@ impl RowProbe {
     }
 
     /// Returns false if the log shows that an entry has not changed the row.
-    pub fn may_change(&self, entry: &Entry) -> bool {
+    pub(crate) fn may_change(&self, entry: &Entry) -> bool {
         let is_table = |name: &str| name.eq_ignore_ascii_case(&self.table);
         if let Some(Ok(tables)) = entry.references.as_deref().map(referenced_tables) {
             return tables.into_iter().any(is_table);
@@ -69,7 +73,7 @@ impl RowProbe {
     }
 
     /// Reads the row in both snapshots. Returns `None` if neither has the table.
-    pub fn compare(
+    pub(crate) fn compare(
         &mut self,
         from: &Snapshot,
         to: &Snapshot,
@@ -125,7 +129,7 @@ impl RowProbe {
 impl RowStep {
     /// Returns the change as a row of `maniac_diff`, or `None` if the row is unchanged. A dropped
     /// table deletes its rows.
-    pub fn change(&self) -> Option<TableRow> {
+    pub(crate) fn change(&self) -> Option<TableRow> {
         let table = if self.new.is_some() {
             &self.tables.new
         } else {
@@ -188,7 +192,7 @@ impl RowStep {
 }
 
 /// Returns the row that has a key, if any.
-pub fn read_row(
+pub(crate) fn read_row(
     snapshot: &Snapshot,
     schema: &Schema,
     table: &Table,

@@ -9,7 +9,7 @@ use crate::row_probe::read_row;
 use crate::{HistoryError, RowKey, sql_literal};
 
 /// The statements for a changeset of `Selection::ByRowid` that leads to the snapshot `to`.
-pub struct RowStatements<'a> {
+pub(crate) struct RowStatements<'a> {
     to: &'a Snapshot,
     schema: &'a Schema,
     table: &'a Table,
@@ -18,7 +18,7 @@ pub struct RowStatements<'a> {
 }
 
 impl<'a> RowStatements<'a> {
-    pub fn new(
+    pub(crate) fn new(
         to: &'a Snapshot,
         schema: &'a Schema,
         table: &'a Table,
@@ -62,7 +62,7 @@ impl<'a> RowStatements<'a> {
         })
     }
 
-    pub fn statement(
+    pub(crate) fn statement(
         &self,
         header: &TableHeader<'_>,
         change: &Change<'_>,

@@ -147,7 +147,7 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
     names
 }
 
-pub fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
+pub(crate) fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
     match &schema.table(table)?.kind {
         TableKind::Shadow { of } => Some(of.clone()),
         _ => None,
@@ -184,7 +184,7 @@ pub fn row(
 }
 
 /// Returns a JSON object whose values are written by [`push_exact`].
-pub fn json_object<'v>(members: impl Iterator<Item = (&'v str, Value<'v>)>) -> String {
+pub(crate) fn json_object<'v>(members: impl Iterator<Item = (&'v str, Value<'v>)>) -> String {
     let mut out = "{".to_owned();
     for (name, value) in members {
         out.extend((out.len() > 1).then_some(','));
@@ -197,7 +197,7 @@ pub fn json_object<'v>(members: impl Iterator<Item = (&'v str, Value<'v>)>) -> S
 
 /// Appends a value as JSON. A text becomes an object if its string would stand for a blob or an
 /// infinity, or if it is not UTF-8.
-pub fn push_exact(out: &mut String, value: &Value<'_>) {
+pub(crate) fn push_exact(out: &mut String, value: &Value<'_>) {
     let (start, content) = match (value, value.as_str()) {
         (Value::Text(bytes), None) => (r#"{"text_bytes":"#, &Value::Blob(bytes.clone())),
         (_, Some(text)) if spelled_value(text).is_some() => (r#"{"text":"#, value),

@@ -11,7 +11,7 @@ use maniac_store::Snapshot;
 use crate::HistoryError;
 
 /// Reads the rows of `sqlite_schema` that have one of the rowids.
-pub fn schema_rows(
+pub(crate) fn schema_rows(
     snapshot: &Snapshot,
     rowids: &[i64],
 ) -> Result<Vec<Arc<SchemaRow>>, HistoryError> {
@@ -31,7 +31,7 @@ pub fn schema_rows(
 }
 
 /// Returns a changeset of the objects that differ in more than their rowid and root page.
-pub fn schema_diff(
+pub(crate) fn schema_diff(
     header: &TableHeader<'_>,
     before: &[Arc<SchemaRow>],
     after: &[Arc<SchemaRow>],

@@ -8,7 +8,7 @@ use maniac_sqlite_format::{Database, FormatError, RecordFields, full_payload};
 use maniac_store::Snapshot;
 
 /// A change of one schema object.
-pub struct ObjectChange {
+pub(crate) struct ObjectChange {
     /// The table or view that the object belongs to.
     pub table: String,
     /// A text such as `drop index by_name`.
@@ -22,7 +22,7 @@ struct Object {
 }
 
 /// Summarises a changeset of `sqlite_schema`. Objects that have only moved are omitted.
-pub fn summarise(
+pub(crate) fn summarise(
     changeset: &[u8],
     [before, after]: [&Snapshot; 2],
 ) -> Result<Vec<ObjectChange>, FormatError> {

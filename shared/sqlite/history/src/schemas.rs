@@ -10,7 +10,7 @@ use maniac_store::Snapshot;
 use crate::HistoryError;
 
 /// Reads the part of a snapshot's schema that concerns the named tables.
-pub fn part_of<'n>(
+pub(crate) fn part_of<'n>(
     snapshot: &Snapshot,
     names: impl IntoIterator<Item = &'n str>,
 ) -> Result<Schema, HistoryError> {
@@ -44,19 +44,19 @@ pub fn sound_schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError>
     Ok(Arc::new(schema))
 }
 
-pub fn schema_failed(version: Version) -> impl Fn(FormatError) -> HistoryError {
+pub(crate) fn schema_failed(version: Version) -> impl Fn(FormatError) -> HistoryError {
     move |source| HistoryError::Schema { version, source }
 }
 
 /// Schemas of a branch, each with the first and the last version that is known to have it.
 #[derive(Default)]
-pub struct SchemaCache(VecDeque<(Version, Version, Arc<Schema>)>);
+pub(crate) struct SchemaCache(VecDeque<(Version, Version, Arc<Schema>)>);
 
 /// The cache holds the schemas before and after a batch, and one for a concurrent reader.
 const CAPACITY: usize = 3;
 
 impl SchemaCache {
-    pub fn at(&self, version: Version) -> Option<Arc<Schema>> {
+    pub(crate) fn at(&self, version: Version) -> Option<Arc<Schema>> {
         let known = self
             .0
             .iter()
@@ -64,13 +64,13 @@ impl SchemaCache {
         known.map(|(.., schema)| schema.clone())
     }
 
-    pub fn add(&mut self, version: Version, schema: &Arc<Schema>) {
+    pub(crate) fn add(&mut self, version: Version, schema: &Arc<Schema>) {
         self.0.truncate(CAPACITY - 1);
         self.0.push_front((version, version, schema.clone()));
     }
 
     /// Records that `version` has the same schema as `base`.
-    pub fn extend(&mut self, base: Version, version: Version) {
+    pub(crate) fn extend(&mut self, base: Version, version: Version) {
         if let Some((_, last, _)) = self
             .0
             .iter_mut()

@@ -23,7 +23,7 @@ const PAGE: u64 = 64;
 
 /// The schema objects and tables in which two snapshots can differ.
 #[derive(Debug, Default)]
-pub struct Span {
+pub(crate) struct Span {
     /// Rows of `sqlite_schema`.
     pub rowids: BTreeSet<i64>,
     /// Tables with changed rows, each by its name at the time.
@@ -33,7 +33,7 @@ pub struct Span {
 impl Span {
     /// Returns `None` if a transaction is pruned or has no stored changeset, or if reading the log
     /// would cost more than comparing all tables.
-    pub fn between(from: &Snapshot, to: &Snapshot) -> Option<Span> {
+    pub(crate) fn between(from: &Snapshot, to: &Snapshot) -> Option<Span> {
         if from.is_draft() || to.is_draft() {
             return None;
         }

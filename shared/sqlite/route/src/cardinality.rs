@@ -13,7 +13,7 @@ const MAX_DEPTH: usize = 20;
 
 /// A table or an index. Methods return `None` if a page cannot be read.
 #[derive(Clone, Copy)]
-pub struct Tree<'a> {
+pub(crate) struct Tree<'a> {
     pub database: &'a Database<'a>,
     pub root: PageNo,
     /// True for each index column that descends.
@@ -31,7 +31,7 @@ struct Position<'a> {
 }
 
 impl<'a> Tree<'a> {
-    pub fn rows(&self) -> Option<f64> {
+    pub(crate) fn rows(&self) -> Option<f64> {
         Some(
             self.descend(|_, count| Some(count.saturating_sub(1) / 2))?
                 .rows,
@@ -39,7 +39,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the share of the rows that precede `key`, or with `is_after` do not follow it.
-    pub fn fraction(&self, key: &[Value<'_>], is_after: bool) -> Option<f64> {
+    pub(crate) fn fraction(&self, key: &[Value<'_>], is_after: bool) -> Option<f64> {
         let search = |page: &TreePage<'_>, _| {
             let mut low = 0;
             let mut high = page.cell_count();
@@ -58,7 +58,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the share of the rows that agree with a sampled row in the first `columns` columns.
-    pub fn selectivity(&self, columns: usize) -> Option<f64> {
+    pub(crate) fn selectivity(&self, columns: usize) -> Option<f64> {
         if columns == 0 {
             return Some(1.0);
         }

@@ -25,7 +25,7 @@ const PRIOR_SAMPLES: usize = 4;
 
 /// The corrections for one engine: a calibration factor, and a regression tree.
 #[derive(Default)]
-pub struct Model {
+pub(crate) struct Model {
     /// The features and the logarithmic error of recent queries.
     samples: VecDeque<(Vec<f64>, f64)>,
     untrained_samples: usize,
@@ -38,12 +38,12 @@ pub struct Model {
 
 impl Model {
     /// Returns the factor by which the formula's costs are multiplied.
-    pub fn calibration(&self) -> f64 {
+    pub(crate) fn calibration(&self) -> f64 {
         self.calibration.exp()
     }
 
     /// Returns the tree's factor for a query, if the tree has beaten the calibration.
-    pub fn learned(&self, features: Vec<f64>) -> Option<f64> {
+    pub(crate) fn learned(&self, features: Vec<f64>) -> Option<f64> {
         self.errors()
             .filter(|(costs, tree)| *tree < MAX_RELATIVE_ERROR * costs)?;
         self.predict(features).map(f64::exp)
@@ -58,7 +58,7 @@ impl Model {
     }
 
     /// Learns from a query that has not been seen, whose time was `ratio` times the formula's.
-    pub fn learn(&mut self, features: Vec<f64>, ratio: f64) {
+    pub(crate) fn learn(&mut self, features: Vec<f64>, ratio: f64) {
         let error = ratio.ln();
         if let Some(predicted) = self.predict(features.clone()) {
             self.scores

@@ -10,7 +10,7 @@ const ENVELOPE_BYTES: [usize; 5] = [0, 32, 48, 48, 64];
 const NONSTANDARD: u8 = 0b1110_0000;
 
 /// Returns the well-known binary in a blob, or `None` if the blob is no standard geometry.
-pub fn wkb(blob: &[u8]) -> Option<&[u8]> {
+pub(crate) fn wkb(blob: &[u8]) -> Option<&[u8]> {
     let [b'G', b'P', 0, flags, _, _, _, _, rest @ ..] = blob else {
         return None;
     };

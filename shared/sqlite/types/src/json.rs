@@ -3,7 +3,7 @@
 
 use serde::de::IgnoredAny;
 
-pub fn is_json(text: &str) -> bool {
+pub(crate) fn is_json(text: &str) -> bool {
     serde_json::from_str::<IgnoredAny>(text).is_ok() && !has_lone_surrogate(text)
 }
 

@@ -10,7 +10,7 @@ const MAX_DEPTH: usize = 1000;
 
 /// Returns the text that SQLite's `json()` returns for a JSONB value. Returns `None` if the bytes
 /// are not JSONB, or hold a number or an escape that only JSON5 allows.
-pub fn to_text(mut jsonb: &[u8]) -> Option<String> {
+pub(crate) fn to_text(mut jsonb: &[u8]) -> Option<String> {
     let mut text = String::new();
     write_element(&mut jsonb, &mut text, 0)?;
     (jsonb.is_empty() && is_json(&text)).then_some(text)

@@ -28,11 +28,11 @@ impl Default for VerifiedSet {
 }
 
 impl VerifiedSet {
-    pub fn has(&self, address: PackAddress) -> bool {
+    pub(crate) fn has(&self, address: PackAddress) -> bool {
         self.0[at(address)].load(Relaxed) == u64::from_le_bytes(address.to_bytes())
     }
 
-    pub fn add(&self, address: PackAddress) {
+    pub(crate) fn add(&self, address: PackAddress) {
         self.0[at(address)].store(u64::from_le_bytes(address.to_bytes()), Relaxed);
     }
 }
@@ -44,7 +44,7 @@ type CacheSlot = Mutex<Option<(PackAddress, Arc<[u8]>)>>;
 pub(crate) struct ItemCache(OnceLock<Box<[CacheSlot]>>);
 
 impl ItemCache {
-    pub fn get(&self, address: PackAddress) -> Option<Arc<[u8]>> {
+    pub(crate) fn get(&self, address: PackAddress) -> Option<Arc<[u8]>> {
         self.0.get()?[at(address)]
             .lock()
             .as_ref()
@@ -52,7 +52,7 @@ impl ItemCache {
             .map(|(_, bytes)| bytes.clone())
     }
 
-    pub fn keep(&self, address: PackAddress, bytes: &Arc<[u8]>) {
+    pub(crate) fn keep(&self, address: PackAddress, bytes: &Arc<[u8]>) {
         let table = self
             .0
             .get_or_init(|| (0..CACHE_SLOTS).map(|_| CacheSlot::default()).collect());

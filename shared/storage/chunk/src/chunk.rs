@@ -13,18 +13,18 @@ const MAGIC: [u8; 4] = *b"CHNK";
 const HEADER: usize = 16;
 const SLOT: usize = 24;
 /// The size of a full chunk in bytes, excluding its pages.
-pub const BYTES: usize = HEADER + SLOT * CHUNK as usize + 8;
+pub(crate) const BYTES: usize = HEADER + SLOT * CHUNK as usize + 8;
 
 /// The layout of a delta chunk.
 mod partial {
-    pub const MAGIC: [u8; 4] = *b"CHDF";
+    pub(crate) const MAGIC: [u8; 4] = *b"CHDF";
     /// The offset of the base's address.
-    pub const BASE: usize = 16;
+    pub(crate) const BASE: usize = 16;
     /// The offset of the bitmap of listed pages.
-    pub const LISTED: usize = 24;
-    pub const HEADER: usize = 32;
+    pub(crate) const LISTED: usize = 24;
+    pub(crate) const HEADER: usize = 32;
     /// A delta with more pages than this would save too little.
-    pub const MAX_LISTED: u32 = 24;
+    pub(crate) const MAX_LISTED: u32 = 24;
 }
 
 /// Describes how and where one page is stored.
@@ -43,10 +43,10 @@ pub struct Slot {
 }
 
 /// The slots of a chunk. A page that was never written, or is past the end, has `None`.
-pub type Slots = [Option<Slot>; CHUNK as usize];
+pub(crate) type Slots = [Option<Slot>; CHUNK as usize];
 
 /// Returns a chunk's name: a hash of its page checksums. Different chunks can have the same name.
-pub fn name(sums: impl Iterator<Item = Option<u64>>) -> u64 {
+pub(crate) fn name(sums: impl Iterator<Item = Option<u64>>) -> u64 {
     let mut bytes = Vec::with_capacity(8 * CHUNK as usize);
     sums.for_each(|sum| bytes.extend_from_slice(&sum.unwrap_or(0).to_le_bytes()));
     checksum(&bytes)
@@ -57,7 +57,7 @@ fn name_of(slots: &Slots) -> u64 {
 }
 
 /// Encodes a full chunk.
-pub fn encode(slots: &Slots) -> Vec<u8> {
+pub(crate) fn encode(slots: &Slots) -> Vec<u8> {
     let mut out = Vec::with_capacity(BYTES);
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&CHUNK.to_le_bytes());
@@ -69,7 +69,11 @@ pub fn encode(slots: &Slots) -> Vec<u8> {
 }
 
 /// Encodes a delta against the full chunk at `base`. Returns `None` if too many slots differ.
-pub fn encode_difference(slots: &Slots, base: PackAddress, of_base: &Slots) -> Option<Vec<u8>> {
+pub(crate) fn encode_difference(
+    slots: &Slots,
+    base: PackAddress,
+    of_base: &Slots,
+) -> Option<Vec<u8>> {
     let listed = (0..CHUNK as usize).filter(|n| slots[*n] != of_base[*n]);
     let listed = listed.fold(0_u64, |listed, n| listed | 1 << n);
     if listed.count_ones() > partial::MAX_LISTED {
@@ -98,7 +102,7 @@ fn encode_slot(slot: &Option<Slot>, out: &mut Vec<u8>) {
 }
 
 /// Returns the length of a chunk in bytes, given its first eight bytes.
-pub fn length(header: &[u8]) -> Result<usize, &'static str> {
+pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
     let listed = header.u32_at(4);
     match header[..4].try_into().expect("four bytes") {
         MAGIC if listed == CHUNK => Ok(BYTES),
@@ -110,7 +114,7 @@ pub fn length(header: &[u8]) -> Result<usize, &'static str> {
 }
 
 /// The result of looking up a page in one chunk.
-pub enum SlotLookup {
+pub(crate) enum SlotLookup {
     /// The chunk lists the slot. `None` means that the page is absent.
     Listed(Option<Slot>),
     /// The slot is in the base chunk at this address.
@@ -119,15 +123,15 @@ pub enum SlotLookup {
 
 /// An encoded chunk. Its contents are untrusted until `check` succeeds.
 #[derive(Clone, Copy)]
-pub struct Chunk<'a>(&'a [u8]);
+pub(crate) struct Chunk<'a>(&'a [u8]);
 
 impl<'a> Chunk<'a> {
     /// Wraps exactly as many bytes as `length` returned.
-    pub fn new(bytes: &'a [u8]) -> Chunk<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Chunk<'a> {
         Chunk(bytes)
     }
 
-    pub fn check(&self, page_size: usize) -> Result<(), &'static str> {
+    pub(crate) fn check(&self, page_size: usize) -> Result<(), &'static str> {
         strip_checksum(self.0).ok_or("a chunk does not match its checksum")?;
         if self.base().is_some_and(|base| {
             base.pack() == 0 || self.0.u64_at(partial::LISTED).count_ones() != self.count()
@@ -141,17 +145,17 @@ impl<'a> Chunk<'a> {
         self.0.u32_at(4)
     }
 
-    pub fn name(&self) -> u64 {
+    pub(crate) fn name(&self) -> u64 {
         self.0.u64_at(8)
     }
 
     /// Returns the address of the base if this is a delta chunk.
-    pub fn base(&self) -> Option<PackAddress> {
+    pub(crate) fn base(&self) -> Option<PackAddress> {
         (self.0[..4] == partial::MAGIC).then(|| PackAddress::from_bytes(&self.0[partial::BASE..]))
     }
 
     /// Looks up slot `n`.
-    pub fn find(&self, n: u32, page_size: usize) -> Result<SlotLookup, &'static str> {
+    pub(crate) fn find(&self, n: u32, page_size: usize) -> Result<SlotLookup, &'static str> {
         let Some(base) = self.base() else {
             return self.listed(HEADER, n, page_size).map(SlotLookup::Listed);
         };

@@ -40,14 +40,14 @@ impl Form {
 
 /// Compresses pages.
 #[derive(Default)]
-pub struct Encoder {
+pub(crate) struct Encoder {
     compression: Compression,
     zstd: Option<CCtx<'static>>,
     out: Vec<u8>,
 }
 
 impl Encoder {
-    pub fn new(compression: Compression, dictionary: Option<&Dictionary>) -> Encoder {
+    pub(crate) fn new(compression: Compression, dictionary: Option<&Dictionary>) -> Encoder {
         let zstd = (compression.method == Method::Zstd).then(|| {
             let mut context = CCtx::create();
             let set = [
@@ -75,7 +75,7 @@ impl Encoder {
     }
 
     /// Returns the encoding that compressible pages get.
-    pub fn form(&self) -> Form {
+    pub(crate) fn form(&self) -> Form {
         match self.compression.method {
             Method::None => Form::Plain,
             Method::Lz4 => Form::Lz4,
@@ -84,7 +84,7 @@ impl Encoder {
     }
 
     /// Compresses a page, or returns it unchanged if that saves less than a sixteenth.
-    pub fn encode<'a>(&'a mut self, page: &'a [u8]) -> (Form, &'a [u8]) {
+    pub(crate) fn encode<'a>(&'a mut self, page: &'a [u8]) -> (Form, &'a [u8]) {
         let max_bytes = page.len() - page.len() / 16;
         let (form, length) = match (&mut self.zstd, self.compression.method) {
             (Some(context), _) => {
@@ -121,7 +121,7 @@ impl Encoder {
     clippy::disallowed_methods,
     reason = "the threads only compute, so a simulation stays deterministic"
 )]
-pub fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
+pub(crate) fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     const PAGES_PER_TASK: usize = 32;
     let mut encoded = vec![None; pages.len()];
     let tasks = Mutex::new(
@@ -158,7 +158,12 @@ thread_local! {
 
 /// Decompresses `stored` into `page`. Returns false unless the result is exactly one page.
 #[must_use]
-pub fn decode(stored: &[u8], form: Form, dictionary: Option<&Dictionary>, page: &mut [u8]) -> bool {
+pub(crate) fn decode(
+    stored: &[u8],
+    form: Form,
+    dictionary: Option<&Dictionary>,
+    page: &mut [u8],
+) -> bool {
     let length = match form {
         Form::Plain => {
             let fits = stored.len() == page.len();

@@ -11,7 +11,7 @@ use maniac_base::{LittleEndian, strip_checksum, with_checksum};
 use zstd_safe::DDict;
 
 const MAGIC: [u8; 4] = *b"DICT";
-pub const HEADER: usize = 16;
+pub(crate) const HEADER: usize = 16;
 const MAX_BYTES: usize = 32 << 10;
 /// The samples must be at least this many times larger than the dictionary.
 const PART: usize = 32;

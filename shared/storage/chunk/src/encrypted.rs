@@ -9,12 +9,12 @@
 use maniac_crypto::{Cipher, DecryptError, TAG, counter_nonce};
 
 /// The size of the length prefix. Pages have none, because their slots record their length.
-pub const PREFIX: usize = 8;
+pub(crate) const PREFIX: usize = 8;
 /// The maximum length of an item with a prefix.
 const MAX_BYTES: u64 = 64 << 10;
 
 /// Encrypts an item that will be written at `offset`.
-pub fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> Vec<u8> {
+pub(crate) fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> Vec<u8> {
     let prefix = if has_prefix { PREFIX } else { 0 };
     let mut out = Vec::with_capacity(prefix + item.len() + TAG);
     out.extend_from_slice(&(item.len() as u64).to_le_bytes()[..prefix]);
@@ -26,13 +26,13 @@ pub fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> V
 }
 
 /// Returns the stored length of the item with this prefix, or `None` if it is too large.
-pub fn length(prefix: &[u8]) -> Option<usize> {
+pub(crate) fn length(prefix: &[u8]) -> Option<usize> {
     let length = u64::from_le_bytes(prefix.try_into().expect("eight bytes"));
     (length <= MAX_BYTES).then(|| PREFIX + length as usize + TAG)
 }
 
 /// Decrypts the item at `offset`. The input includes the prefix, if there is one.
-pub fn decrypt(
+pub(crate) fn decrypt(
     cipher: &Cipher,
     offset: u64,
     encrypted: &[u8],
@@ -43,7 +43,7 @@ pub fn decrypt(
 }
 
 /// Decrypts an item without a prefix into `out`, which must have the plaintext's length.
-pub fn decrypt_into(
+pub(crate) fn decrypt_into(
     cipher: &Cipher,
     offset: u64,
     encrypted: &[u8],

@@ -25,7 +25,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Returns the length of an item in bytes, given its first eight bytes.
-    pub fn length(self, header: &[u8]) -> Result<usize, &'static str> {
+    pub(crate) fn length(self, header: &[u8]) -> Result<usize, &'static str> {
         match self {
             Kind::Node => node::length(header),
             Kind::Chunk => chunk::length(header),

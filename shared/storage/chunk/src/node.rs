@@ -6,13 +6,13 @@ use crate::address::PackAddress;
 
 const MAGIC: [u8; 4] = *b"NODE";
 const HEADER: usize = 8;
-pub const FANOUT: u32 = 256;
+pub(crate) const FANOUT: u32 = 256;
 /// The maximum height of a tree, which is enough for the largest SQLite database.
-pub const LEVELS: u8 = 4;
+pub(crate) const LEVELS: u8 = 4;
 const MAX_BYTES: usize = HEADER + 8 * FANOUT as usize + 8;
 
 /// Encodes a node, omitting trailing null children.
-pub fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
+pub(crate) fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
     let count = children
         .iter()
         .rposition(|address| !address.is_null())
@@ -28,7 +28,7 @@ pub fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
 }
 
 /// Returns the length of a node in bytes, given its header.
-pub fn length(header: &[u8]) -> Result<usize, &'static str> {
+pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
     let count = u32::from(u16::from_le_bytes([header[6], header[7]]));
     if header[..4] != MAGIC || header[5] != 0 || count > FANOUT {
         return Err("there is no node here");
@@ -38,25 +38,25 @@ pub fn length(header: &[u8]) -> Result<usize, &'static str> {
 
 /// An encoded node. Its contents are untrusted until `check` succeeds.
 #[derive(Clone, Copy)]
-pub struct Node<'a>(&'a [u8]);
+pub(crate) struct Node<'a>(&'a [u8]);
 
 impl<'a> Node<'a> {
     /// Wraps exactly as many bytes as `length` returned.
-    pub fn new(bytes: &'a [u8]) -> Node<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Node<'a> {
         Node(bytes)
     }
 
-    pub fn check(&self) -> Result<(), &'static str> {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
         strip_checksum(self.0)
             .map(drop)
             .ok_or("a node does not match its checksum")
     }
 
-    pub fn level(&self) -> u8 {
+    pub(crate) fn level(&self) -> u8 {
         self.0[4]
     }
 
-    pub fn child(&self, n: u32) -> PackAddress {
+    pub(crate) fn child(&self, n: u32) -> PackAddress {
         let at = HEADER + 8 * n as usize;
         if at + 16 > self.0.len() {
             PackAddress::NULL
@@ -65,7 +65,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub fn children(&self) -> [PackAddress; FANOUT as usize] {
+    pub(crate) fn children(&self) -> [PackAddress; FANOUT as usize] {
         std::array::from_fn(|n| self.child(n as u32))
     }
 }

@@ -17,30 +17,30 @@ use crate::error::ChunkError;
 const FORMAT: u32 = 2;
 const MAGIC: [u8; 4] = *b"PACK";
 /// The size of the header in bytes. The items follow it.
-pub const HEADER: u64 = 64;
+pub(crate) const HEADER: u64 = 64;
 const FOOTER_MAGIC: [u8; 8] = *b"PACK END";
 /// The size of the footer: magic, index entry count, index checksum, footer checksum.
-pub const FOOTER: u64 = 32;
+pub(crate) const FOOTER: u64 = 32;
 /// The size of an entry of the chunk index: the chunk's name (a hash) and its offset.
-pub const NAME: usize = 16;
+pub(crate) const NAME: usize = 16;
 
 /// Offsets of the header's fields.
 mod at {
-    pub const FORMAT: usize = 4;
-    pub const STORE: usize = 8;
-    pub const NUMBER: usize = 24;
-    pub const PAGE_SIZE: usize = 28;
+    pub(crate) const FORMAT: usize = 4;
+    pub(crate) const STORE: usize = 8;
+    pub(crate) const NUMBER: usize = 24;
+    pub(crate) const PAGE_SIZE: usize = 28;
     /// Used only in encrypted packs.
-    pub const SALT: usize = 32;
+    pub(crate) const SALT: usize = 32;
     /// The `DataKey::mark` of the pack's key, or 0 if the pack is not encrypted.
-    pub const KEY: usize = 48;
+    pub(crate) const KEY: usize = 48;
     /// Two bytes.
-    pub const COMPRESSION: usize = 49;
+    pub(crate) const COMPRESSION: usize = 49;
     /// 1 if the pack has a dictionary, and nothing else.
-    pub const DICTIONARY: usize = 51;
+    pub(crate) const DICTIONARY: usize = 51;
     /// The number of stored pages, in four bytes.
-    pub const PAGES: usize = 52;
-    pub const CHECKSUM: usize = 56;
+    pub(crate) const PAGES: usize = 52;
+    pub(crate) const CHECKSUM: usize = 56;
 }
 
 /// Returns the path of a pack in the directory `dir`.
@@ -114,7 +114,7 @@ impl Header {
 }
 
 /// Derives a pack's cipher. It depends on the number, so a renamed pack fails to decrypt.
-pub fn cipher(key: &DataKey, number: u32, salt: Salt) -> Cipher {
+pub(crate) fn cipher(key: &DataKey, number: u32, salt: Salt) -> Cipher {
     key.cipher(Purpose::Pack, &[&salt[..], &number.to_le_bytes()].concat())
 }
 
@@ -128,7 +128,7 @@ pub fn salt_of(disk: &dyn Disk, dir: &Path, number: u32) -> Option<(Salt, u8)> {
 }
 
 /// Encodes the sorted chunk index and the footer.
-pub fn footer(mut names: Vec<(u64, u64)>) -> Vec<u8> {
+pub(crate) fn footer(mut names: Vec<(u64, u64)>) -> Vec<u8> {
     names.sort_unstable();
     let mut out = Vec::with_capacity(names.len() * NAME + FOOTER as usize);
     for (name, offset) in &names {

@@ -24,14 +24,14 @@ const MAX_KEYS: usize = 200;
 pub const MAX_BYTES: usize = 1 << 20;
 
 mod at {
-    pub const FORMAT: usize = 4;
-    pub const STORE: usize = 8;
-    pub const KEY_ID: usize = 24;
-    pub const SALT: usize = 32;
-    pub const NONCE: usize = 48;
-    pub const KEYS: usize = 60;
-    pub const HANDOVERS: usize = 62;
-    pub const ENCRYPTED: usize = 64;
+    pub(crate) const FORMAT: usize = 4;
+    pub(crate) const STORE: usize = 8;
+    pub(crate) const KEY_ID: usize = 24;
+    pub(crate) const SALT: usize = 32;
+    pub(crate) const NONCE: usize = 48;
+    pub(crate) const KEYS: usize = 60;
+    pub(crate) const HANDOVERS: usize = 62;
+    pub(crate) const ENCRYPTED: usize = 64;
 }
 
 /// A `KEY` file whose checksum and length are verified, but which is not yet decrypted.

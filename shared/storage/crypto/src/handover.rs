@@ -17,7 +17,7 @@ use crate::key::{KEY, expand};
 pub type PublicKey = [u8; 32];
 
 /// The length of a handover: the recipient's and sender's public keys, the key, and its tag.
-pub const HANDOVER: usize = 32 + 32 + KEY + TAG;
+pub(crate) const HANDOVER: usize = 32 + 32 + KEY + TAG;
 
 /// An ephemeral key pair that can receive one handover.
 pub struct Recipient {

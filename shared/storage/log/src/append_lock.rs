@@ -22,19 +22,19 @@ const CONTENDED: u32 = 1;
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One open log's access to the lock. `Appender` serialises the threads that use it.
-pub struct AppendLock {
+pub(crate) struct AppendLock {
     pub locks: LockFile,
     number: u32,
 }
 
 #[must_use]
-pub struct AppendGuard<'a> {
+pub(crate) struct AppendGuard<'a> {
     word: &'a AtomicU32,
     disk: &'a dyn Disk,
 }
 
 impl AppendLock {
-    pub fn new(locks: LockFile, head: &Head) -> Result<AppendLock, LogError> {
+    pub(crate) fn new(locks: LockFile, head: &Head) -> Result<AppendLock, LogError> {
         loop {
             let number = head.next_ticket() as u32 & u32::MAX >> 1;
             if number != 0 && locks.try_lock(LockName::Alive(number))? {
@@ -45,7 +45,7 @@ impl AppendLock {
 
     /// Waits for the lock, and returns `None` if a live process still holds it after `timeout`. The
     /// caller must repair anything that a dead holder left unfinished.
-    pub fn take<'a>(
+    pub(crate) fn take<'a>(
         &self,
         head: &'a Head,
         disk: &'a dyn Disk,
@@ -81,7 +81,7 @@ impl AppendLock {
 impl AppendGuard<'_> {
     /// Releases the lock. This is not done in `drop`, because a process that the simulation kills
     /// unwinds, and must keep the lock as a real one would.
-    pub fn release(self) {
+    pub(crate) fn release(self) {
         if self.word.swap(FREE, SeqCst) & CONTENDED != 0 {
             self.disk.wake(self.word, 1);
         }

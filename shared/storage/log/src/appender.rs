@@ -25,7 +25,7 @@ const SHORT_ATTEMPT: Duration = Duration::from_millis(1);
 pub type BusyHandler<'a> = &'a dyn Fn() -> bool;
 
 /// Grants exclusive access to the `Tail`: by a mutex among threads, then by the `AppendLock`.
-pub struct Appender {
+pub(crate) struct Appender {
     files: Arc<LogFiles>,
     head: Arc<Head>,
     /// `Disk::forks` when the log was opened. Locks and threads do not survive a fork.
@@ -35,7 +35,7 @@ pub struct Appender {
 }
 
 impl Appender {
-    pub fn new(
+    pub(crate) fn new(
         files: Arc<LogFiles>,
         head: Arc<Head>,
         writer: Option<(AppendLock, Tail)>,
@@ -49,7 +49,7 @@ impl Appender {
     }
 
     /// Fails in a forked child of the process that opened the log.
-    pub fn check_process(&self) -> Result<(), LogError> {
+    pub(crate) fn check_process(&self) -> Result<(), LogError> {
         if self.files.disk().forks() == self.forks {
             Ok(())
         } else {
@@ -60,7 +60,7 @@ impl Appender {
     }
 
     /// Runs a closure with the log's handle of `LOCK`, without taking the append lock.
-    pub fn with_lock_file<T>(
+    pub(crate) fn with_lock_file<T>(
         &self,
         run: impl FnOnce(&LockFile) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
@@ -76,7 +76,7 @@ impl Appender {
     }
 
     /// Runs a closure under the append lock, for which it waits without a limit.
-    pub fn with_lock<T, E: From<LogError>>(
+    pub(crate) fn with_lock<T, E: From<LogError>>(
         &self,
         run: impl FnOnce(&Tail) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -85,7 +85,7 @@ impl Appender {
 
     /// Runs a closure under the append lock. Fails with `AppendLockBusy` once `MIN_WRITER_WAIT` has
     /// passed and the busy handler has given up.
-    pub fn with_lock_or_busy<T, E: From<LogError>>(
+    pub(crate) fn with_lock_or_busy<T, E: From<LogError>>(
         &self,
         busy_handler: BusyHandler<'_>,
         run: impl FnOnce(&Tail) -> Result<T, E>,
@@ -125,7 +125,7 @@ impl Appender {
     }
 
     /// Repairs the tail and runs a closure under the lock. See `Log::try_with_append_lock`.
-    pub fn try_with_lock<T, E: From<LogError>>(
+    pub(crate) fn try_with_lock<T, E: From<LogError>>(
         &self,
         when: impl FnOnce(&LockFile) -> Result<bool, E>,
         run: impl FnOnce() -> Result<T, E>,

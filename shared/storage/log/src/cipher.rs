@@ -11,11 +11,11 @@ use maniac_base::{PageNo, Version};
 use maniac_crypto::{Cipher, DecryptError, NONCE, Nonce, TAG};
 
 /// The additional header bytes of an encrypted entry: nonce, padding and tag.
-pub const ENCRYPTION_HEADER_BYTES: usize = NONCE + 4 + TAG;
+pub(crate) const ENCRYPTION_HEADER_BYTES: usize = NONCE + 4 + TAG;
 
 /// A segment's cipher, and the position that an entry's authentication binds it to.
 #[derive(Clone, Copy)]
-pub struct EntryContext<'a> {
+pub(crate) struct EntryContext<'a> {
     pub cipher: &'a Cipher,
     /// The segment's first version.
     pub first: Version,
@@ -25,7 +25,7 @@ pub struct EntryContext<'a> {
 
 impl<'a> EntryContext<'a> {
     /// Returns the tag that authenticates an entry's header, frame list and position.
-    pub fn head_tag(&self, nonce: Nonce, header: &[u8], frames: &[u8]) -> [u8; TAG] {
+    pub(crate) fn head_tag(&self, nonce: Nonce, header: &[u8], frames: &[u8]) -> [u8; TAG] {
         self.cipher.encrypt(
             piece_nonce(nonce, 0),
             &self.context(header, frames),
@@ -33,7 +33,7 @@ impl<'a> EntryContext<'a> {
         )
     }
 
-    pub fn check_head(
+    pub(crate) fn check_head(
         &self,
         nonce: Nonce,
         header: &[u8],
@@ -61,14 +61,14 @@ impl<'a> EntryContext<'a> {
 
 /// Encrypts and decrypts the pieces of one entry.
 #[derive(Clone, Copy)]
-pub struct EntryCipher<'a> {
+pub(crate) struct EntryCipher<'a> {
     pub cipher: &'a Cipher,
     pub nonce: Nonce,
 }
 
 /// A separately encrypted piece of an entry.
 #[derive(Clone, Copy)]
-pub enum Piece {
+pub(crate) enum Piece {
     Page(PageNo),
     /// A changeset or the note, by its index.
     Part(usize),
@@ -88,7 +88,7 @@ impl Piece {
 
 impl EntryCipher<'_> {
     /// Appends the encrypted piece to `buffer`. `offset` is its position in the entry.
-    pub fn append(&self, buffer: &mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) {
+    pub(crate) fn append(&self, buffer: &mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) {
         let start = buffer.len();
         buffer.extend_from_slice(bytes);
         let tag = self.cipher.encrypt(
@@ -100,7 +100,7 @@ impl EntryCipher<'_> {
     }
 
     /// Decrypts a piece into `out`, which must have the plaintext's length.
-    pub fn decrypt_into(
+    pub(crate) fn decrypt_into(
         &self,
         piece: Piece,
         offset: u64,
@@ -115,7 +115,7 @@ impl EntryCipher<'_> {
         )
     }
 
-    pub fn decrypt(
+    pub(crate) fn decrypt(
         &self,
         piece: Piece,
         offset: u64,

@@ -16,7 +16,7 @@ use crate::error::LogError;
 const REGION: u64 = 1 << 61;
 
 #[derive(Clone, Copy)]
-pub enum SharedFile {
+pub(crate) enum SharedFile {
     Lock,
     Head,
 }
@@ -32,14 +32,14 @@ impl SharedFile {
 }
 
 /// The claims of one open log. They end when it is dropped, or with the process.
-pub struct Claims {
+pub(crate) struct Claims {
     locks: Box<dyn Locks>,
     directory: PathBuf,
 }
 
 impl Claims {
     /// `directory` is the log directory of the store.
-    pub fn open(disk: &dyn Disk, directory: &Path) -> Result<Claims, LogError> {
+    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Claims, LogError> {
         let locks = disk
             .shared_locks(directory)
             .map_err(LogError::io(directory, "open"))?;
@@ -50,7 +50,7 @@ impl Claims {
     }
 
     /// Claims an inode. Of two processes that claim different inodes at once, at least one fails.
-    pub fn claim(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
+    pub(crate) fn claim(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
         self.locks
             .share(file.byte(inode))
             .map_err(LogError::io(&self.directory, "share a lock"))?;
@@ -59,12 +59,12 @@ impl Claims {
     }
 
     /// Withdraws a claim.
-    pub fn release(&self, file: SharedFile, inode: u64) {
+    pub(crate) fn release(&self, file: SharedFile, inode: u64) {
         self.locks.unlock(file.byte(inode));
     }
 
     /// Fails if another open log has claimed a different inode.
-    pub fn check(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
+    pub(crate) fn check(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
         let region = file.region();
         let byte = file.byte(inode);
         if self.is_held(region.start..byte)? || self.is_held(byte + 1..region.end)? {
@@ -75,11 +75,11 @@ impl Claims {
     }
 
     /// Returns true if another open log has claimed the file, under any inode.
-    pub fn is_in_use(&self, file: SharedFile) -> Result<bool, LogError> {
+    pub(crate) fn is_in_use(&self, file: SharedFile) -> Result<bool, LogError> {
         self.is_held(file.region())
     }
 
-    pub fn replaced(&self, file: SharedFile) -> LogError {
+    pub(crate) fn replaced(&self, file: SharedFile) -> LogError {
         let name = match file {
             SharedFile::Lock => "LOCK",
             SharedFile::Head => "HEAD",

@@ -17,7 +17,7 @@ use crate::replica_state::ReplicaState;
 use crate::segment::{self, Segment, log_dir, segment_path};
 
 /// Lists, opens, creates and removes the segments of a log, with its identity and keys.
-pub struct LogFiles {
+pub(crate) struct LogFiles {
     disk: Arc<dyn Disk>,
     /// The store's directory.
     path: PathBuf,
@@ -31,7 +31,7 @@ pub struct LogFiles {
 }
 
 impl LogFiles {
-    pub fn new(
+    pub(crate) fn new(
         disk: Arc<dyn Disk>,
         path: PathBuf,
         id: StoreId,
@@ -49,40 +49,40 @@ impl LogFiles {
         }
     }
 
-    pub fn disk(&self) -> &Arc<dyn Disk> {
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn id(&self) -> StoreId {
+    pub(crate) fn id(&self) -> StoreId {
         self.id
     }
 
-    pub fn is_writable(&self) -> bool {
+    pub(crate) fn is_writable(&self) -> bool {
         self.writable
     }
 
-    pub fn keys(&self) -> Option<&Arc<Keys>> {
+    pub(crate) fn keys(&self) -> Option<&Arc<Keys>> {
         self.keys.as_ref()
     }
 
-    pub fn data_keys(&self) -> Option<&dyn DataKeys> {
+    pub(crate) fn data_keys(&self) -> Option<&dyn DataKeys> {
         self.keys.as_deref().map(|keys| keys as &dyn DataKeys)
     }
 
-    pub fn list(&self) -> Result<Vec<Version>, LogError> {
+    pub(crate) fn list(&self) -> Result<Vec<Version>, LogError> {
         segment::list(&*self.disk, &self.path)
     }
 
-    pub fn open_segment(&self, first: Version, writable: bool) -> Result<Segment, LogError> {
+    pub(crate) fn open_segment(&self, first: Version, writable: bool) -> Result<Segment, LogError> {
         Segment::open(&*self.disk, &self.path, first, writable, self.data_keys())
     }
 
     /// Returns the segment that starts with `first`. Readers in this process share one handle.
-    pub fn shared_segment(&self, first: Version) -> Result<Arc<Segment>, LogError> {
+    pub(crate) fn shared_segment(&self, first: Version) -> Result<Arc<Segment>, LogError> {
         let mut open = self.open.lock();
         open.retain(|segment| segment.strong_count() > 0);
         let mut known = open.iter().filter_map(Weak::upgrade);
@@ -111,30 +111,34 @@ impl LogFiles {
         Ok(segment)
     }
 
-    pub fn begin_segment(&self) -> Result<NewSegment, LogError> {
+    pub(crate) fn begin_segment(&self) -> Result<NewSegment, LogError> {
         NewSegment::begin(&self.disk, &self.path, self.data_keys())
     }
 
     /// Creates an empty segment, durably.
-    pub fn create_segment(&self, first: Version, created_ms: i64) -> Result<Segment, LogError> {
+    pub(crate) fn create_segment(
+        &self,
+        first: Version,
+        created_ms: i64,
+    ) -> Result<Segment, LogError> {
         self.begin_segment()?.finish(self.id, first, created_ms)
     }
 
-    pub fn remove_segment(&self, first: Version) -> Result<(), LogError> {
+    pub(crate) fn remove_segment(&self, first: Version) -> Result<(), LogError> {
         segment::remove(&*self.disk, &self.path, first)
     }
 
-    pub fn sync_directory(&self) -> Result<(), LogError> {
+    pub(crate) fn sync_directory(&self) -> Result<(), LogError> {
         segment::sync_dir(&*self.disk, &log_dir(&self.path))
     }
 
     /// Reads the file `RAFT`. Returns `None` if the log does not belong to a cluster.
-    pub fn replica_state(&self) -> Result<Option<ReplicaState>, LogError> {
+    pub(crate) fn replica_state(&self) -> Result<Option<ReplicaState>, LogError> {
         ReplicaState::read(&*self.disk, &self.path, self.id)
     }
 
     /// Generates a nonce for an entry, if it is encrypted.
-    pub fn nonce_for(&self, header: &Header) -> Result<Option<Nonce>, LogError> {
+    pub(crate) fn nonce_for(&self, header: &Header) -> Result<Option<Nonce>, LogError> {
         if !header.encrypted {
             return Ok(None);
         }

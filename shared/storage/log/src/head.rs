@@ -59,7 +59,7 @@ pub struct LogEnd {
 
 /// The contents of a `HEAD` that is no longer valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StaleHead {
+pub(crate) struct StaleHead {
     /// The newest version that is known to have been durable.
     pub durable: Version,
     /// The newest version that readers saw. It may lag, because `HEAD` is rarely synced.
@@ -74,7 +74,7 @@ pub struct StaleHead {
 
 /// The prefix of a cluster's log that is known to be committed.
 #[derive(Clone, Copy, Debug)]
-pub struct Committed {
+pub(crate) struct Committed {
     pub version: Version,
     /// See `Head::is_unconfirmed`.
     pub unconfirmed: bool,
@@ -654,7 +654,7 @@ pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
 }
 
 /// Returns true if a build with another protocol version created this store's `HEAD`.
-pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
+pub(crate) fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
     read_words(disk, dir).is_some_and(|(words, inode)| {
         words.len() >= 7
             && words[0] == MAGIC
@@ -665,7 +665,7 @@ pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool 
 }
 
 /// Reads this store's `HEAD`, even if it is copied or from an earlier boot.
-pub fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
+pub(crate) fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
     let (words, inode) =
         read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= COMMON_BYTES)?;
     (words[0] == MAGIC && words[2..4] == store.halves()).then(|| StaleHead {

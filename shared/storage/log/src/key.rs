@@ -30,7 +30,7 @@ fn path_of(store: &Path) -> PathBuf {
 }
 
 /// Returns the contents of `KEY`, or `None` if the file does not exist.
-pub fn read(disk: &dyn Disk, store: &Path) -> Result<Option<Vec<u8>>, LogError> {
+pub(crate) fn read(disk: &dyn Disk, store: &Path) -> Result<Option<Vec<u8>>, LogError> {
     let path = path_of(store);
     // Read one extra byte, so that an oversized file is rejected.
     match read_whole(disk, &path, MAX_ENVELOPE_BYTES as u64 + 1) {
@@ -98,7 +98,7 @@ pub fn open_key_file(
 }
 
 /// Returns the id of the master key as text, or `None` if the store is not encrypted.
-pub fn master_id(disk: &dyn Disk, store: &Path) -> Result<Option<String>, LogError> {
+pub(crate) fn master_id(disk: &dyn Disk, store: &Path) -> Result<Option<String>, LogError> {
     let Some(bytes) = read(disk, store)? else {
         return Ok(None);
     };
@@ -123,7 +123,7 @@ fn random_key(disk: &dyn Disk, store: &Path) -> Result<[u8; 32], LogError> {
 }
 
 /// Generates the first data key of a store, and writes `KEY` durably.
-pub fn create(
+pub(crate) fn create(
     disk: &dyn Disk,
     store: &Path,
     id: StoreId,
@@ -149,11 +149,11 @@ fn write(disk: &dyn Disk, store: &Path, envelope: &OpenEnvelope) -> Result<(), L
 }
 
 /// Copies a store's `KEY`, if it has one, to the directory `copy`.
-pub fn copy(disk: &dyn Disk, store: &Path, copy: &Path) -> Result<(), LogError> {
+pub(crate) fn copy(disk: &dyn Disk, store: &Path, copy: &Path) -> Result<(), LogError> {
     read(disk, store)?.map_or(Ok(()), |bytes| put(disk, copy, &bytes))
 }
 
-pub fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> {
+pub(crate) fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> {
     let path = path_of(store);
     let written = replace_whole(disk, &path, |file| {
         file.write_all_at(bytes, 0).and_then(|()| file.sync_all())

@@ -14,7 +14,7 @@ use crate::segment::{Segment, header, log_dir, segment_path, sync_dir};
 const TEMPORARY_SUFFIX: &str = ".new";
 
 /// A segment in a temporary file. It can be filled without holding the append lock.
-pub struct NewSegment {
+pub(crate) struct NewSegment {
     disk: Arc<dyn Disk>,
     store: PathBuf,
     path: PathBuf,
@@ -25,7 +25,7 @@ pub struct NewSegment {
 }
 
 impl NewSegment {
-    pub fn begin(
+    pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         store: &Path,
         keys: Option<&dyn DataKeys>,
@@ -46,13 +46,13 @@ impl NewSegment {
         })
     }
 
-    pub fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
+    pub(crate) fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
         self.file
             .write_bulk_at(bytes, offset)
             .map_err(LogError::io(&self.path, "write"))
     }
 
-    pub fn sync(&self) -> Result<(), LogError> {
+    pub(crate) fn sync(&self) -> Result<(), LogError> {
         self.file
             .sync_data()
             .map_err(LogError::io(&self.path, "fsync"))
@@ -84,7 +84,7 @@ impl NewSegment {
     }
 
     /// Writes the header, and makes the segment durable under its final name.
-    pub fn finish(
+    pub(crate) fn finish(
         mut self,
         id: StoreId,
         first: Version,
@@ -138,7 +138,7 @@ pub(crate) fn new_cipher(
 }
 
 /// Removes the temporary files of crashed writers. No other process may have the store open.
-pub fn remove_temporary(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
+pub(crate) fn remove_temporary(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     let dir = log_dir(store);
     for name in disk.list(&dir).map_err(LogError::io(&dir, "list"))? {
         if name

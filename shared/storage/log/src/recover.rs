@@ -22,7 +22,7 @@ use crate::replica_state::ReplicaState;
 use crate::segment::{self, Segment};
 
 /// Opens `HEAD`, or makes one. `lock` is `None` where the store cannot be written.
-pub fn open_head(
+pub(crate) fn open_head(
     disk: &Arc<dyn Disk>,
     path: &Path,
     id: StoreId,
@@ -250,7 +250,7 @@ fn valid_group(segment: &Segment, mut offset: u64) -> Result<Option<Vec<Header>>
 }
 
 /// Syncs the log's directory, the store's directory, and its parent.
-pub fn sync_directories(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
+pub(crate) fn sync_directories(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     segment::sync_dir(disk, &segment::log_dir(store))?;
     segment::sync_dir(disk, store)?;
     match store.parent().map(|parent| segment::sync_dir(disk, parent)) {

@@ -28,19 +28,19 @@ const JOINS: u8 = 64;
 
 /// Offsets in the file.
 mod at {
-    pub const MAGIC: usize = 0;
-    pub const FORMAT: usize = 4;
-    pub const STORE: usize = 8;
-    pub const VOTE: usize = 24;
-    pub const FLAGS: usize = 40;
-    pub const CLUSTER: usize = 44;
-    pub const PURGED: usize = 48;
-    pub const MEMBERSHIP: usize = 64;
-    pub const ADOPTED: usize = 80;
-    pub const ADOPTED_MEMBERSHIP: usize = 96;
-    pub const LENGTHS: usize = 112;
+    pub(crate) const MAGIC: usize = 0;
+    pub(crate) const FORMAT: usize = 4;
+    pub(crate) const STORE: usize = 8;
+    pub(crate) const VOTE: usize = 24;
+    pub(crate) const FLAGS: usize = 40;
+    pub(crate) const CLUSTER: usize = 44;
+    pub(crate) const PURGED: usize = 48;
+    pub(crate) const MEMBERSHIP: usize = 64;
+    pub(crate) const ADOPTED: usize = 80;
+    pub(crate) const ADOPTED_MEMBERSHIP: usize = 96;
+    pub(crate) const LENGTHS: usize = 112;
     /// Both memberships; a checksum of everything before follows them.
-    pub const NODES: usize = 120;
+    pub(crate) const NODES: usize = 120;
 }
 
 /// The id of an entry in a Raft log.

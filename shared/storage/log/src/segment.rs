@@ -42,20 +42,20 @@ const GROWING_MAP: u64 = 1 << 30;
 
 /// Offsets in the header.
 mod at {
-    pub const MAGIC: usize = 0;
-    pub const FORMAT: usize = 4;
-    pub const STORE: usize = 8;
-    pub const FIRST: usize = 24;
-    pub const CREATED_MS: usize = 32;
+    pub(crate) const MAGIC: usize = 0;
+    pub(crate) const FORMAT: usize = 4;
+    pub(crate) const STORE: usize = 8;
+    pub(crate) const FIRST: usize = 24;
+    pub(crate) const CREATED_MS: usize = 32;
     /// Flags for features that a reader must support.
-    pub const FEATURES: usize = 40;
+    pub(crate) const FEATURES: usize = 40;
     /// The salt of an encrypted segment's key.
-    pub const SALT: usize = 48;
-    pub const CHECKSUM: usize = 56;
+    pub(crate) const SALT: usize = 48;
+    pub(crate) const CHECKSUM: usize = 56;
 }
 
 /// Returns the directory of a store's segments.
-pub fn log_dir(store: &Path) -> PathBuf {
+pub(crate) fn log_dir(store: &Path) -> PathBuf {
     store.join("log")
 }
 
@@ -65,7 +65,7 @@ pub fn segment_path(store: &Path, first: Version) -> PathBuf {
 }
 
 /// Returns the first version of each segment, in ascending order.
-pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogError> {
+pub(crate) fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogError> {
     let dir = log_dir(store);
     let names = disk.list(&dir).map_err(LogError::io(&dir, "list"))?;
     let first = |name: &std::ffi::OsString| {
@@ -80,11 +80,11 @@ pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogError> {
     Ok(found)
 }
 
-pub fn exists(disk: &dyn Disk, store: &Path, first: Version) -> bool {
+pub(crate) fn exists(disk: &dyn Disk, store: &Path, first: Version) -> bool {
     disk.stat(&segment_path(store, first)).is_ok()
 }
 
-pub fn remove(disk: &dyn Disk, store: &Path, first: Version) -> Result<(), LogError> {
+pub(crate) fn remove(disk: &dyn Disk, store: &Path, first: Version) -> Result<(), LogError> {
     let path = segment_path(store, first);
     disk.remove(&path).map_err(LogError::io(&path, "remove"))
 }
@@ -629,7 +629,7 @@ impl Segment {
 }
 
 /// Opens the oldest segment, if there is one. Retries if another process purges it concurrently.
-pub fn open_first<T>(
+pub(crate) fn open_first<T>(
     disk: &dyn Disk,
     store: &Path,
     open: impl Fn(Version) -> Result<T, LogError>,
@@ -708,13 +708,13 @@ pub fn is_same_segment(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// Returns true if the log's oldest segment has a valid header and is encrypted.
-pub fn is_encrypted(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
+pub(crate) fn is_encrypted(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
     let info = open_first(disk, store, |first| SegmentInfo::read(disk, store, first))?;
     Ok(info.flatten().is_some_and(|info| info.key.is_some()))
 }
 
 /// Reads the number of a segment's data key.
-pub fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u32, LogError> {
+pub(crate) fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u32, LogError> {
     let path = segment_path(store, first);
     let file = disk
         .open(&path, Open::Read)
@@ -758,7 +758,7 @@ pub(crate) fn header(
     header
 }
 
-pub fn sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
+pub(crate) fn sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
     disk.sync_directory(path)
         .map_err(LogError::io(path, "fsync"))
 }

@@ -22,7 +22,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_millis(5);
 const STALLED_SYNC: Duration = Duration::from_secs(1);
 
 /// Makes written entries durable, with one fsync for all threads and processes that wait.
-pub struct Syncer {
+pub(crate) struct Syncer {
     files: Arc<LogFiles>,
     head: Arc<Head>,
     /// The handle for `LockName::Sync`, opened on first use.
@@ -56,7 +56,7 @@ struct SyncState {
 }
 
 impl Syncer {
-    pub fn new(files: Arc<LogFiles>, head: Arc<Head>) -> Syncer {
+    pub(crate) fn new(files: Arc<LogFiles>, head: Arc<Head>) -> Syncer {
         Syncer {
             files,
             head,
@@ -70,7 +70,7 @@ impl Syncer {
     }
 
     /// Syncs all written entries. A failed fsync stays recorded in `HEAD` for the next writer.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if self.state.lock().is_suspended {
             return;
         }
@@ -80,14 +80,14 @@ impl Syncer {
     }
 
     /// Disables or enables `flush`. The caller flushes before it suspends the log.
-    pub fn set_suspended(&self, is_suspended: bool) {
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
         let mut state = self.state.lock();
         state.is_suspended = is_suspended;
         state.scheduled_flush.take_if(|_| is_suspended);
     }
 
     /// Returns the segment that entries are appended to, opened for writing.
-    pub fn active_segment(&self) -> Result<Arc<Segment>, LogError> {
+    pub(crate) fn active_segment(&self) -> Result<Arc<Segment>, LogError> {
         let truncations = self.head.truncations();
         let first = self.head.end().segment;
         let mut active = self.active.lock();
@@ -103,13 +103,13 @@ impl Syncer {
     }
 
     /// Closes the cached segment, which would stay allocated after it has been pruned.
-    pub fn release_segment(&self) {
+    pub(crate) fn release_segment(&self) {
         *self.active.lock() = None;
     }
 
     /// Waits until `version` is synced, and runs the fsync if no other thread or process is doing
     /// so.
-    pub fn durable_to(
+    pub(crate) fn durable_to(
         &self,
         version: Version,
         truncations: TruncationCount,
@@ -134,7 +134,7 @@ impl Syncer {
     }
 
     /// Makes the entries up to `version` durable and visible, unless the log belongs to a cluster.
-    pub fn publish_up_to(
+    pub(crate) fn publish_up_to(
         &self,
         version: Version,
         truncations: TruncationCount,
@@ -146,11 +146,11 @@ impl Syncer {
         Ok(())
     }
 
-    pub fn sync_time(&self) -> Duration {
+    pub(crate) fn sync_time(&self) -> Duration {
         Duration::from_nanos(self.sync_ns.load(Ordering::Relaxed))
     }
 
-    pub fn cannot_sync(&self) -> LogError {
+    pub(crate) fn cannot_sync(&self) -> LogError {
         let reason = std::io::Error::other(
             "an fsync of the log has failed; the next transaction tries again",
         );
@@ -250,7 +250,7 @@ impl Syncer {
 
     /// Waits for any running fsync, and blocks new ones in all processes until the guard is
     /// dropped.
-    pub fn stop_syncs(&self) -> Result<SyncsStopped<'_>, LogError> {
+    pub(crate) fn stop_syncs(&self) -> Result<SyncsStopped<'_>, LogError> {
         let lock = self.sync_lock()?;
         let mut state = self.state.lock();
         while state.running {
@@ -271,7 +271,7 @@ impl Syncer {
 
     /// Syncs a segment, and records a failure in `HEAD`. Linux marks the pages clean even after a
     /// failure, so a retry would falsely succeed.
-    pub fn sync_segment(&self, segment: &Segment) -> Result<(), LogError> {
+    pub(crate) fn sync_segment(&self, segment: &Segment) -> Result<(), LogError> {
         segment.sync().inspect_err(|error| {
             self.head.set_sync_failed(true);
             tracing::error!(%error, "fsync of the log failed");
@@ -280,7 +280,7 @@ impl Syncer {
 
     /// Rewrites and syncs the active segment after a failed fsync. The caller holds the append
     /// lock.
-    pub fn rewrite(&self) -> Result<(), LogError> {
+    pub(crate) fn rewrite(&self) -> Result<(), LogError> {
         let segment = self.active_segment()?;
         let end = self.head.end();
         let mut offset = segment::HEADER;
@@ -294,7 +294,7 @@ impl Syncer {
     }
 
     /// Schedules a background flush, unless one is already scheduled.
-    pub fn sync_soon(self: &Arc<Self>) -> Result<(), LogError> {
+    pub(crate) fn sync_soon(self: &Arc<Self>) -> Result<(), LogError> {
         let mut state = self.state.lock();
         if state.scheduled_flush.is_none() {
             state.scheduled_flush = Some(ScheduledFlush::start(self)?);
@@ -314,7 +314,7 @@ impl Drop for SyncLeader<'_> {
 }
 
 /// Blocks group commits in all processes.
-pub struct SyncsStopped<'a> {
+pub(crate) struct SyncsStopped<'a> {
     head: &'a Head,
     lock: &'a LockFile,
     _leading: SyncLeader<'a>,

@@ -36,7 +36,7 @@ pub enum Durability {
 
 /// Entries up to this size are written into preallocated zeroes, so that the write allocates no
 /// blocks and the fsync updates no file length.
-pub const SMALL: u64 = 256 << 10;
+pub(crate) const SMALL: u64 = 256 << 10;
 
 /// A group of entries to append atomically.
 pub struct Proposal<'a> {
@@ -60,7 +60,7 @@ pub struct AppendedRange {
 }
 
 /// Writes and repairs the end of the log. It is reachable only while the append lock is held.
-pub struct Tail {
+pub(crate) struct Tail {
     files: Arc<LogFiles>,
     head: Arc<Head>,
     claims: Arc<Claims>,
@@ -68,7 +68,7 @@ pub struct Tail {
 }
 
 impl Tail {
-    pub fn new(
+    pub(crate) fn new(
         files: Arc<LogFiles>,
         head: Arc<Head>,
         claims: Arc<Claims>,
@@ -83,7 +83,7 @@ impl Tail {
     }
 
     /// Recovers from an interrupted append or a failed fsync, and picks up a rotated key.
-    pub fn repair(&self) -> Result<(), LogError> {
+    pub(crate) fn repair(&self) -> Result<(), LogError> {
         if self.head.append_was_cut_short() {
             tracing::warn!(store = %self.files.path().display(), "discarding an interrupted append");
             self.discard_partial_append()?;
@@ -102,7 +102,7 @@ impl Tail {
         Ok(())
     }
 
-    pub fn append(
+    pub(crate) fn append(
         &self,
         durability: Durability,
         proposal: Proposal<'_>,
@@ -142,7 +142,7 @@ impl Tail {
     }
 
     /// Writes entries whose headers are already assigned, either all or none.
-    pub fn write_with_headers(
+    pub(crate) fn write_with_headers(
         &self,
         start: LogEnd,
         entries: Vec<(Header, Draft<'_>, Option<Box<Prepared>>)>,
@@ -153,7 +153,7 @@ impl Tail {
 
     /// Marks the start of an append. Fails if `HEAD` was overwritten by an older state of itself,
     /// because the append would then destroy commits.
-    pub fn begin_append(&self) -> Result<(), LogError> {
+    pub(crate) fn begin_append(&self) -> Result<(), LogError> {
         if has_entry_after(
             &**self.files.disk(),
             self.files.path(),
@@ -167,7 +167,7 @@ impl Tail {
     }
 
     /// Records the new end of the log or, if writing failed, discards the partial append.
-    pub fn finish_append<E: From<LogError>>(
+    pub(crate) fn finish_append<E: From<LogError>>(
         &self,
         written: Result<LogEnd, E>,
     ) -> Result<LogEnd, E> {
@@ -259,7 +259,7 @@ impl Tail {
     }
 
     /// Truncates the active segment to `end` and syncs it, before its successor is created.
-    pub fn close_segment(&self, segment: &Segment, end: LogEnd) -> Result<(), LogError> {
+    pub(crate) fn close_segment(&self, segment: &Segment, end: LogEnd) -> Result<(), LogError> {
         // After a failed fsync, another one would succeed without writing the lost pages.
         let _syncs_stopped = self.syncer.stop_syncs()?;
         if self.head.sync_has_failed() {
@@ -272,7 +272,7 @@ impl Tail {
     }
 
     /// Removes all bytes and segments after the end that `HEAD` records.
-    pub fn discard_partial_append(&self) -> Result<(), LogError> {
+    pub(crate) fn discard_partial_append(&self) -> Result<(), LogError> {
         let end = self.head.end();
         let segments = self.files.list()?;
         let later: Vec<Version> = segments
@@ -292,7 +292,7 @@ impl Tail {
     }
 
     /// Discards the entries that are neither visible nor durable, after a failed fsync.
-    pub fn discard_unsynced(&self) -> Result<(), LogError> {
+    pub(crate) fn discard_unsynced(&self) -> Result<(), LogError> {
         // A concurrent fsync must not mark these versions, or their replacements, as durable.
         let _syncs_stopped = self.syncer.stop_syncs()?;
         let end = self.head.end();
@@ -318,7 +318,7 @@ impl Tail {
 }
 
 /// Returns the offset after `version`, in a segment that contains it or starts right after it.
-pub fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
+pub(crate) fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
     let mut last = Version(segment.first.0 - 1);
     let mut position = segment::HEADER;
     while last < version {
@@ -330,7 +330,7 @@ pub fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
 }
 
 /// Overwrites the bytes `from..to` with zeroes.
-pub fn zero(segment: &Segment, from: u64, to: u64) -> Result<(), LogError> {
+pub(crate) fn zero(segment: &Segment, from: u64, to: u64) -> Result<(), LogError> {
     (from..to).step_by(BUFFER_BYTES).try_for_each(|at| {
         segment.write(
             &[0; BUFFER_BYTES][..(to - at).min(BUFFER_BYTES as u64) as usize],

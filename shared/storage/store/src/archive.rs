@@ -65,16 +65,16 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    pub fn set_reader(&self, reader: ArchiveReader) {
+    pub(crate) fn set_reader(&self, reader: ArchiveReader) {
         self.reader.get_or_init(|| reader);
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.epochs.lock().clear();
     }
 
     /// Returns the epoch for `wanted`, if the `error` of a local read says that it is pruned.
-    pub fn epoch(
+    pub(crate) fn epoch(
         &self,
         log: &Log,
         retention: Retention,

@@ -19,7 +19,7 @@ pub(crate) struct ClockFile {
 }
 
 impl ClockFile {
-    pub fn read(log: &Log) -> ClockFile {
+    pub(crate) fn read(log: &Log) -> ClockFile {
         let bytes = read_whole(&**log.disk(), &log.path().join(NAME), 24).unwrap_or_default();
         let &[reading, backdated, until] = bytes.as_chunks().0 else {
             return ClockFile::default();
@@ -32,7 +32,7 @@ impl ClockFile {
     }
 
     /// The file is advisory, so a failure fails neither a commit nor a checkpoint.
-    pub fn write(self, log: &Log) {
+    pub(crate) fn write(self, log: &Log) {
         let bytes = [
             self.reading_ms.to_le_bytes(),
             self.backdated.0.to_le_bytes(),

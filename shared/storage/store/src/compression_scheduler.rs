@@ -40,7 +40,7 @@ pub(crate) struct Request {
 
 impl CompressionScheduler {
     /// Starts the thread, or passes the request to the running one.
-    pub fn schedule(self: &Arc<Self>, log: &Arc<Log>, request: Request) {
+    pub(crate) fn schedule(self: &Arc<Self>, log: &Arc<Log>, request: Request) {
         if self.request.lock().replace(request).is_some() {
             return;
         }

@@ -45,7 +45,7 @@ const CACHED_PAGES: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 impl Epoch {
     /// Starts an epoch at the start of the log, without reading any entry.
-    pub fn from_log_start(log: &Arc<Log>) -> Result<Epoch, StoreError> {
+    pub(crate) fn from_log_start(log: &Arc<Log>) -> Result<Epoch, StoreError> {
         Ok(Epoch::of(
             Index::new(log.start()?, log.created_ms()),
             log.reader()?,
@@ -54,7 +54,10 @@ impl Epoch {
     }
 
     /// Starts an epoch at a checkpoint, without reading any entry.
-    pub fn from_checkpoint(log: &Arc<Log>, manifest: &Manifest) -> Result<Epoch, StoreError> {
+    pub(crate) fn from_checkpoint(
+        log: &Arc<Log>,
+        manifest: &Manifest,
+    ) -> Result<Epoch, StoreError> {
         let packs = open_packs(log, manifest)?;
         let log_reader = log.reader_at(manifest.segment, manifest.offset)?;
         Ok(Epoch::of(
@@ -76,7 +79,7 @@ impl Epoch {
     }
 
     /// Starts an epoch at the newest readable checkpoint, or else at the start of the log.
-    pub fn newest(log: &Arc<Log>) -> Result<Epoch, StoreError> {
+    pub(crate) fn newest(log: &Arc<Log>) -> Result<Epoch, StoreError> {
         let checkpoints = || catalog::versions(log);
         retry_during_pruning(log, || {
             loop {
@@ -94,7 +97,7 @@ impl Epoch {
     }
 
     /// Returns the header of an entry, if it is indexed. The caller must not hold the index's lock.
-    pub fn header(&self, version: Version) -> Result<Option<Header>, StoreError> {
+    pub(crate) fn header(&self, version: Version) -> Result<Option<Header>, StoreError> {
         let entry = self
             .index
             .read()
@@ -104,13 +107,13 @@ impl Epoch {
     }
 
     /// Returns true if the entry commits atomically with the next one.
-    pub fn is_inside_group(&self, version: Version) -> Result<bool, StoreError> {
+    pub(crate) fn is_inside_group(&self, version: Version) -> Result<bool, StoreError> {
         Ok(self.header(version)?.is_some_and(|header| header.more))
     }
 
     /// Indexes the entries up to `target`, inclusive. Stops with `MissingCheckpoint` before a bulk
     /// transaction that belongs to a later epoch.
-    pub fn read_to(&self, target: Version) -> Result<(), StoreError> {
+    pub(crate) fn read_to(&self, target: Version) -> Result<(), StoreError> {
         let mut cursor = self.cursor.lock();
         let mut index = self.index.write();
         while index.last() < target {

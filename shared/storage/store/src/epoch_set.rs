@@ -52,7 +52,7 @@ pub(crate) struct EpochSet {
 
 impl EpochSet {
     /// Starts at the newest readable checkpoint. `refresh` reads the entries after it.
-    pub fn open(log: Arc<Log>, poll_interval: u64) -> Result<EpochSet, StoreError> {
+    pub(crate) fn open(log: Arc<Log>, poll_interval: u64) -> Result<EpochSet, StoreError> {
         Ok(EpochSet {
             current: RwLock::new(Arc::new(Epoch::newest(&log)?)),
             past: Mutex::new(LruCache::with_hasher(CACHED_EPOCHS, FxBuildHasher)),
@@ -64,21 +64,21 @@ impl EpochSet {
         })
     }
 
-    pub fn log(&self) -> &Arc<Log> {
+    pub(crate) fn log(&self) -> &Arc<Log> {
         &self.log
     }
 
     /// Returns the current epoch without cloning it. The guard blocks switches, so hold it briefly.
-    pub fn borrow_current(&self) -> RwLockReadGuard<'_, Arc<Epoch>> {
+    pub(crate) fn borrow_current(&self) -> RwLockReadGuard<'_, Arc<Epoch>> {
         self.current.read()
     }
 
-    pub fn current(&self) -> Arc<Epoch> {
+    pub(crate) fn current(&self) -> Arc<Epoch> {
         self.current.read().clone()
     }
 
     /// Indexes all visible entries, and returns the head.
-    pub fn refresh(&self) -> Result<Version, StoreError> {
+    pub(crate) fn refresh(&self) -> Result<Version, StoreError> {
         let target = self.log.visible();
         loop {
             let now = self.current.read();
@@ -134,7 +134,7 @@ impl EpochSet {
     }
 
     /// Switches to the newest checkpoint if it is visible and newer than the current epoch's.
-    pub fn switch_if_outdated(&self) -> Result<(), StoreError> {
+    pub(crate) fn switch_if_outdated(&self) -> Result<(), StoreError> {
         let newest = catalog::versions(&self.log)?.last().copied();
         if newest.is_some_and(|newest| {
             newest > self.current.read().index.read().start() && newest <= self.log.visible()
@@ -145,7 +145,7 @@ impl EpochSet {
     }
 
     /// Switches to the newest checkpoint, and retries if that is pruned meanwhile.
-    pub fn switch_to_newest(&self) -> Result<(), StoreError> {
+    pub(crate) fn switch_to_newest(&self) -> Result<(), StoreError> {
         loop {
             let visible = self.log.visible();
             match retry_during_pruning(&self.log, || self.switch_to(Epoch::newest(&self.log)?)) {
@@ -157,7 +157,7 @@ impl EpochSet {
     }
 
     /// Makes `epoch` the current epoch if it starts later. Existing snapshots are not affected.
-    pub fn switch_to(&self, epoch: Epoch) -> Result<(), StoreError> {
+    pub(crate) fn switch_to(&self, epoch: Epoch) -> Result<(), StoreError> {
         epoch.read_to(self.log.visible())?;
         let mut now = self.current.write();
         let (start, last) = {
@@ -188,14 +188,14 @@ impl EpochSet {
         Ok(())
     }
 
-    pub fn register_holder(&self, holder: Weak<dyn SnapshotHolder>) {
+    pub(crate) fn register_holder(&self, holder: Weak<dyn SnapshotHolder>) {
         let mut holders = self.holders.lock();
         holders.retain(|other| other.strong_count() > 0);
         holders.push(holder);
     }
 
     /// Closes the files that only caches of earlier epochs keep open.
-    pub fn release_outdated(&self) {
+    pub(crate) fn release_outdated(&self) {
         let holders: Vec<_> = self
             .holders
             .lock()
@@ -227,7 +227,7 @@ impl EpochSet {
     }
 
     /// Answers the `error` of a local read with an epoch from the bucket, if `reach` allows that.
-    pub fn archived(
+    pub(crate) fn archived(
         &self,
         reach: Reach,
         wanted: VersionRef,
@@ -241,7 +241,7 @@ impl EpochSet {
     }
 
     /// Like `containing`, but may read the bucket.
-    pub fn reaching(
+    pub(crate) fn reaching(
         &self,
         epoch: &Arc<Epoch>,
         version: Version,
@@ -253,7 +253,7 @@ impl EpochSet {
 
     /// Returns an epoch before `later` that has a branch as of `at`, and the version to read in it.
     /// The oldest checkpoint can replace a pruned version if the branch had no commit in between.
-    pub fn with_branch(
+    pub(crate) fn with_branch(
         &self,
         later: &Arc<Epoch>,
         (branch, at): (BranchId, Version),
@@ -293,7 +293,7 @@ impl EpochSet {
 
     /// Stops using checkpoints that were removed as corrupt, and returns to the newest remaining
     /// one.
-    pub fn discard_checkpoints(&self, corrupt: &[Version]) -> Result<(), StoreError> {
+    pub(crate) fn discard_checkpoints(&self, corrupt: &[Version]) -> Result<(), StoreError> {
         self.past.lock().clear();
         if corrupt
             .iter()
@@ -308,7 +308,7 @@ impl EpochSet {
 
     /// Calls `run`, and retries after `HistoryPruned` if there is a newer checkpoint. That
     /// checkpoint may have pinned the missing version.
-    pub fn retry_if_pruned<T>(
+    pub(crate) fn retry_if_pruned<T>(
         &self,
         run: impl Fn() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -327,7 +327,7 @@ impl EpochSet {
 
     /// Returns `epoch` if it starts at or before `version`, and otherwise the earlier epoch that
     /// contains the entry after `version`.
-    pub fn containing(
+    pub(crate) fn containing(
         &self,
         epoch: &Arc<Epoch>,
         version: Version,
@@ -424,7 +424,7 @@ impl EpochSet {
     }
 
     /// Searches `epoch` and the earlier ones for the last commit at or before a time.
-    pub fn search_time(
+    pub(crate) fn search_time(
         &self,
         epoch: &Arc<Epoch>,
         time_ms: i64,
@@ -477,7 +477,7 @@ impl EpochSet {
 
     /// Returns the oldest checkpoint if it can replace the pruned version `at`, because the lineage
     /// had no commit between the two.
-    pub fn equivalent_checkpoint(
+    pub(crate) fn equivalent_checkpoint(
         &self,
         line: &[(BranchId, Version)],
         at: Version,
@@ -498,7 +498,7 @@ impl EpochSet {
     }
 
     /// Returns the pruned version that a snapshot of `branch` at `at` would need, if any.
-    pub fn pruned_dependency(
+    pub(crate) fn pruned_dependency(
         &self,
         index: &Index,
         checkpoints: &[Version],
@@ -514,7 +514,7 @@ impl EpochSet {
         })
     }
 
-    pub fn pruned_error(&self, asked: String, oldest: Version) -> StoreError {
+    pub(crate) fn pruned_error(&self, asked: String, oldest: Version) -> StoreError {
         match Manifest::read(&self.log, oldest) {
             Ok(Manifest { time_ms, .. }) => {
                 let path = self.log.path().to_owned();
@@ -531,7 +531,7 @@ impl EpochSet {
     }
 
     /// Returns the newest visible version that is not in the middle of an atomic group of entries.
-    pub fn last_complete_version(&self) -> Result<Version, StoreError> {
+    pub(crate) fn last_complete_version(&self) -> Result<Version, StoreError> {
         let mut head = self.refresh()?;
         let epoch = self.current();
         while epoch.is_inside_group(head)? {
@@ -541,7 +541,7 @@ impl EpochSet {
     }
 
     /// Returns a branch, or fails with `BranchDropped` or `NoSuchBranch`.
-    pub fn known_branch<'a>(
+    pub(crate) fn known_branch<'a>(
         &self,
         index: &'a Index,
         id: BranchId,
@@ -562,7 +562,7 @@ impl EpochSet {
     }
 
     /// Fails with `HistoryPruned` for a version of a forgotten branch.
-    pub fn check_remembered(
+    pub(crate) fn check_remembered(
         &self,
         index: &Index,
         (branch, at): (BranchId, Version),
@@ -581,7 +581,7 @@ impl EpochSet {
         })
     }
 
-    pub fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
+    pub(crate) fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
         let mut names = index.branches().map(|(_, state)| state.name.as_str());
         let mut known = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));
         known.extend(names.next().map(|_| "and more"));
@@ -593,21 +593,24 @@ impl EpochSet {
     }
 
     /// Empties the cache of earlier epochs.
-    pub fn clear_past(&self) {
+    pub(crate) fn clear_past(&self) {
         self.archive.clear();
         self.past.lock().clear();
     }
 
-    pub fn last_time_ms(&self) -> i64 {
+    pub(crate) fn last_time_ms(&self) -> i64 {
         self.current.read().index.read().last_time_ms()
     }
 
-    pub fn retention(&self) -> Result<Retention, StoreError> {
+    pub(crate) fn retention(&self) -> Result<Retention, StoreError> {
         self.refresh()?;
         Ok(self.current().index.read().retention())
     }
 
-    pub fn branch_name_and_head(&self, id: BranchId) -> Result<(String, Version), StoreError> {
+    pub(crate) fn branch_name_and_head(
+        &self,
+        id: BranchId,
+    ) -> Result<(String, Version), StoreError> {
         self.refresh()?;
         let epoch = self.current();
         let index = epoch.index.read();

@@ -14,7 +14,7 @@ pub(crate) struct FreeSpace {
 }
 
 impl FreeSpace {
-    pub fn measure(log: &Log, limits: SizeLimits) -> Result<FreeSpace, StoreError> {
+    pub(crate) fn measure(log: &Log, limits: SizeLimits) -> Result<FreeSpace, StoreError> {
         let space = log
             .disk()
             .space(log.path())
@@ -32,7 +32,7 @@ impl FreeSpace {
     }
 
     /// Returns the bytes that must be freed so that `min_free` remains after writing `bytes`.
-    pub fn shortfall(self, bytes: u64) -> u64 {
+    pub(crate) fn shortfall(self, bytes: u64) -> u64 {
         self.min_free
             .saturating_add(bytes)
             .saturating_sub(self.free)
@@ -40,7 +40,7 @@ impl FreeSpace {
 
     /// Returns the bytes that a task may write if it then removes older files. Such a task may
     /// borrow half of what is left of `min_free`, because a store could not shrink otherwise.
-    pub fn borrowable(self) -> u64 {
+    pub(crate) fn borrowable(self) -> u64 {
         self.free - self.free.min(self.min_free) / 2
     }
 }

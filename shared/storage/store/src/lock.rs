@@ -112,14 +112,14 @@ pub(crate) struct CheckpointLock(LockFile);
 
 impl CheckpointLock {
     /// Blocks until it has the lock.
-    pub fn wait(log: &Log) -> Result<CheckpointLock, StoreError> {
+    pub(crate) fn wait(log: &Log) -> Result<CheckpointLock, StoreError> {
         let file = LockFile::open(&**log.disk(), log.path())?;
         file.lock(CHECKPOINT)?;
         Ok(CheckpointLock(file))
     }
 
     /// Returns `None` if the lock is still busy after `timeout`.
-    pub fn take(log: &Log, timeout: Duration) -> Result<Option<CheckpointLock>, StoreError> {
+    pub(crate) fn take(log: &Log, timeout: Duration) -> Result<Option<CheckpointLock>, StoreError> {
         let disk = log.disk();
         let file = LockFile::open(&**log.disk(), log.path())?;
         let start_ns = disk.monotonic_ns();

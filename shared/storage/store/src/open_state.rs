@@ -21,7 +21,7 @@ pub(crate) struct OpenState {
 }
 
 impl OpenState {
-    pub fn new(log: Arc<Log>, limits: Limits) -> Result<OpenState, StoreError> {
+    pub(crate) fn new(log: Arc<Log>, limits: Limits) -> Result<OpenState, StoreError> {
         let epochs = Arc::new(EpochSet::open(log.clone(), limits.entries)?);
         Ok(OpenState {
             log,

@@ -40,7 +40,7 @@ pub(crate) struct CheckpointScheduler {
 
 impl CheckpointScheduler {
     /// Runs `checkpoint` in a new thread after the current pause, unless such a thread exists.
-    pub fn spawn<S: Send + Sync + 'static>(
+    pub(crate) fn spawn<S: Send + Sync + 'static>(
         self: &Arc<Self>,
         disk: &Arc<dyn Disk>,
         store: &Arc<S>,
@@ -83,7 +83,7 @@ impl CheckpointScheduler {
 
     /// Returns true if `log_bytes` after the newest checkpoint are a step of the free space or more.
     /// `measure` returns the free bytes, and is called once for each MiB of log.
-    pub fn is_short_of_space(&self, log_bytes: u64, measure: impl FnOnce() -> u64) -> bool {
+    pub(crate) fn is_short_of_space(&self, log_bytes: u64, measure: impl FnOnce() -> u64) -> bool {
         let mib = log_bytes >> 20;
         if self.measured_at_mib.load(Acquire) != mib {
             self.free_bytes
@@ -93,20 +93,20 @@ impl CheckpointScheduler {
         mib > 0 && log_bytes >= self.free_bytes.load(Acquire) / STEPS
     }
 
-    pub fn due_at_close(&self) -> Version {
+    pub(crate) fn due_at_close(&self) -> Version {
         Version(self.due_at_close.load(Acquire))
     }
 
-    pub fn set_due_at_close(&self, version: Version) {
+    pub(crate) fn set_due_at_close(&self, version: Version) {
         self.due_at_close.store(version.0, Release);
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.running.load(Acquire)
     }
 
     /// Records the error of an automatic checkpoint, or `None` if it succeeded.
-    pub fn record_outcome(&self, disk: &dyn Disk, error: Option<StoreError>) {
+    pub(crate) fn record_outcome(&self, disk: &dyn Disk, error: Option<StoreError>) {
         if let Some(error) = &error {
             tracing::error!(%error, "automatic checkpoint failed");
         }
@@ -115,14 +115,14 @@ impl CheckpointScheduler {
     }
 
     /// Returns true if the last checkpoint failed and it is too early to retry.
-    pub fn failed_recently(&self, disk: &dyn Disk) -> bool {
+    pub(crate) fn failed_recently(&self, disk: &dyn Disk) -> bool {
         let is_recent = |(failed_ns, _): &(u64, String)| {
             Duration::from_nanos(disk.monotonic_ns() - failed_ns) < CHECKPOINT_RETRY_DELAY
         };
         self.failure.lock().as_ref().is_some_and(is_recent)
     }
 
-    pub fn last_error(&self) -> Option<String> {
+    pub(crate) fn last_error(&self) -> Option<String> {
         self.failure.lock().as_ref().map(|(_, error)| error.clone())
     }
 }
@@ -141,7 +141,7 @@ pub(crate) struct ReencryptionScheduler<S> {
 }
 
 impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
-    pub fn new(step: ReencryptionStep<S>) -> Self {
+    pub(crate) fn new(step: ReencryptionStep<S>) -> Self {
         ReencryptionScheduler {
             running: Arc::default(),
             step,
@@ -149,7 +149,7 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
     }
 
     /// Starts the thread if a key rotation is unfinished.
-    pub fn spawn_if_due(&self, log: &Log, store: &Arc<S>) {
+    pub(crate) fn spawn_if_due(&self, log: &Log, store: &Arc<S>) {
         let is_due = log.keys().is_some_and(|keys| keys.is_rotation_due()) && log.is_writable();
         if !is_due || self.running.swap(true, AcqRel) {
             return;

@@ -56,14 +56,14 @@ impl TailEntry {
         })
     }
 
-    pub fn end(&self) -> Cursor {
+    pub(crate) fn end(&self) -> Cursor {
         Cursor {
             offset: self.position.offset + self.header.length,
             ..self.position
         }
     }
 
-    pub fn find(&self, page: PageNo) -> Option<Location> {
+    pub(crate) fn find(&self, page: PageNo) -> Option<Location> {
         self.pages
             .binary_search_by_key(&page, |(no, _)| *no)
             .ok()
@@ -83,7 +83,7 @@ pub(crate) struct TailCache {
 impl TailCache {
     /// Clears the cache after a truncation, and returns the truncation count. Read the end of the
     /// log only after this call.
-    pub fn check(&mut self, log: &Log) -> TruncationCount {
+    pub(crate) fn check(&mut self, log: &Log) -> TruncationCount {
         let truncations = log.truncations();
         if self.truncations != Some(truncations) {
             self.entries.clear();
@@ -94,7 +94,7 @@ impl TailCache {
     }
 
     /// Returns the entry after version `last`, which ends at `position`.
-    pub fn next(
+    pub(crate) fn next(
         &mut self,
         log_reader: &LogReader,
         last: Version,
@@ -115,7 +115,7 @@ impl TailCache {
         Ok(entry)
     }
 
-    pub fn evict_up_to(&mut self, version: Version) {
+    pub(crate) fn evict_up_to(&mut self, version: Version) {
         while self
             .entries
             .pop_front_if(|entry| entry.header.version <= version)

@@ -36,7 +36,7 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub fn head(&self, branch: BranchId) -> Option<LogPoint> {
+    pub(crate) fn head(&self, branch: BranchId) -> Option<LogPoint> {
         self.heads.get(&branch).copied()
     }
 }

@@ -94,14 +94,18 @@ impl TimeSearch {
 
 /// Returns true if the commits from `first_ms` to `last_ms` lie further ahead of `time_ms` than
 /// they have lasted. Only then may the log step back to `time_ms`.
-pub fn may_step_back(time_ms: i64, first_ms: i64, last_ms: i64) -> bool {
+pub(crate) fn may_step_back(time_ms: i64, first_ms: i64, last_ms: i64) -> bool {
     first_ms.saturating_sub(time_ms) > last_ms.saturating_sub(first_ms).max(CLOCK_TOLERANCE_MS)
 }
 
 /// Returns the time that retention counts from, given the clock readings that the store has
 /// recorded. The clock is believed only up to `margin_ms` after one that is at least that old, so
 /// a clock that is briefly ahead expires versions at most `margin_ms` early.
-pub fn confirmed_time(now_ms: i64, margin_ms: i64, recorded: impl Iterator<Item = i64>) -> i64 {
+pub(crate) fn confirmed_time(
+    now_ms: i64,
+    margin_ms: i64,
+    recorded: impl Iterator<Item = i64>,
+) -> i64 {
     recorded
         .map(|time| time.saturating_add(margin_ms))
         .filter(|time| *time <= now_ms)

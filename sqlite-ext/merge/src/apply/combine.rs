@@ -11,7 +11,7 @@ use crate::spool::Spool;
 
 /// Returns a side's changes, with its conflicting ones if it wins. They are applied together,
 /// because a conflicting row may have to be deleted before another is inserted.
-pub fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Result<Spool> {
+pub(crate) fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Result<Spool> {
     let sources = &[changes, conflicting][..1 + usize::from(wins)];
     let repeated = repeated_rows(sources)?;
     if repeated.is_empty() {

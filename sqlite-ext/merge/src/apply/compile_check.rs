@@ -26,7 +26,7 @@ use crate::virtual_tables::content::content_query;
 
 /// The errors that SQLite reports when it compiles an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CompileError {
+pub(crate) struct CompileError {
     /// The object's name in its original case.
     pub name: String,
     pub plain: Option<String>,
@@ -34,10 +34,10 @@ pub struct CompileError {
     pub strict: Option<String>,
 }
 
-pub type CompileErrors = BTreeMap<ObjectKey, CompileError>;
+pub(crate) type CompileErrors = BTreeMap<ObjectKey, CompileError>;
 
 /// Returns all objects in the connection's `main` schema that do not compile.
-pub fn compile_errors(db: &Connection) -> Result<CompileErrors> {
+pub(crate) fn compile_errors(db: &Connection) -> Result<CompileErrors> {
     let mut compile_errors = CompileErrors::new();
     for strict in [false, true] {
         let quotes = if strict {
@@ -253,11 +253,11 @@ fn one_by_one(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(Schem
 
 /// An empty in-memory copy of a schema, for trial compilation. Objects that cannot be created are
 /// omitted.
-pub struct Scratch(Connection);
+pub(crate) struct Scratch(Connection);
 
 impl Scratch {
     /// Creates the copy from objects in the order of `sqlite_schema`.
-    pub fn new(objects: &[SchemaObject]) -> Result<Scratch> {
+    pub(crate) fn new(objects: &[SchemaObject]) -> Result<Scratch> {
         let db = Connection::open_in_memory()?;
         for kind in ["table", "view", "trigger"] {
             for object in objects.iter().filter(|object| object.kind == kind) {
@@ -268,12 +268,12 @@ impl Scratch {
         Ok(Scratch(db))
     }
 
-    pub fn compile_errors(&self) -> Result<CompileErrors> {
+    pub(crate) fn compile_errors(&self) -> Result<CompileErrors> {
         compile_errors(&self.0)
     }
 
     /// Returns true if the index can be created with double-quoted string literals disabled.
-    pub fn accepts_index(&self, sql: &str) -> Result<bool> {
+    pub(crate) fn accepts_index(&self, sql: &str) -> Result<bool> {
         let _settings = Settings::set(&self.0, &[(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)])?;
         Ok(self.0.execute_batch(sql).is_ok())
     }
@@ -281,7 +281,7 @@ impl Scratch {
 
 /// Creates an index. Fails if a double-quoted name in it is not a column, unless it was already a
 /// string literal in the schema `origin`.
-pub fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> Result<Result<()>> {
+pub(crate) fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> Result<Result<()>> {
     let create = || db.execute_batch(&in_main(sql));
     let strict = {
         let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)])?;

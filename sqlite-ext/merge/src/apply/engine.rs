@@ -22,7 +22,7 @@ use crate::spool::Spool;
 /// passes, the rows are tried together, and then in alternating directions.
 const SLOW_PASSES: u32 = 4;
 
-pub struct Engine<'c> {
+pub(crate) struct Engine<'c> {
     statements: Statements<'c>,
     schema: &'c str,
     policy: Policy,
@@ -48,7 +48,7 @@ pub struct Engine<'c> {
 
 /// The changes that constraints have rejected.
 #[derive(Default)]
-pub struct Rejected {
+pub(crate) struct Rejected {
     pub changes: Spool,
     /// Inserts that need new rowids.
     pub appended: Spool,
@@ -118,7 +118,7 @@ impl Deferred {
 }
 
 impl<'c> Engine<'c> {
-    pub fn new(db: &'c Connection, schema: &'c str, policy: Policy) -> Engine<'c> {
+    pub(crate) fn new(db: &'c Connection, schema: &'c str, policy: Policy) -> Engine<'c> {
         let statements = Statements::new(db);
         Engine {
             statements,
@@ -136,12 +136,12 @@ impl<'c> Engine<'c> {
         }
     }
 
-    pub fn run(&mut self, changeset: &Spool) -> Result<()> {
+    pub(crate) fn run(&mut self, changeset: &Spool) -> Result<()> {
         self.apply(changeset, false)
     }
 
     /// Inserts rows into keyless tables under new rowids.
-    pub fn append(&mut self, changeset: &Spool) -> Result<()> {
+    pub(crate) fn append(&mut self, changeset: &Spool) -> Result<()> {
         self.apply(changeset, true)
     }
 

@@ -14,22 +14,22 @@ type Violation = (String, Option<i64>, String);
 
 /// Violations with their counts, because rows of a WITHOUT ROWID table are indistinguishable here.
 #[derive(Default)]
-pub struct Violations(BTreeMap<Violation, usize>);
+pub(crate) struct Violations(BTreeMap<Violation, usize>);
 
 impl Violations {
     /// Finds the violations in the `touched` tables and in the tables that refer to them.
-    pub fn find(db: &Connection, schema: &str, touched: &[String]) -> Result<Violations> {
+    pub(crate) fn find(db: &Connection, schema: &str, touched: &[String]) -> Result<Violations> {
         let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
         check(db, schema, is_touched).map(Violations)
     }
 
     /// Returns the number of violations in all tables of the main database.
-    pub fn count(db: &Connection) -> Result<usize> {
+    pub(crate) fn count(db: &Connection) -> Result<usize> {
         Ok(check(db, "main", |_| true)?.values().sum())
     }
 
     /// Applies table renames, given as pairs of old and new name.
-    pub fn renamed(self, names: &[(String, String)]) -> Violations {
+    pub(crate) fn renamed(self, names: &[(String, String)]) -> Violations {
         let name = |name: String| {
             let renamed = names
                 .iter()
@@ -45,7 +45,7 @@ impl Violations {
     }
 
     /// Returns the violations that are not in `earlier`, as conflicts.
-    pub fn since(self, earlier: &Violations) -> Vec<Conflict> {
+    pub(crate) fn since(self, earlier: &Violations) -> Vec<Conflict> {
         let is_new = |(violation, count): &(Violation, usize)| {
             earlier.0.get(violation).is_none_or(|old| old < count)
         };
@@ -58,7 +58,11 @@ impl Violations {
 }
 
 /// Describes the keys from or to the `touched` tables whose parent columns do not exist.
-pub fn invalid_keys(db: &Connection, tables: &Schema, touched: &[String]) -> Result<Vec<String>> {
+pub(crate) fn invalid_keys(
+    db: &Connection,
+    tables: &Schema,
+    touched: &[String],
+) -> Result<Vec<String>> {
     let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
     let describe = |ForeignKey {
                         child,
@@ -150,7 +154,7 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
         .collect()
 }
 
-pub fn conflict((table, rowid, parent): Violation) -> Conflict {
+pub(crate) fn conflict((table, rowid, parent): Violation) -> Conflict {
     let key = serde_json::json!({"_rowid_": rowid}).to_string();
     let current = Some(format!("refers to no row of {parent}"));
     Conflict {

@@ -30,13 +30,13 @@ const FLAGS: [(&str, bool); 5] = [
 ];
 
 /// Changes connection settings, and restores them when dropped.
-pub struct Settings<'c> {
+pub(crate) struct Settings<'c> {
     db: &'c Connection,
     earlier: Vec<(DbConfig, bool)>,
 }
 
 impl<'c> Settings<'c> {
-    pub fn set(
+    pub(crate) fn set(
         db: &'c Connection,
         settings: &[(DbConfig, bool)],
     ) -> rusqlite::Result<Settings<'c>> {
@@ -63,7 +63,7 @@ impl Drop for Settings<'_> {
 }
 
 /// Applies `CONFIGURATION` and `FLAGS` until it is dropped.
-pub struct SettingsGuard<'c> {
+pub(crate) struct SettingsGuard<'c> {
     db: &'c Connection,
     settings: Settings<'c>,
     flags: Vec<(&'static str, bool)>,
@@ -71,7 +71,7 @@ pub struct SettingsGuard<'c> {
 }
 
 impl<'c> SettingsGuard<'c> {
-    pub fn new(db: &'c Connection) -> Result<SettingsGuard<'c>> {
+    pub(crate) fn new(db: &'c Connection) -> Result<SettingsGuard<'c>> {
         let last_insert_rowid = db.last_insert_rowid();
         let settings = Settings::set(db, &CONFIGURATION)?;
         let mut guard = SettingsGuard {
@@ -94,7 +94,7 @@ impl<'c> SettingsGuard<'c> {
     }
 
     /// Returns true if the connection enforced foreign keys before the guard was created.
-    pub fn foreign_keys(&self) -> bool {
+    pub(crate) fn foreign_keys(&self) -> bool {
         self.settings
             .earlier
             .iter()

@@ -14,7 +14,7 @@ use crate::conflict::{Conflict, Kind};
 use crate::planner::{KeyCollision, MergePlan};
 
 /// One branch before the merge.
-pub struct Side<'s> {
+pub(crate) struct Side<'s> {
     pub db: &'s Connection,
     pub keys: Vec<ForeignKey>,
     /// Returns the name that the table of a collision has on this branch.
@@ -22,7 +22,7 @@ pub struct Side<'s> {
 }
 
 /// Lists the rows of `loser` that survive the merge and refer to a row that does not.
-pub fn misplaced_rows(
+pub(crate) fn misplaced_rows(
     plan: &MergePlan,
     loser: &Side<'_>,
     winner: &Side<'_>,

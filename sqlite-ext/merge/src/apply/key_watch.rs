@@ -11,7 +11,7 @@ use crate::planner::MergePlan;
 
 /// TEMP objects in the open transaction. A rollback removes them too.
 #[derive(Default)]
-pub struct KeyWatch {
+pub(crate) struct KeyWatch {
     keys: Vec<WatchedKey>,
     cleanup: String,
 }
@@ -26,7 +26,7 @@ struct WatchedKey {
 
 impl KeyWatch {
     /// Starts collecting. Returns `None` if the plan or one of the keys needs the full check.
-    pub fn begin(
+    pub(crate) fn begin(
         db: &Connection,
         plan: &MergePlan,
         touched: &[String],
@@ -125,7 +125,7 @@ impl KeyWatch {
     }
 
     /// Returns the rows that the changes have left without a parent row.
-    pub fn finish(self, db: &Connection) -> Result<Vec<Conflict>> {
+    pub(crate) fn finish(self, db: &Connection) -> Result<Vec<Conflict>> {
         let mut conflicts = Vec::new();
         for WatchedKey {
             key,

@@ -1,18 +1,18 @@
 //! Applies changesets and merge plans, by running SQL on the caller's connection.
 
-pub mod changeset;
-pub mod combine;
+pub(crate) mod changeset;
+pub(crate) mod combine;
 mod compile_check;
-pub mod engine;
-pub mod foreign_keys;
-pub mod guard;
+pub(crate) mod engine;
+pub(crate) mod foreign_keys;
+pub(crate) mod guard;
 mod integrity;
-pub mod key_collisions;
+pub(crate) mod key_collisions;
 mod key_watch;
 mod objects;
-pub mod plan;
-pub mod row_sql;
-pub mod savepoint;
+pub(crate) mod plan;
+pub(crate) mod row_sql;
+pub(crate) mod savepoint;
 mod settings;
-pub mod table;
-pub mod virtual_tables;
+pub(crate) mod table;
+pub(crate) mod virtual_tables;

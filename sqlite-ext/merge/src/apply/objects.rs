@@ -15,7 +15,7 @@ use crate::conflict::{Conflict, OURS, Policy, THEIRS};
 use crate::error::Result;
 use crate::planner::{MergePlan, ObjectKey, SchemaObject, in_main};
 
-pub struct Objects<'m> {
+pub(crate) struct Objects<'m> {
     db: &'m Connection,
     plan: &'m MergePlan,
     policy: Policy,
@@ -43,7 +43,11 @@ fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<
 
 impl<'m> Objects<'m> {
     /// Records the state of the schema. Must be called before the plan is executed.
-    pub fn new(db: &'m Connection, plan: &'m MergePlan, policy: Policy) -> Result<Objects<'m>> {
+    pub(crate) fn new(
+        db: &'m Connection,
+        plan: &'m MergePlan,
+        policy: Policy,
+    ) -> Result<Objects<'m>> {
         let before = if plan.changes_schema() {
             compile_errors(db)?
         } else {
@@ -68,7 +72,7 @@ impl<'m> Objects<'m> {
 
     /// Creates and checks the objects once the tables are merged. Returns both resolved and
     /// unresolved conflicts.
-    pub fn finish(mut self) -> Result<Vec<Conflict>> {
+    pub(crate) fn finish(mut self) -> Result<Vec<Conflict>> {
         let mut resolved = Vec::new();
         if !self.plan.changes_schema() {
             return Ok(resolved);

@@ -25,7 +25,7 @@ use crate::virtual_tables::search;
 /// table, so that the caller can roll back and plan again.
 ///
 /// `sides` are our snapshot and theirs.
-pub fn execute_plan(
+pub(crate) fn execute_plan(
     db: &Connection,
     plan: &MergePlan,
     policy: Policy,

@@ -9,7 +9,7 @@ use crate::spool::defined;
 
 /// The meaning of a change's new record.
 #[derive(Clone, Copy, PartialEq)]
-pub enum NewValues {
+pub(crate) enum NewValues {
     Exact,
     /// An inserted row also gets this rowid.
     Restored(PreferredRowid),
@@ -19,7 +19,7 @@ pub enum NewValues {
     Increments,
 }
 
-pub fn row_sql(
+pub(crate) fn row_sql(
     names: &[String],
     header: &TableHeader<'_>,
     change: &Change<'_>,

@@ -5,18 +5,18 @@ use rusqlite::Connection;
 use crate::error::Result;
 
 /// A savepoint that rolls back unless it is kept.
-pub struct Savepoint<'c> {
+pub(crate) struct Savepoint<'c> {
     db: &'c Connection,
     kept: bool,
 }
 
 impl<'c> Savepoint<'c> {
-    pub fn begin(db: &'c Connection) -> Result<Savepoint<'c>> {
+    pub(crate) fn begin(db: &'c Connection) -> Result<Savepoint<'c>> {
         db.execute_batch("SAVEPOINT maniac_trial")?;
         Ok(Savepoint { db, kept: false })
     }
 
-    pub fn keep(mut self) -> Result<()> {
+    pub(crate) fn keep(mut self) -> Result<()> {
         self.kept = true;
         Ok(self.db.execute_batch("RELEASE maniac_trial")?)
     }

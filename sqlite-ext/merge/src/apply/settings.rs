@@ -6,7 +6,7 @@ use crate::conflict::Policy;
 use crate::planner::MergePlan;
 
 /// Writes the merged values. Must be called after all rows are applied.
-pub fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusqlite::Result<()> {
+pub(crate) fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusqlite::Result<()> {
     let conflicting = if policy == Policy::Theirs {
         &plan.conflicting_numbers[..]
     } else {

@@ -14,13 +14,13 @@ use crate::planner::PreferredRowid;
 use crate::spool::defined;
 
 /// A cache of prepared statements, keyed by their SQL.
-pub struct Statements<'c> {
+pub(crate) struct Statements<'c> {
     pub db: &'c Connection,
     known: HashMap<String, Statement<'c>>,
 }
 
 impl<'c> Statements<'c> {
-    pub fn new(db: &'c Connection) -> Statements<'c> {
+    pub(crate) fn new(db: &'c Connection) -> Statements<'c> {
         Statements {
             db,
             known: HashMap::new(),
@@ -28,7 +28,7 @@ impl<'c> Statements<'c> {
     }
 
     /// Returns a statement with its parameters bound.
-    pub fn bound<'s, 'v>(
+    pub(crate) fn bound<'s, 'v>(
         &'s mut self,
         sql: &str,
         values: impl IntoIterator<Item = Value<'v>>,
@@ -44,7 +44,7 @@ impl<'c> Statements<'c> {
     }
 
     /// Runs a statement and returns the number of changed rows.
-    pub fn run<'v>(
+    pub(crate) fn run<'v>(
         &mut self,
         sql: &str,
         values: impl IntoIterator<Item = Value<'v>>,
@@ -105,12 +105,12 @@ fn resolution(or_replace: bool) -> &'static str {
 
 /// A temporarily removed row, as two records: the changeset's columns, and the remaining ones.
 #[derive(Clone)]
-pub struct RemovedRow {
+pub(crate) struct RemovedRow {
     pub known: Vec<u8>,
     rest: Vec<u8>,
 }
 
-pub struct TargetTable {
+pub(crate) struct TargetTable {
     pub name: String,
     /// The quoted, schema-qualified name.
     quoted: String,
@@ -127,7 +127,11 @@ pub struct TargetTable {
 }
 
 impl TargetTable {
-    pub fn find(db: &Connection, schema: &str, header: &TableHeader<'_>) -> Result<TargetTable> {
+    pub(crate) fn find(
+        db: &Connection,
+        schema: &str,
+        header: &TableHeader<'_>,
+    ) -> Result<TargetTable> {
         let target = Target::of(header);
         let refuse = |reason| {
             Err(MergeError::TableMismatch {
@@ -235,7 +239,7 @@ impl TargetTable {
     }
 
     /// Returns the current row with this record's key.
-    pub fn current(
+    pub(crate) fn current(
         &self,
         statements: &mut Statements<'_>,
         keyed: Record<'_>,
@@ -251,7 +255,7 @@ impl TargetTable {
 
     /// Returns true if the row has a record's values, compared by `IS` as the session extension
     /// does.
-    pub fn holds(
+    pub(crate) fn holds(
         &self,
         statements: &mut Statements<'_>,
         old: Record<'_>,
@@ -294,7 +298,7 @@ impl TargetTable {
         })
     }
 
-    pub fn delete(
+    pub(crate) fn delete(
         &self,
         statements: &mut Statements<'_>,
         keyed: Record<'_>,
@@ -306,7 +310,7 @@ impl TargetTable {
     }
 
     /// Inserts a row. `or_replace` deletes the rows that it conflicts with.
-    pub fn insert(
+    pub(crate) fn insert(
         &self,
         statements: &mut Statements<'_>,
         new: Record<'_>,
@@ -334,7 +338,7 @@ impl TargetTable {
     }
 
     /// Inserts a row and lets SQLite choose its first column, the rowid.
-    pub fn append(
+    pub(crate) fn append(
         &self,
         statements: &mut Statements<'_>,
         new: Record<'_>,
@@ -365,7 +369,7 @@ impl TargetTable {
         statements.run(&sql, values.map(Option::unwrap_or_default))
     }
 
-    pub fn update(
+    pub(crate) fn update(
         &self,
         statements: &mut Statements<'_>,
         old: Record<'_>,
@@ -390,7 +394,7 @@ impl TargetTable {
     }
 
     /// Removes and returns a row, if it exists, so that [`TargetTable::restore`] can restore it.
-    pub fn remove(
+    pub(crate) fn remove(
         &self,
         statements: &mut Statements<'_>,
         keyed: Record<'_>,
@@ -415,7 +419,7 @@ impl TargetTable {
         }))
     }
 
-    pub fn restore(
+    pub(crate) fn restore(
         &self,
         statements: &mut Statements<'_>,
         row: &RemovedRow,
@@ -429,7 +433,7 @@ impl TargetTable {
 
     /// Moves a row to an unused rowid. This is safe because the row is identified by its declared
     /// key.
-    pub fn reassign_rowid(
+    pub(crate) fn reassign_rowid(
         &self,
         statements: &mut Statements<'_>,
         keyed: Record<'_>,
@@ -442,7 +446,7 @@ impl TargetTable {
         statements.run(&sql, self.key_values(keyed))
     }
 
-    pub fn json(&self, record: &[u8]) -> String {
+    pub(crate) fn json(&self, record: &[u8]) -> String {
         let mut object = JsonObject::default();
         if let Ok(record) = Record::parse(record, self.columns.len()) {
             defined(record).for_each(|(n, value)| object.add(&self.names[n], &value));
@@ -453,7 +457,7 @@ impl TargetTable {
 
 /// Applies the updates of one table that have no conflict, each with a single statement.
 #[derive(Default)]
-pub struct CheckedUpdates<'c> {
+pub(crate) struct CheckedUpdates<'c> {
     /// The statements, by which fields of both records are defined.
     statements: HashMap<Vec<u8>, Option<Statement<'c>>>,
     mask: Vec<u8>,
@@ -461,7 +465,7 @@ pub struct CheckedUpdates<'c> {
 
 impl<'c> CheckedUpdates<'c> {
     /// Returns false if nothing has changed, and the change needs a closer look.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         db: &'c Connection,
         table: &TargetTable,

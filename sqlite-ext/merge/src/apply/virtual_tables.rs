@@ -15,7 +15,7 @@ use crate::virtual_tables::translate;
 use crate::virtual_tables::translate::{ShadowChanges, Translated};
 
 /// Returns a conflict for each virtual table whose module this connection lacks.
-pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
+pub(crate) fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
     let mut refused = Vec::new();
     let needed = plan.indexes.iter().filter(|index| {
         !matches!(
@@ -41,7 +41,12 @@ pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
 }
 
 /// Reconfigures, rebuilds and reloads virtual tables, in that order, after all rows are applied.
-pub fn finish(db: &Connection, schema: &str, indexes: &[Index], has_conflicts: bool) -> Result<()> {
+pub(crate) fn finish(
+    db: &Connection,
+    schema: &str,
+    indexes: &[Index],
+    has_conflicts: bool,
+) -> Result<()> {
     for wanted in [
         IndexStep::Configure,
         IndexStep::Rebuild,
@@ -117,7 +122,7 @@ fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
 }
 
 /// Translates a changeset for a database of this connection.
-pub fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> Result<Translated> {
+pub(crate) fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> Result<Translated> {
     let rows = schema_rows(db, schema)?;
     // A schema that cannot be parsed is treated as having no virtual tables.
     let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap_or_default();
@@ -144,7 +149,7 @@ fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>
 }
 
 /// Virtual tables whose shadow rows are applied one by one.
-pub struct RawIndexes<'c> {
+pub(crate) struct RawIndexes<'c> {
     db: &'c Connection,
     schema: &'c str,
     indexes: Vec<RawIndex<'c>>,
@@ -160,7 +165,7 @@ struct RawIndex<'c> {
 
 impl<'c> RawIndexes<'c> {
     /// Records the state of the indexes. Must be called before any change is applied.
-    pub fn before(
+    pub(crate) fn before(
         db: &'c Connection,
         schema: &'c str,
         translated: &'c Translated,
@@ -182,7 +187,7 @@ impl<'c> RawIndexes<'c> {
     }
 
     /// Removes the conflicts in shadow tables, and returns the virtual tables that they belong to.
-    pub fn torn(&self, conflicts: &mut Vec<Conflict>) -> BTreeSet<&'c str> {
+    pub(crate) fn torn(&self, conflicts: &mut Vec<Conflict>) -> BTreeSet<&'c str> {
         let mut torn = BTreeSet::new();
         for RawIndex { raw, .. } in &self.indexes {
             let before = conflicts.len();
@@ -200,7 +205,7 @@ impl<'c> RawIndexes<'c> {
 
     /// Rebuilds inconsistent indexes, and returns a conflict for each that cannot be rebuilt. If
     /// the changes are rolled back anyway, only collects the conflicts.
-    pub fn repair(&self, torn: &BTreeSet<&str>, rolled_back: bool) -> Result<Vec<Conflict>> {
+    pub(crate) fn repair(&self, torn: &BTreeSet<&str>, rolled_back: bool) -> Result<Vec<Conflict>> {
         let mut refused = Vec::new();
         for RawIndex {
             raw,

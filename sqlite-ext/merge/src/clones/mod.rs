@@ -1,5 +1,5 @@
 //! Synchronizes a clone with its origin, and checks whether a schema is suited to that.
 
-pub mod pull;
-pub mod review;
-pub mod sync_check;
+pub(crate) mod pull;
+pub(crate) mod review;
+pub(crate) mod sync_check;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maniac_sqlite_host::{Branch, private_connection};
-use maniac_sync::{Location, Origin, SyncError, Tracking};
+use maniac_sync::{Origin, OriginLocation, SyncError, Tracking};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
@@ -155,7 +155,7 @@ pub fn sync(
             &|_, _| (),
         )
     };
-    let origin = Location::of(&main.store)
+    let origin = OriginLocation::of(&main.store)
         .and_then(open)
         .map_err(MergeError::Sync)?;
     let mut attempts = 0;

@@ -20,7 +20,11 @@ const INSERT_LOG: &str = "INSERT INTO main.maniac_resolved_conflicts \
 /// Records resolved conflicts with both sides' values. Other conflicts than those of one row can
 /// remove further rows, so the version before the merge is then tagged. It also keeps the values
 /// of local tables, which must not reach other clones.
-pub fn keep_for_review(db: &Connection, ours: &Snapshot, conflicts: &[Conflict]) -> Result<()> {
+pub(crate) fn keep_for_review(
+    db: &Connection,
+    ours: &Snapshot,
+    conflicts: &[Conflict],
+) -> Result<()> {
     if conflicts.is_empty() {
         return Ok(());
     }

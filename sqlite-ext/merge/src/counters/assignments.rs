@@ -18,7 +18,7 @@ const AGGREGATES: [&str; 9] = [
 
 /// Returns the lower-case columns of `table` that a statement computes from their old values, or as
 /// an aggregate of other rows. `is_own_row` is the result of [`writes_own_row`].
-pub fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<String> {
+pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<String> {
     let counts = |column: &str, value: &[Token<'_>]| {
         if is_aggregate(value) {
             !is_own_row
@@ -57,7 +57,7 @@ pub fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<St
 }
 
 /// Returns true if a statement only changes the row of `fired_by` that has fired its trigger.
-pub fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
+pub(crate) fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
     let same = &write.matched_columns;
     let mut key = table
         .key
@@ -84,7 +84,7 @@ fn is_aggregate(value: &[Token<'_>]) -> bool {
 }
 
 /// Returns the words and the quoted names in lower case.
-pub fn names(sql: &str) -> impl Iterator<Item = String> {
+pub(crate) fn names(sql: &str) -> impl Iterator<Item = String> {
     tokens(sql)
         .into_iter()
         .flatten()

@@ -71,11 +71,11 @@ impl Counter {
 
 /// The counters of both sides, each with true if the sides' changes of its inputs overlap.
 #[derive(Default)]
-pub struct Counters(BTreeMap<Name, (Counter, bool)>);
+pub(crate) struct Counters(BTreeMap<Name, (Counter, bool)>);
 
 impl Counters {
     /// Returns the counters of one schema.
-    pub fn of(schema: &Schema) -> Counters {
+    pub(crate) fn of(schema: &Schema) -> Counters {
         Counters(
             Counter::all(schema)
                 .into_iter()
@@ -86,7 +86,7 @@ impl Counters {
 
     /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the tables
     /// that we and that they have changed.
-    pub fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
+    pub(crate) fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
         let [base, mut ours, mut theirs] = schemas.map(Counter::all);
         let mut found = BTreeMap::new();
         for name in BTreeSet::from_iter(ours.keys().chain(theirs.keys()).cloned()) {
@@ -108,19 +108,19 @@ impl Counters {
         Counters(found)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns true if a trigger counts in the column.
-    pub fn has(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn has(&self, table: &str, column: &str) -> bool {
         self.0
             .contains_key(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
     }
 
     /// Notes a row that both sides have changed. For each side, `updated` has the lower-case columns
     /// of its update, or `None` if it has inserted or deleted the row.
-    pub fn note_shared_row(&mut self, table: &str, updated: &[Option<Vec<String>>; 2]) {
+    pub(crate) fn note_shared_row(&mut self, table: &str, updated: &[Option<Vec<String>>; 2]) {
         let table = table.to_ascii_lowercase();
         // A row may survive its deletion, whichever column the other side has updated.
         let may_survive = updated.iter().flatten().count() == 1;
@@ -138,7 +138,12 @@ impl Counters {
     }
 
     /// Returns a conflict for each counter that may be wrong after the `resolved` conflicts.
-    pub fn conflicts(&self, resolved: &[Conflict], rules: &Rules, policy: Policy) -> Vec<Conflict> {
+    pub(crate) fn conflicts(
+        &self,
+        resolved: &[Conflict],
+        rules: &Rules,
+        policy: Policy,
+    ) -> Vec<Conflict> {
         // `note_shared_row` has seen the conflicts between two changes, but not those of an upgrade.
         let others = resolved
             .iter()

@@ -28,7 +28,7 @@ use crate::spool::Spool;
 
 /// The rows that move before a merge compares its three versions.
 #[derive(Default)]
-pub struct Alignment {
+pub(crate) struct Alignment {
     pub base: NewIds,
     pub sides: [NewIds; 2],
     /// The ids that a side has freed, and that the other side uses. They are recorded, so that the
@@ -45,7 +45,7 @@ pub struct Alignment {
 }
 
 /// The versions of a merge.
-pub struct Aligner<'a> {
+pub(crate) struct Aligner<'a> {
     pub ledger: &'a Ledger,
     pub base: &'a Node,
     pub sides: [&'a Node; 2],
@@ -62,7 +62,7 @@ fn unmatched(table: &str, reason: String) -> MergeError {
 
 impl Aligner<'_> {
     /// Aligns the tables with these lower-case names.
-    pub fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
+    pub(crate) fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
         let mut alignment = Alignment::default();
         let [ours, theirs] = self.sides.map(|side| &side.snapshot);
         if self.keeper == THEIRS && is_origin(theirs, theirs.branch()) {
@@ -247,7 +247,7 @@ fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) 
 impl Alignment {
     /// Records the changed ids of a merge whose result `db` has. Returns the rows of each side that
     /// exist under a new id.
-    pub fn record(
+    pub(crate) fn record(
         &self,
         db: &Connection,
         [ours, theirs]: [&Snapshot; 2],

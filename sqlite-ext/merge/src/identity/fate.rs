@@ -7,7 +7,7 @@ use crate::error::Result;
 
 /// What has become of a followed row.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Fate {
+pub(crate) enum Fate {
     /// The row has this id.
     At(i64),
     /// The row was deleted with this id, and with a record of this checksum.
@@ -17,12 +17,12 @@ pub enum Fate {
 }
 
 impl Fate {
-    pub fn of(id: Option<i64>) -> Fate {
+    pub(crate) fn of(id: Option<i64>) -> Fate {
         id.map_or(Fate::Gone, Fate::At)
     }
 
     /// Returns the fate of the row that had `id` in `rows`, and has been deleted since.
-    pub fn deleted(rows: Option<&RowsById>, id: i64) -> Result<Fate> {
+    pub(crate) fn deleted(rows: Option<&RowsById>, id: i64) -> Result<Fate> {
         let checksum = match rows {
             Some(rows) => rows.checksum(id)?,
             None => None,
@@ -30,7 +30,7 @@ impl Fate {
         Ok(checksum.map_or(Fate::Gone, |checksum| Fate::Deleted { id, checksum }))
     }
 
-    pub fn id(self) -> Option<i64> {
+    pub(crate) fn id(self) -> Option<i64> {
         match self {
             Fate::At(id) => Some(id),
             Fate::Deleted { .. } | Fate::Gone => None,
@@ -38,12 +38,12 @@ impl Fate {
     }
 }
 
-pub fn ids_of(fates: &[Fate]) -> Ids {
+pub(crate) fn ids_of(fates: &[Fate]) -> Ids {
     fates.iter().map(|fate| fate.id()).collect()
 }
 
 /// Returns the indexes of the rows that have each id, or had it when they were deleted.
-pub fn by_last_id(fates: &[Fate]) -> BTreeMap<i64, Vec<usize>> {
+pub(crate) fn by_last_id(fates: &[Fate]) -> BTreeMap<i64, Vec<usize>> {
     let mut indexes = BTreeMap::<_, Vec<_>>::new();
     for (index, fate) in fates.iter().enumerate() {
         if let Fate::At(id) | Fate::Deleted { id, .. } = fate {
@@ -55,7 +55,7 @@ pub fn by_last_id(fates: &[Fate]) -> BTreeMap<i64, Vec<usize>> {
 
 /// Adds to the fates after a merge what one parent knows of the missing rows, so that they can
 /// return. `earlier` are the fates in that parent, and `before` its rows.
-pub fn add_deletions(
+pub(crate) fn add_deletions(
     fates: &mut [Fate],
     earlier: &[Fate],
     [before, merged]: [Option<&RowsById>; 2],
@@ -78,7 +78,7 @@ pub fn add_deletions(
 }
 
 /// Adds what another path has found. A row exists if any path has kept it.
-pub fn combine(fates: &mut [Fate], others: Vec<Fate>) {
+pub(crate) fn combine(fates: &mut [Fate], others: Vec<Fate>) {
     for (fate, other) in fates.iter_mut().zip(others) {
         if *fate == Fate::Gone || (fate.id().is_none() && other.id().is_some()) {
             *fate = other;

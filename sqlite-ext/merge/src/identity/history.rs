@@ -8,10 +8,10 @@ use maniac_store::{Entry, Parents, Snapshot, StoreError};
 use crate::error::Result;
 
 /// A version with its branch, in the order of commits.
-pub type Point = (Version, BranchId);
+pub(crate) type Point = (Version, BranchId);
 
 /// Returns true for the branch that has the commits of the origin.
-pub fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
+pub(crate) fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
     any.store()
         .refs()
         .branch(maniac_sync::TRACKING_BRANCH)
@@ -20,7 +20,7 @@ pub fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
 
 /// Passes `visit` the transactions of a branch after one version up to another. Stops without an
 /// error where the log is pruned, or the branch dropped.
-pub fn read_log(
+pub(crate) fn read_log(
     any: &Snapshot,
     after: Version,
     (until, branch): Point,
@@ -45,13 +45,13 @@ pub fn read_log(
 
 /// The way in which a merge has taken its source.
 #[derive(PartialEq)]
-pub enum MergeKind {
+pub(crate) enum MergeKind {
     FastForward,
     ByRows,
 }
 
 /// Returns `None` if the merge is no longer in the log.
-pub fn merge_kind(any: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
+pub(crate) fn merge_kind(any: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
     let mut kind = None;
     read_log(any, Version(merge.0.0 - 1), merge, &mut |entry| {
         kind = Some(if entry.fast_forward {
@@ -65,7 +65,7 @@ pub fn merge_kind(any: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
 }
 
 /// Returns the merge bases of two versions, or `None` if one is no longer stored.
-pub fn stored_bases(one: &Snapshot, other: &Snapshot) -> Result<Option<Vec<Snapshot>>> {
+pub(crate) fn stored_bases(one: &Snapshot, other: &Snapshot) -> Result<Option<Vec<Snapshot>>> {
     match one.merge_bases(other) {
         Err(StoreError::HistoryPruned { .. }) => Ok(None),
         Ok(bases) if !bases.pruned.is_empty() => Ok(None),
@@ -78,7 +78,7 @@ pub fn stored_bases(one: &Snapshot, other: &Snapshot) -> Result<Option<Vec<Snaps
 
 /// Returns the versions whose rows undos and resets have brought back between `base` and `side`.
 /// A version that is no longer stored is `None`.
-pub fn restored_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Option<Snapshot>>> {
+pub(crate) fn restored_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Option<Snapshot>>> {
     let mut points = branches_reset_to(base, side)?;
     for (at, parents) in side.paths_from(base) {
         if let Parents::Commits((after, _)) = parents {
@@ -93,7 +93,7 @@ pub fn restored_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Option<
 }
 
 /// Returns the versions without `base` to which a branch was reset between `base` and `side`.
-pub fn branches_reset_to(base: &Snapshot, side: &Snapshot) -> Result<BTreeSet<Point>> {
+pub(crate) fn branches_reset_to(base: &Snapshot, side: &Snapshot) -> Result<BTreeSet<Point>> {
     let graph = side.paths_from(base);
     let mut points = BTreeSet::new();
     for (&at, parents) in &graph {
@@ -109,7 +109,7 @@ pub fn branches_reset_to(base: &Snapshot, side: &Snapshot) -> Result<BTreeSet<Po
 
 /// Returns the stored versions that lack `base`, and that were merged between `base` and `side`.
 /// A row that the base has deleted can return from them, if a policy keeps it.
-pub fn merged_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Snapshot>> {
+pub(crate) fn merged_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Snapshot>> {
     let graph = side.paths_from(base);
     let mut versions = Vec::new();
     for parent in graph.values().flat_map(Parents::nodes) {
@@ -122,7 +122,7 @@ pub fn merged_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Snapshot>
 
 /// Returns the stored versions from which `side` may have got rows back that none of `bases` has.
 /// Those are its merge bases with `other`.
-pub fn sources_of_rows(
+pub(crate) fn sources_of_rows(
     bases: &[Snapshot],
     side: &Snapshot,
     other: &Snapshot,

@@ -15,33 +15,33 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The current id of each followed row, or `None` if it is gone.
-pub type Ids = Vec<Option<i64>>;
+pub(crate) type Ids = Vec<Option<i64>>;
 
 /// New ids by old ones, for each table. All rows move at once, so two can exchange their ids.
 #[derive(Clone, Default)]
-pub struct NewIds(BTreeMap<String, BTreeMap<i64, i64>>);
+pub(crate) struct NewIds(BTreeMap<String, BTreeMap<i64, i64>>);
 
 impl NewIds {
-    pub fn insert(&mut self, table: &str, old: i64, new: i64) {
+    pub(crate) fn insert(&mut self, table: &str, old: i64, new: i64) {
         if old != new {
             self.0.entry(table.to_owned()).or_default().insert(old, new);
         }
     }
 
-    pub fn of(&self, table: &str) -> &BTreeMap<i64, i64> {
+    pub(crate) fn of(&self, table: &str) -> &BTreeMap<i64, i64> {
         static NONE: BTreeMap<i64, i64> = BTreeMap::new();
         self.0.get(table).unwrap_or(&NONE)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn tables(&self) -> impl Iterator<Item = (&String, &BTreeMap<i64, i64>)> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (&String, &BTreeMap<i64, i64>)> {
         self.0.iter()
     }
 
-    pub fn rows(&self) -> impl Iterator<Item = Renumbered> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Renumbered> {
         self.tables().flat_map(|(table, ids)| {
             ids.iter().map(|(&old, &new)| Renumbered {
                 table: table.clone(),
@@ -53,7 +53,7 @@ impl NewIds {
 
     /// Adds the rows that the planner has renumbered. Those have not moved before: a moved row is
     /// in the merge base, or has an unused id.
-    pub fn with(mut self, rows: &[Renumbered]) -> NewIds {
+    pub(crate) fn with(mut self, rows: &[Renumbered]) -> NewIds {
         for row in rows.iter() {
             self.insert(&row.table, row.old, row.new);
         }
@@ -61,7 +61,7 @@ impl NewIds {
     }
 
     /// Returns the effect of these moves, followed by `later` ones.
-    pub fn then(&self, later: &NewIds) -> NewIds {
+    pub(crate) fn then(&self, later: &NewIds) -> NewIds {
         let mut combined = NewIds::default();
         for row in self.rows() {
             let last = later.of(&row.table).get(&row.new).unwrap_or(&row.new);
@@ -77,7 +77,7 @@ impl NewIds {
     }
 
     /// Adds unused ids for the rows of a snapshot that are in the way of the moving ones.
-    pub fn with_displaced(mut self, snapshot: &Snapshot) -> Result<NewIds> {
+    pub(crate) fn with_displaced(mut self, snapshot: &Snapshot) -> Result<NewIds> {
         for (table, ids) in &mut self.0 {
             let Some(rows) = RowsById::open(snapshot, table)? else {
                 continue;
@@ -96,7 +96,7 @@ impl NewIds {
 }
 
 /// Returns the ordinary tables with an INTEGER PRIMARY KEY.
-pub fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
+pub(crate) fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
     schema
         .tables
         .iter()
@@ -104,7 +104,7 @@ pub fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Table>> {
 }
 
 /// Returns the ids of a table's rows that have a change of this kind.
-pub fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
+pub(crate) fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
     let mut ids = Vec::new();
     if changes
         .sections()
@@ -121,14 +121,14 @@ pub fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
 }
 
 /// The rows of a table in a snapshot.
-pub struct RowsById {
+pub(crate) struct RowsById {
     pub snapshot: Snapshot,
     pub table: Arc<Table>,
 }
 
 impl RowsById {
     /// Returns `None` unless the snapshot has the table, with an INTEGER PRIMARY KEY.
-    pub fn open(snapshot: &Snapshot, name: &str) -> Result<Option<RowsById>> {
+    pub(crate) fn open(snapshot: &Snapshot, name: &str) -> Result<Option<RowsById>> {
         let schema = schema_of(snapshot)?;
         let table = tables_with_ids(&schema)
             .find(|table| table.name == name)
@@ -139,7 +139,7 @@ impl RowsById {
         }))
     }
 
-    pub fn has(&self, id: i64) -> Result<bool> {
+    pub(crate) fn has(&self, id: i64) -> Result<bool> {
         let Some(database) = Database::open(&self.snapshot)? else {
             return Ok(false);
         };
@@ -147,7 +147,7 @@ impl RowsById {
     }
 
     /// Returns the stored record of a row, which does not include its id.
-    pub fn record(&self, id: i64) -> Result<Option<Vec<u8>>> {
+    pub(crate) fn record(&self, id: i64) -> Result<Option<Vec<u8>>> {
         let Some(database) = Database::open(&self.snapshot)? else {
             return Ok(None);
         };
@@ -158,12 +158,12 @@ impl RowsById {
     }
 
     /// Returns the checksum of a row's record.
-    pub fn checksum(&self, id: i64) -> Result<Option<u64>> {
+    pub(crate) fn checksum(&self, id: i64) -> Result<Option<u64>> {
         Ok(self.record(id)?.map(|record| checksum(&record)))
     }
 
     /// Clears the ids that have no row.
-    pub fn retain_present(&self, ids: &mut [Option<i64>]) -> Result<()> {
+    pub(crate) fn retain_present(&self, ids: &mut [Option<i64>]) -> Result<()> {
         for slot in ids {
             if let Some(id) = *slot
                 && !self.has(id)?
@@ -175,7 +175,7 @@ impl RowsById {
     }
 
     /// Returns the counter of AUTOINCREMENT.
-    pub fn counter(&self) -> Result<Option<i64>> {
+    pub(crate) fn counter(&self) -> Result<Option<i64>> {
         Ok(Settings::read(&self.snapshot)?
             .sequences
             .get(&self.table.name)
@@ -183,7 +183,7 @@ impl RowsById {
     }
 
     /// Returns the largest id that is known to have been used.
-    pub fn last_id(&self) -> Result<i64> {
+    pub(crate) fn last_id(&self) -> Result<i64> {
         let last = Database::open(&self.snapshot)?
             .map(|database| database.last_rowid(self.table.root))
             .transpose()?;

@@ -19,10 +19,10 @@ const COLUMNS: &str = "event TEXT, table_name TEXT, old_id INTEGER, new_id INTEG
 
 /// The prefixes of the events of [`push_event`], [`keep_event`], [`pruned_event`] and
 /// [`return_event`].
-pub const PUSH: &str = "push/";
-pub const KEEP: &str = "keep/";
-pub const PRUNED: &str = "pruned/";
-pub const RETURN: &str = "return/";
+pub(crate) const PUSH: &str = "push/";
+pub(crate) const KEEP: &str = "keep/";
+pub(crate) const PRUNED: &str = "pruned/";
+pub(crate) const RETURN: &str = "return/";
 
 /// Versions are those of one store, but the records also reach its clones.
 fn name_of(store: &Store) -> String {
@@ -30,7 +30,7 @@ fn name_of(store: &Store) -> String {
 }
 
 /// Names one side of a merge: 0 is the branch, and 1 the source. A branch merges a version once.
-pub fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize) -> String {
+pub(crate) fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize) -> String {
     format!(
         "merge/{}/{}/{source}/{}",
         name_of(store),
@@ -40,41 +40,45 @@ pub fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize
 }
 
 /// Names the undo that a branch commits on top of the version `head`.
-pub fn undo_event(store: &Store, branch: BranchId, head: Version) -> String {
+pub(crate) fn undo_event(store: &Store, branch: BranchId, head: Version) -> String {
     format!("undo/{}/{}/{head}", name_of(store), branch.0)
 }
 
 /// Names the push that creates the origin's commit with this number.
-pub fn push_event(store: &Store, commit: u64) -> String {
+pub(crate) fn push_event(store: &Store, commit: u64) -> String {
     format!("{PUSH}{}/{commit}", name_of(store))
 }
 
 /// Names the push that brings back a row, whose record had this checksum when the origin lost it.
-pub fn return_event(store: &Store, commit: u64, checksum: u64) -> String {
+pub(crate) fn return_event(store: &Store, commit: u64, checksum: u64) -> String {
     format!("{RETURN}{}/{commit}/{checksum:016x}", name_of(store))
 }
 
 /// Returns the checksum in the name of a [`return_event`], or `None` for any other event.
-pub fn returned_checksum(event: &str) -> Option<u64> {
+pub(crate) fn returned_checksum(event: &str) -> Option<u64> {
     let (_, digits) = event.strip_prefix(RETURN)?.rsplit_once('/')?;
     u64::from_str_radix(digits, 16).ok()
 }
 
 /// Names the pull that keeps rows although this version of the origin has deleted them.
-pub fn keep_event(store: &Store, origin: Version) -> String {
+pub(crate) fn keep_event(store: &Store, origin: Version) -> String {
     format!("{KEEP}{}/{origin}", name_of(store))
 }
 
 /// Names the changes of a clone since this merge base, whose log was pruned before their push.
-pub fn pruned_event(store: &Store, base: Version) -> String {
+pub(crate) fn pruned_event(store: &Store, base: Version) -> String {
     format!("{PRUNED}{}/{base}", name_of(store))
 }
 
 /// The event, the table and the old id of a record.
-pub type RecordKey = (String, String, i64);
+pub(crate) type RecordKey = (String, String, i64);
 
 /// Records that a row has moved to `new`, or is gone.
-pub fn record(db: &Connection, (event, table, old): &RecordKey, new: Option<i64>) -> Result<()> {
+pub(crate) fn record(
+    db: &Connection,
+    (event, table, old): &RecordKey,
+    new: Option<i64>,
+) -> Result<()> {
     db.execute_batch(&format!(
         "CREATE TABLE IF NOT EXISTS main.{TABLE}({COLUMNS}, PRIMARY KEY (table_name, event, old_id)) WITHOUT ROWID"
     ))?;
@@ -85,7 +89,7 @@ pub fn record(db: &Connection, (event, table, old): &RecordKey, new: Option<i64>
     Ok(())
 }
 
-pub fn remove(db: &Connection, (event, table, old): &RecordKey) -> Result<()> {
+pub(crate) fn remove(db: &Connection, (event, table, old): &RecordKey) -> Result<()> {
     db.execute(
         &format!("DELETE FROM main.{TABLE} WHERE (event, table_name, old_id) = (?, ?, ?)"),
         (event, table, old),
@@ -94,13 +98,13 @@ pub fn remove(db: &Connection, (event, table, old): &RecordKey) -> Result<()> {
 }
 
 /// Returns true if a snapshot has the table.
-pub fn exists(snapshot: &Snapshot) -> Result<bool> {
+pub(crate) fn exists(snapshot: &Snapshot) -> Result<bool> {
     Ok(schema_of(snapshot)?.table(TABLE).is_some())
 }
 
 /// Returns a draft of a merge base without its records, so that the merge keeps those of both
 /// sides. The base loses the table too if a side lacks it.
-pub fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<Snapshot> {
+pub(crate) fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<Snapshot> {
     let command = if exists(sides[0])? && exists(sides[1])? {
         "DELETE FROM"
     } else {
@@ -112,10 +116,10 @@ pub fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<Snapsho
 }
 
 /// The records of some snapshots.
-pub struct Ledger(Vec<Connection>);
+pub(crate) struct Ledger(Vec<Connection>);
 
 impl Ledger {
-    pub fn open(snapshots: &[&Snapshot]) -> Result<Ledger> {
+    pub(crate) fn open(snapshots: &[&Snapshot]) -> Result<Ledger> {
         let mut connections = Vec::new();
         for snapshot in snapshots {
             connections.extend(
@@ -129,7 +133,7 @@ impl Ledger {
     }
 
     /// Returns the number of records.
-    pub fn count(&self) -> Result<i64> {
+    pub(crate) fn count(&self) -> Result<i64> {
         let count = |db: &Connection| {
             Ok(
                 db.query_row(&format!("SELECT count(*) FROM {TABLE}"), [], |row| {
@@ -141,7 +145,7 @@ impl Ledger {
     }
 
     /// Returns true if a merge or an undo in this store has changed an id of the table.
-    pub fn has_moves(&self, store: &Store, table: &str) -> Result<bool> {
+    pub(crate) fn has_moves(&self, store: &Store, table: &str) -> Result<bool> {
         let sql = format!(
             "SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
         );
@@ -157,7 +161,7 @@ impl Ledger {
     }
 
     /// Returns true if any record gives a row of the table another id.
-    pub fn has_moves_of_any_clone(&self, table: &str) -> Result<bool> {
+    pub(crate) fn has_moves_of_any_clone(&self, table: &str) -> Result<bool> {
         let sql = format!("SELECT 1 FROM {TABLE} WHERE table_name = ? AND new_id <> old_id");
         for db in &self.0 {
             if db.prepare(&sql)?.exists([table])? {
@@ -182,12 +186,12 @@ impl Ledger {
     }
 
     /// Returns every id of the table that a row has left or has moved to.
-    pub fn moved_ids(&self, table: &str) -> Result<BTreeSet<i64>> {
+    pub(crate) fn moved_ids(&self, table: &str) -> Result<BTreeSet<i64>> {
         Ok(self.moves(table)?.into_iter().flatten().collect())
     }
 
     /// Returns `ids`, and all others that their rows may have had. A reset can reverse a move.
-    pub fn related_ids(&self, table: &str, ids: &BTreeSet<i64>) -> Result<BTreeSet<i64>> {
+    pub(crate) fn related_ids(&self, table: &str, ids: &BTreeSet<i64>) -> Result<BTreeSet<i64>> {
         let mut neighbours = BTreeMap::<i64, Vec<i64>>::new();
         for [old, new] in self.moves(table)? {
             neighbours.entry(old).or_default().push(new);
@@ -206,7 +210,7 @@ impl Ledger {
 
     /// Returns a draft of `earlier` that also has these records. An undo or a reset must keep them,
     /// because other branches and clones still have the ids that they describe.
-    pub fn added_to(&self, earlier: &Snapshot) -> Result<Snapshot> {
+    pub(crate) fn added_to(&self, earlier: &Snapshot) -> Result<Snapshot> {
         if self.count()? == 0 {
             return Ok(earlier.clone());
         }
@@ -224,7 +228,7 @@ impl Ledger {
     }
 
     /// Returns the new ids by the old ones. A row without a new id is gone.
-    pub fn of_event(&self, event: &str, table: &str) -> Result<BTreeMap<i64, Option<i64>>> {
+    pub(crate) fn of_event(&self, event: &str, table: &str) -> Result<BTreeMap<i64, Option<i64>>> {
         let mut ids = Vec::new();
         for db in &self.0 {
             let mut query = db.prepare(&format!(
@@ -236,7 +240,12 @@ impl Ledger {
     }
 
     /// Returns the records that an older ledger lacks, of the events with this prefix.
-    pub fn since(&self, older: &Ledger, prefix: &str, table: &str) -> Result<BTreeSet<RecordKey>> {
+    pub(crate) fn since(
+        &self,
+        older: &Ledger,
+        prefix: &str,
+        table: &str,
+    ) -> Result<BTreeSet<RecordKey>> {
         Ok(&self.records(prefix, table)? - &older.records(prefix, table)?)
     }
 

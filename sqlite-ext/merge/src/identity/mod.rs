@@ -13,14 +13,14 @@
 //!
 //! See docs/design/merges.md#row-identity.
 
-pub mod alignment;
+pub(crate) mod alignment;
 mod fate;
-pub mod history;
-pub mod ids;
-pub mod ledger;
-pub mod pruned;
-pub mod relocation;
-pub mod returns;
-pub mod reuse;
-pub mod same_rows;
-pub mod trace;
+pub(crate) mod history;
+pub(crate) mod ids;
+pub(crate) mod ledger;
+pub(crate) mod pruned;
+pub(crate) mod relocation;
+pub(crate) mod returns;
+pub(crate) mod reuse;
+pub(crate) mod same_rows;
+pub(crate) mod trace;

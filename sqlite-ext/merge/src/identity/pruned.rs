@@ -58,7 +58,7 @@ fn is_history_incomplete(base: &Node, side: &Snapshot) -> Result<bool> {
 }
 
 /// Returns a record for each table with the lowest id that `side` may have reused unnoticed.
-pub fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>> {
+pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>> {
     let mut found = BTreeSet::new();
     if !is_history_incomplete(base, side)? {
         return Ok(found);
@@ -103,7 +103,7 @@ pub fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>>
 }
 
 /// Lists the rows with such ids that the other side uses. `aligned` are the planner's two sides.
-pub fn add_conflicts(
+pub(crate) fn add_conflicts(
     base: &Node,
     sides: &[Node; 2],
     aligned: [&Snapshot; 2],

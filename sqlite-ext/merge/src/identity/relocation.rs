@@ -19,7 +19,7 @@ use crate::virtual_tables::search;
 const TEMPORARY_IDS: i64 = (1 << 52) + (1 << 51);
 
 /// Returns a draft in which the rows have moved.
-pub fn relocated(snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<Snapshot> {
+pub(crate) fn relocated(snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<Snapshot> {
     if ids.is_empty() {
         return Ok(snapshot.clone());
     }
@@ -30,7 +30,12 @@ pub fn relocated(snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<Sna
 }
 
 /// Moves rows in a connection that has the content of `snapshot`, and runs no triggers.
-pub fn relocate(db: &Connection, snapshot: &Snapshot, ids: &NewIds, rules: &Rules) -> Result<()> {
+pub(crate) fn relocate(
+    db: &Connection,
+    snapshot: &Snapshot,
+    ids: &NewIds,
+    rules: &Rules,
+) -> Result<()> {
     if ids.is_empty() {
         return Ok(());
     }

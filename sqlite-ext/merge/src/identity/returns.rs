@@ -20,7 +20,7 @@ use crate::spool::each;
 /// Returns the stored versions of `main` from which its unpushed commits may have got rows back:
 /// those that an undo or a reset has restored, and those before a pull whose policy may
 /// have kept a row.
-pub fn unpushed_sources(head: &Snapshot, origin: &Snapshot) -> Result<Vec<Snapshot>> {
+pub(crate) fn unpushed_sources(head: &Snapshot, origin: &Snapshot) -> Result<Vec<Snapshot>> {
     let mut versions = BTreeSet::new();
     let end = (head.version(), head.branch());
     read_log(head, origin.newest_of_main(), end, &mut |entry| {
@@ -47,7 +47,7 @@ fn may_have_resolved_conflicts(merge: &Entry) -> Result<bool> {
 }
 
 /// A push of `head`, which becomes the commit with the number `commit` after `origin`.
-pub struct Push<'p> {
+pub(crate) struct Push<'p> {
     pub head: &'p Snapshot,
     pub origin: &'p Snapshot,
     pub commit: u64,
@@ -61,7 +61,7 @@ impl Push<'_> {
     /// Returns a record, with its new id, for each returned row among the `new_rows` of a table.
     /// A row needs none if it has the id and the values with which it was deleted, and replaces no
     /// other row.
-    pub fn returned_rows(
+    pub(crate) fn returned_rows(
         &self,
         table: &str,
         new_rows: &BTreeSet<i64>,

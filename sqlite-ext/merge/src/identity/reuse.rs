@@ -25,7 +25,7 @@ use crate::schema_cache::schema_of;
 use crate::spool::each;
 
 /// Returns those of the seemingly updated rows that `side` has deleted.
-pub fn replaced(
+pub(crate) fn replaced(
     ledger: &Ledger,
     [base, side]: [&Node; 2],
     table: &str,
@@ -46,7 +46,7 @@ pub fn replaced(
 
 /// Adds to `found` the rows of a side that refer to one of `parents`, and differ from the base's
 /// rows with their ids. Such a reference is in no difference if the base's row has it too.
-pub fn add_children(
+pub(crate) fn add_children(
     [base, side]: [&Snapshot; 2],
     rules: &Rules,
     parents: &BTreeSet<(String, i64)>,
@@ -91,7 +91,7 @@ pub fn add_children(
 }
 
 /// Returns a base without the rows. Each then collides with its successor, as two new rows do.
-pub fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result<Snapshot> {
+pub(crate) fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result<Snapshot> {
     edit_draft(base, |db| {
         let _guard = SettingsGuard::new(db)?;
         for (table, id) in rows {
@@ -108,7 +108,7 @@ pub fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result<Snapsh
 }
 
 /// Gives the conflicts of these rows their true cause.
-pub fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
+pub(crate) fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
     for Conflict {
         table, key, reason, ..
     } in conflicts
@@ -132,7 +132,11 @@ pub fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
 /// Records the ids that `head` has reused since the last push, and the rows that it has brought
 /// back. Other clones could not detect them, because they see only the net effect of a push.
 /// Returns true if that took a commit.
-pub fn record_reused_ids(main: &Branch, tracking: &Tracking, head: &Snapshot) -> Result<bool> {
+pub(crate) fn record_reused_ids(
+    main: &Branch,
+    tracking: &Tracking,
+    head: &Snapshot,
+) -> Result<bool> {
     let schema = schema_of(head)?;
     if tracking.commits() == 0 || tables_with_ids(&schema).next().is_none() {
         return Ok(false);

@@ -31,7 +31,7 @@ struct Pair {
 }
 
 /// Moves rows of one side to the ids that they have on the other, in versions that are aligned.
-pub struct Uniter<'u> {
+pub(crate) struct Uniter<'u> {
     pub base: &'u Snapshot,
     pub keeper: &'u Snapshot,
     /// The side whose rows move, after the moves so far.
@@ -50,7 +50,11 @@ pub struct Uniter<'u> {
 impl Uniter<'_> {
     /// Unites the rows that the base lacks, and that have returned on each side. `stored_mover` is
     /// the mover before any moves.
-    pub fn unite_restored(&mut self, ledger: &Ledger, stored_mover: &Snapshot) -> Result<()> {
+    pub(crate) fn unite_restored(
+        &mut self,
+        ledger: &Ledger,
+        stored_mover: &Snapshot,
+    ) -> Result<()> {
         let (mover_changes, _) = changes(self.base, &self.mover)?;
         for table in tables_with_ids(&*schema_of(stored_mover)?) {
             let name = &table.name;
@@ -79,7 +83,7 @@ impl Uniter<'_> {
     }
 
     /// Unites the new rows that have equal values in the columns of their rule 'identified by'.
-    pub fn unite_identified(&mut self) -> Result<()> {
+    pub(crate) fn unite_identified(&mut self) -> Result<()> {
         let schema = schema_of(&self.mover)?;
         let has_rule = |table: &&Arc<Table>| self.rules.identity(&table.name).is_some();
         let tables = Vec::from_iter(tables_with_ids(&schema).filter(has_rule));

@@ -31,14 +31,14 @@ const MAX_DEPTH: usize = 3;
 
 /// A stored version, or the result of a virtual merge.
 #[derive(Clone)]
-pub struct Node {
+pub(crate) struct Node {
     pub snapshot: Snapshot,
     /// The two sides of a virtual merge, each with the ids that its rows got.
     pub sides: Rc<[(Node, NewIds)]>,
 }
 
 impl Node {
-    pub fn stored(snapshot: &Snapshot) -> Node {
+    pub(crate) fn stored(snapshot: &Snapshot) -> Node {
         Node {
             snapshot: snapshot.clone(),
             sides: Rc::new([]),
@@ -46,13 +46,13 @@ impl Node {
     }
 
     /// Returns the stored versions that this node is, or was merged from.
-    pub fn stored_parts(&self) -> Vec<&Snapshot> {
+    pub(crate) fn stored_parts(&self) -> Vec<&Snapshot> {
         let stored = self.all().into_iter().filter(|node| node.sides.is_empty());
         stored.map(|node| &node.snapshot).collect()
     }
 
     /// Returns this node, and all that it was merged from.
-    pub fn all(&self) -> Vec<&Node> {
+    pub(crate) fn all(&self) -> Vec<&Node> {
         self.sides
             .iter()
             .flat_map(|(side, _)| side.all())
@@ -62,7 +62,7 @@ impl Node {
 }
 
 /// Follows the rows of one table.
-pub struct Tracer<'t> {
+pub(crate) struct Tracer<'t> {
     ledger: &'t Ledger,
     table: &'t str,
 
@@ -131,7 +131,7 @@ fn overwritten(
 }
 
 impl<'t> Tracer<'t> {
-    pub fn new(ledger: &'t Ledger, table: &'t str) -> Tracer<'t> {
+    pub(crate) fn new(ledger: &'t Ledger, table: &'t str) -> Tracer<'t> {
         Tracer {
             ledger,
             table,
@@ -141,7 +141,7 @@ impl<'t> Tracer<'t> {
     }
 
     /// Returns all ids that a merge between two nodes has taken from a row, or given to one.
-    pub fn changed_ids(&self, base: &Node, side: &Node) -> Result<BTreeSet<i64>> {
+    pub(crate) fn changed_ids(&self, base: &Node, side: &Node) -> Result<BTreeSet<i64>> {
         let bases = base.all();
         let sides = side.all();
         let mut events = BTreeSet::new();
@@ -179,7 +179,7 @@ impl<'t> Tracer<'t> {
     }
 
     /// Returns the ids that rows of `base` have in `side`.
-    pub fn follow(&self, base: &Node, side: &Node, mut ids: Ids) -> Result<Ids> {
+    pub(crate) fn follow(&self, base: &Node, side: &Node, mut ids: Ids) -> Result<Ids> {
         let mut found = vec![None; ids.len()];
         let Some(rows) = RowsById::open(&base.snapshot, self.table)? else {
             return Ok(found);
@@ -221,7 +221,12 @@ impl<'t> Tracer<'t> {
 
     /// Returns the ids that rows of `base` have in `other`, which need not be its descendant.
     /// Returns `None` if a common ancestor is pruned, or after too many such searches.
-    pub fn correspond(&self, base: &Snapshot, other: &Snapshot, ids: &Ids) -> Result<Option<Ids>> {
+    pub(crate) fn correspond(
+        &self,
+        base: &Snapshot,
+        other: &Snapshot,
+        ids: &Ids,
+    ) -> Result<Option<Ids>> {
         let fates = self.fates_elsewhere(base, other, ids)?;
         Ok(fates.as_deref().map(ids_of))
     }
@@ -303,7 +308,7 @@ impl<'t> Tracer<'t> {
     }
 
     /// Returns what has become of rows of `base` in its stored descendant `side`.
-    pub fn fates(&self, base: &Snapshot, side: &Snapshot, ids: Ids) -> Result<Vec<Fate>> {
+    pub(crate) fn fates(&self, base: &Snapshot, side: &Snapshot, ids: Ids) -> Result<Vec<Fate>> {
         let start = Start {
             base,
             ids: &ids,
@@ -553,7 +558,7 @@ impl<'t> Tracer<'t> {
     }
 
     /// Returns those of the deleted rows whose ids no other row of `side` has had since `base`.
-    pub fn never_reused(
+    pub(crate) fn never_reused(
         &self,
         base: &Snapshot,
         side: &Snapshot,

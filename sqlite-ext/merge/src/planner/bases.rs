@@ -15,7 +15,7 @@ use crate::conflict::{Conflict, Policy};
 use crate::error::MergeError;
 
 /// Plans the merge from the newest base, and adds a conflict wherever another base disagrees.
-pub fn plan(
+pub(crate) fn plan(
     bases: &MergeBases,
     policy: Policy,
     plan_from: impl Fn(&Snapshot) -> Result<MergePlan, MergeError>,

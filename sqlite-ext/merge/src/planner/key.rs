@@ -6,7 +6,7 @@ use maniac_changeset::{Change, Field, TableHeader, push_value};
 use maniac_sqlite_format::{Collation, Table};
 
 /// Returns the first integer in the key of a change.
-pub fn integer_key(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
+pub(crate) fn integer_key(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
     change
         .keyed()
         .values()
@@ -16,7 +16,7 @@ pub fn integer_key(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64>
 }
 
 /// Returns the normalized key of a row. Application-defined collations are treated as BINARY.
-pub fn normalized_key(
+pub(crate) fn normalized_key(
     header: &TableHeader<'_>,
     row: &[Field<'_>],
     table: Option<&Table>,
@@ -54,7 +54,7 @@ fn collation_of(table: &Table, position: u8) -> &Collation {
 }
 
 /// Returns a value that compares bytewise as `value` does under the collation.
-pub fn normalize<'v>(value: Value<'v>, collation: &Collation) -> Value<'v> {
+pub(crate) fn normalize<'v>(value: Value<'v>, collation: &Collation) -> Value<'v> {
     match (value, collation) {
         (Value::Text(text), Collation::NoCase) => Value::Text(text.to_ascii_lowercase().into()),
         (Value::Text(text), Collation::Rtrim) => {

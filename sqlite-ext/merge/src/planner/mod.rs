@@ -33,28 +33,29 @@ mod undo;
 
 use maniac_store::{MergeBases, Snapshot};
 
-pub use self::diff::scan::{changes, count_rows};
+pub(crate) use self::diff::scan::{changes, count_rows};
 use self::diff::{Diff, Schemas, scan};
-pub use self::key::integer_key;
-pub use self::matching::descent::{descent, snapshot_at};
+pub(crate) use self::key::integer_key;
+pub(crate) use self::matching::descent::{descent, snapshot_at};
 use self::matching::lineages::Lineage;
-pub use self::matching::renames::Rename;
-pub use self::options::MergeOptions;
+pub(crate) use self::matching::renames::Rename;
+pub(crate) use self::options::MergeOptions;
 use self::plan::Omitted;
-pub use self::plan::{KeyCollision, MergePlan, ObjectKey, Renumbered, SchemaObject, Statement};
-pub use self::relocation::plan_relocation;
-pub use self::rowids::{PreferredRowid, Rowids, rowid_name};
-pub use self::rows::renumbering::new_id;
+pub use self::plan::Renumbered;
+pub(crate) use self::plan::{KeyCollision, MergePlan, ObjectKey, SchemaObject, Statement};
+pub(crate) use self::relocation::plan_relocation;
+pub(crate) use self::rowids::{PreferredRowid, Rowids, rowid_name};
+pub(crate) use self::rows::renumbering::new_id;
 use self::rows::ruled_tables::{self, LocalTables};
-pub use self::rows::values::winner;
+pub(crate) use self::rows::values::winner;
 use self::rows::{renumbering, shared_updates};
-pub use self::same_rows::{SameRows, Sameness};
-pub use self::schema::statements::in_main;
+pub(crate) use self::same_rows::{SameRows, Sameness};
+pub(crate) use self::schema::statements::in_main;
 use self::stages::{Decided, Matched};
 use self::undo::later_writes::LaterWrites;
 use self::undo::overlap::{self, Overlap};
 use self::undo::scope;
-pub use self::undo::scope::Scope;
+pub(crate) use self::undo::scope::Scope;
 use crate::conflict::Policy;
 use crate::counters::Counters;
 use crate::error::MergeError;
@@ -65,7 +66,7 @@ use crate::schema_cache::schema_of;
 /// # Errors
 /// `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete; other errors if a
 /// snapshot is unreadable. Conflicts are not errors: the plan lists them.
-pub fn merge_plan(
+pub(crate) fn merge_plan(
     bases: &MergeBases,
     ours: &Snapshot,
     theirs: &Snapshot,
@@ -96,7 +97,7 @@ pub fn merge_plan(
 ///
 /// # Errors
 /// Fails as [`merge_plan`] does.
-pub fn renumbered_rows(
+pub(crate) fn renumbered_rows(
     snapshots: [&Snapshot; 3],
     options: MergeOptions<'_>,
 ) -> Result<Vec<Renumbered>, MergeError> {

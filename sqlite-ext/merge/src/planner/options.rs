@@ -11,7 +11,7 @@ use crate::rules::Rules;
 
 /// The choices that a merge is planned with.
 #[derive(Clone, Copy)]
-pub struct MergeOptions<'o> {
+pub(crate) struct MergeOptions<'o> {
     /// The side that wins a conflict.
     pub policy: Policy,
     /// The renames that the user asserts.

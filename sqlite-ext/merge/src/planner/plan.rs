@@ -16,7 +16,7 @@ use crate::virtual_tables::search::index::SearchIndex;
 /// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
 /// is the source branch.
 #[derive(Default)]
-pub struct MergePlan {
+pub(crate) struct MergePlan {
     /// True if the source branch differs from the ancestor.
     pub source_changed: bool,
     /// True for an undo, and for a merge into a followed file.
@@ -122,7 +122,7 @@ pub struct Renumbered {
 
 /// A step on the way to the merged schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Statement {
+pub(crate) struct Statement {
     /// The SQL text to execute.
     pub sql: String,
     /// The type of the affected object: `table`, `index`, `view` or `trigger`.
@@ -138,7 +138,7 @@ pub struct Statement {
 
 /// A table, index, view or trigger, as `sqlite_schema` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SchemaObject {
+pub(crate) struct SchemaObject {
     /// The value of the column `type`.
     pub kind: String,
     /// The name of the object.
@@ -150,11 +150,11 @@ pub struct SchemaObject {
 }
 
 /// The type and the lower-case name of a schema object.
-pub type ObjectKey = (String, String);
+pub(crate) type ObjectKey = (String, String);
 
 impl SchemaObject {
     /// Returns `None` for an automatic index.
-    pub fn of(row: &SchemaRow) -> Option<SchemaObject> {
+    pub(crate) fn of(row: &SchemaRow) -> Option<SchemaObject> {
         let table = row.table_name.clone();
         Some(SchemaObject {
             kind: row.kind.clone(),
@@ -164,14 +164,14 @@ impl SchemaObject {
         })
     }
 
-    pub fn key(&self) -> ObjectKey {
+    pub(crate) fn key(&self) -> ObjectKey {
         (self.kind.clone(), self.name.to_ascii_lowercase())
     }
 }
 
 /// A primary key under which both sides inserted different rows.
 #[derive(Clone, Debug)]
-pub struct KeyCollision {
+pub(crate) struct KeyCollision {
     /// The name of the table on our side.
     pub our_table: String,
     /// The name of the table on their side.
@@ -203,7 +203,7 @@ impl MergePlan {
     }
 
     /// Returns the tables and other objects that the plan changes under every policy.
-    pub fn touched_tables(&self) -> Vec<String> {
+    pub(crate) fn touched_tables(&self) -> Vec<String> {
         let with_rows = [&self.changes, &self.appended, &self.increments]
             .into_iter()
             .flat_map(Spool::tables);
@@ -215,7 +215,7 @@ impl MergePlan {
     }
 
     /// Returns the statements that create and that drop TEMP copies of `index_triggers`.
-    pub fn temp_triggers(&self) -> [Vec<String>; 2] {
+    pub(crate) fn temp_triggers(&self) -> [Vec<String>; 2] {
         let statements = |SchemaObject { name, sql, .. }: &SchemaObject| {
             (
                 sql.replacen("CREATE", "CREATE TEMP", 1),
@@ -231,7 +231,7 @@ impl MergePlan {
 
     /// Returns true if the plan is safe on a newer state with the same schema, because applying it
     /// compares each value that it overwrites.
-    pub fn checks_every_write(&self) -> bool {
+    pub(crate) fn checks_every_write(&self) -> bool {
         self.statements.is_empty()
             && (self.increments.rows() == 0 || self.changes.rows() > 0)
             && self.reshaped.is_empty()
@@ -245,14 +245,14 @@ impl MergePlan {
     }
 
     /// Returns true if the plan has statements to run or schema objects to check.
-    pub fn changes_schema(&self) -> bool {
+    pub(crate) fn changes_schema(&self) -> bool {
         !self.statements.is_empty() || !self.objects.is_empty()
     }
 }
 
 /// The changes that an undo leaves out. All names are in lower case.
 #[derive(Default)]
-pub struct Omitted {
+pub(crate) struct Omitted {
     /// True if only one table or row is selected.
     pub is_selection: bool,
     /// The changed tables outside the selection.
@@ -263,7 +263,7 @@ pub struct Omitted {
 
 impl Omitted {
     /// Returns true if only a part of the table's changes may remain.
-    pub fn has(&self, table: &str) -> bool {
+    pub(crate) fn has(&self, table: &str) -> bool {
         self.is_selection || self.rows.contains_key(&table.to_ascii_lowercase())
     }
 }

@@ -20,10 +20,10 @@ use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::triggers::feeds;
 
 /// For each table with moved rows, the tables and columns that hold its ids.
-pub type IdColumns = HashMap<String, Vec<(String, String)>>;
+pub(crate) type IdColumns = HashMap<String, Vec<(String, String)>>;
 
 /// Returns the steps for the indexes, and the columns to update.
-pub fn plan_relocation(
+pub(crate) fn plan_relocation(
     snapshot: &Snapshot,
     constraints: &Constraints,
     rules: &Rules,

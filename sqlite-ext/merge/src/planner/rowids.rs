@@ -15,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension};
 use crate::error::MergeError;
 
 /// Returns true if the table has a rowid beside its declared key.
-pub fn has_hidden_rowid(table: &Table) -> bool {
+pub(crate) fn has_hidden_rowid(table: &Table) -> bool {
     table.kind == TableKind::Ordinary
         && !table.key.is_empty()
         && table.rowid_alias.is_none()
@@ -23,7 +23,7 @@ pub fn has_hidden_rowid(table: &Table) -> bool {
 }
 
 /// Returns a name for the rowid that no column of the tables shadows.
-pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
+pub(crate) fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
     let columns: Vec<_> = tables
         .into_iter()
         .flat_map(|table| &table.columns)
@@ -37,7 +37,7 @@ pub fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'s
 }
 
 /// The rowids of one side of a merge.
-pub struct Rowids {
+pub(crate) struct Rowids {
     snapshot: Snapshot,
     db: OnceCell<Connection>,
     /// For each merged table: the name of its rowid, and the query for the rowid of a key.
@@ -46,14 +46,14 @@ pub struct Rowids {
 
 /// The rowid that an inserted row gets if no other row has it.
 #[derive(Clone, Copy, PartialEq)]
-pub struct PreferredRowid {
+pub(crate) struct PreferredRowid {
     pub column: &'static str,
     pub value: i64,
 }
 
 impl PreferredRowid {
     /// Returns an expression that is `value` if that is free in the quoted `table`, and else NULL.
-    pub fn expression(&self, table: &str, value: &str) -> String {
+    pub(crate) fn expression(&self, table: &str, value: &str) -> String {
         format!(
             "(SELECT {value} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {} = {value}))",
             self.column
@@ -63,7 +63,10 @@ impl PreferredRowid {
 
 impl Rowids {
     /// `tables` has each table of the snapshot with its merged form.
-    pub fn new<'t>(snapshot: &Snapshot, tables: impl Iterator<Item = [&'t Table; 2]>) -> Rowids {
+    pub(crate) fn new<'t>(
+        snapshot: &Snapshot,
+        tables: impl Iterator<Item = [&'t Table; 2]>,
+    ) -> Rowids {
         let queries = tables
             .filter(|pair| pair.iter().all(|table| has_hidden_rowid(table)))
             .filter_map(|[own, merged]| {
@@ -97,7 +100,7 @@ impl Rowids {
     }
 
     /// Returns `None` if the rowid is the key, or the key needs a collation of the application.
-    pub fn of(
+    pub(crate) fn of(
         &self,
         header: &TableHeader<'_>,
         row: Record<'_>,

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 /// The reason why two inserts are one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sameness {
+pub(crate) enum Sameness {
     /// The rule 'identified by' says so.
     Identified,
     /// Both sides have restored the same deleted row.
@@ -13,21 +13,21 @@ pub enum Sameness {
 
 /// Such rows, by the lower-case name of their table and their id.
 #[derive(Clone, Default)]
-pub struct SameRows(HashMap<(String, i64), Sameness>);
+pub(crate) struct SameRows(HashMap<(String, i64), Sameness>);
 
 impl SameRows {
-    pub fn insert(&mut self, table: &str, id: i64, sameness: Sameness) {
+    pub(crate) fn insert(&mut self, table: &str, id: i64, sameness: Sameness) {
         self.0.insert((table.to_ascii_lowercase(), id), sameness);
     }
 
-    pub fn get(&self, table: &str, id: i64) -> Option<Sameness> {
+    pub(crate) fn get(&self, table: &str, id: i64) -> Option<Sameness> {
         if self.0.is_empty() {
             return None;
         }
         self.0.get(&(table.to_ascii_lowercase(), id)).copied()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 }

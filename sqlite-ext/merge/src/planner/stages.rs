@@ -36,14 +36,14 @@ use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 use crate::virtual_tables::replaced::Replacements;
 
 /// Stage 2: each table and column, paired with its versions on both sides.
-pub struct Matched<'s> {
+pub(crate) struct Matched<'s> {
     pub diff: Diff<'s>,
     pub lineages: Vec<Lineage>,
 }
 
 impl<'s> Matched<'s> {
     /// Fails with `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete.
-    pub fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
+    pub(crate) fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
         let [base, ours, theirs] = diff.snapshots;
         let schemas = &diff.schemas;
         let here = descent(
@@ -77,7 +77,7 @@ impl<'s> Matched<'s> {
 }
 
 /// Stage 3: the definition of each table, and the source of its rows.
-pub struct Decided<'s> {
+pub(crate) struct Decided<'s> {
     pub diff: Diff<'s>,
     pub lineages: Vec<Lineage>,
     pub edited: Edited,
@@ -86,7 +86,7 @@ pub struct Decided<'s> {
 
 impl<'s> Decided<'s> {
     /// Adds the statements and the conflicts of the schema to the plan.
-    pub fn new(
+    pub(crate) fn new(
         Matched { diff, lineages }: Matched<'s>,
         local: &LocalTables,
         options: MergeOptions<'_>,
@@ -256,7 +256,7 @@ impl<'s> Decided<'s> {
     }
 
     /// Stage 4: takes the changes of the diff, and adds the merged rows and their conflicts to the plan.
-    pub fn merge_rows(
+    pub(crate) fn merge_rows(
         &mut self,
         omitted: &Omitted,
         options: MergeOptions<'_>,
@@ -474,7 +474,7 @@ impl<'s> Decided<'s> {
     }
 
     /// Adds a conflict for each index without triggers or a rule that may no longer fit its rows.
-    pub fn find_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) {
+    pub(crate) fn find_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) {
         let schema = &self.diff.schemas.ours;
         let changes = |table: &str| {
             [&self.edited.here, &self.edited.there]
@@ -499,7 +499,11 @@ impl<'s> Decided<'s> {
     }
 
     /// Returns the rowids that the rows of the merged tables have on one side.
-    pub fn rowids(&self, snapshot: &Snapshot, side: fn(&Lineage) -> Option<&SideTable>) -> Rowids {
+    pub(crate) fn rowids(
+        &self,
+        snapshot: &Snapshot,
+        side: fn(&Lineage) -> Option<&SideTable>,
+    ) -> Rowids {
         let pairs = self.lineages.iter().zip(&self.decisions);
         Rowids::new(
             snapshot,

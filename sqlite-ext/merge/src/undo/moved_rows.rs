@@ -26,7 +26,7 @@ use crate::schema_cache::schema_of;
 /// Returns the version to restore, with each row under the id that it has in `after`, and those
 /// ids. An undone merge thus takes back no new id, which later rows and other branches may hold.
 /// It also keeps its records of changed ids.
-pub fn with_later_ids(
+pub(crate) fn with_later_ids(
     before: &Snapshot,
     after: &Snapshot,
     rules: &Rules,
@@ -65,7 +65,7 @@ fn has_only_writes(from: &Snapshot, to: &Snapshot) -> Result<bool> {
 
 /// Returns the rows that the undone versions have deleted, and that a later merge, undo or reset
 /// has brought back. Each has its id in `before` as the old one, and that in `ours` as the new one.
-pub fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec<Renumbered>> {
+pub(crate) fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec<Renumbered>> {
     if has_only_writes(after, ours)? {
         return Ok(Vec::new());
     }
@@ -99,7 +99,7 @@ pub fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec<Renumb
 
 /// Returns the table and the id of each row of `after` that a later merge, undo or reset has moved
 /// or replaced. Unlike an ordinary reuse of an id, that can look like an update.
-pub fn reassigned_ids(after: &Snapshot, ours: &Snapshot) -> Result<Vec<(String, i64)>> {
+pub(crate) fn reassigned_ids(after: &Snapshot, ours: &Snapshot) -> Result<Vec<(String, i64)>> {
     if has_only_writes(after, ours)? {
         return Ok(Vec::new());
     }
@@ -131,7 +131,7 @@ pub fn reassigned_ids(after: &Snapshot, ours: &Snapshot) -> Result<Vec<(String, 
 
 /// Returns a conflict for each of the `updated` ids that the undone versions have given to another
 /// row. Later versions use those ids, so their edits and children would pass to the earlier row.
-pub fn replaced_rows(
+pub(crate) fn replaced_rows(
     [before, after]: [&Snapshot; 2],
     updated: &BTreeMap<String, BTreeSet<i64>>,
     moves: &NewIds,
@@ -166,7 +166,7 @@ pub fn replaced_rows(
 
 /// Keeps an undo from restoring a second copy of the rows that have returned. One that has its old
 /// id is an ordinary conflict, as long as it gets no new id. Any other one refuses the undo.
-pub fn prevent_duplicates(returned: &[Renumbered], plan: &mut MergePlan) -> Result<()> {
+pub(crate) fn prevent_duplicates(returned: &[Renumbered], plan: &mut MergePlan) -> Result<()> {
     if returned.is_empty() {
         return Ok(());
     }

@@ -25,7 +25,7 @@ use crate::schema_cache::schema_of;
 use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 
 #[derive(Default)]
-pub struct ReusedIds {
+pub(crate) struct ReusedIds {
     pub new_ids: NewIds,
     /// The tables that would need the rule.
     undeclared: BTreeSet<String>,
@@ -35,7 +35,7 @@ pub struct ReusedIds {
 
 impl ReusedIds {
     /// Moves the rows of `theirs` that `plan` has found, and lets the selected key follow.
-    pub fn resolve(
+    pub(crate) fn resolve(
         [base, ours]: [&Snapshot; 2],
         theirs: &mut Snapshot,
         plan: &MergePlan,
@@ -152,7 +152,7 @@ impl ReusedIds {
         Ok(())
     }
 
-    pub fn add_to(&self, plan: &mut MergePlan) {
+    pub(crate) fn add_to(&self, plan: &mut MergePlan) {
         plan.schema_conflicts.extend(self.conflicts.iter().cloned());
         let is_insert = |conflict: &&mut Conflict| {
             conflict.op == Some(Op::Insert) && self.undeclared.contains(&conflict.table)

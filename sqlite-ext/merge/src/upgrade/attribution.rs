@@ -18,14 +18,14 @@ use crate::error::Result;
 use crate::planner::{count_rows, winner};
 use crate::rules::Rule;
 
-pub const UNATTRIBUTED: &str =
+pub(crate) const UNATTRIBUTED: &str =
     "the upgrade gave different results, and the edits of neither side alone explain them";
 const STALE: &str = "the upgrade may have computed these values from rows that the other side has edited; a policy keeps them";
 const UNMATCHED: &str = "the upgrade has left this row on one side only; a policy keeps it";
 
 /// Returns the value that a column would have in the upgraded base, if the edits determine it.
 /// `values` are the results of the upgrades. `is_exact` is false if an edit may be a step of one.
-pub fn base_value<'v>(
+pub(crate) fn base_value<'v>(
     name: &str,
     values: [&'v Cell; 2],
     edits: [Option<&'v Edit>; 2],
@@ -54,7 +54,7 @@ pub fn base_value<'v>(
     }
 }
 
-pub struct Attribution<'u> {
+pub(crate) struct Attribution<'u> {
     table: &'u Comparison<'u>,
     /// The side that loses a conflict.
     loser: usize,
@@ -69,7 +69,7 @@ pub struct Attribution<'u> {
 }
 
 impl<'u> Attribution<'u> {
-    pub fn new(
+    pub(crate) fn new(
         table: &'u Comparison<'u>,
         loser: usize,
         advised: Policy,
@@ -108,7 +108,11 @@ impl<'u> Attribution<'u> {
     }
 
     /// Returns the row of the upgraded base for a key.
-    pub fn base_row(&mut self, key: &[Cell], versions: &Versions<'u>) -> Result<Option<Row>> {
+    pub(crate) fn base_row(
+        &mut self,
+        key: &[Cell],
+        versions: &Versions<'u>,
+    ) -> Result<Option<Row>> {
         let Comparison { upgrades, layout } = self.table;
         let listed = self.conflicts.len();
         let heads = self.table.read(&upgrades.heads, key)?;
@@ -263,7 +267,7 @@ impl<'u> Attribution<'u> {
         base
     }
 
-    pub fn report_rows(&mut self, rows: &[Option<Row>; 2], reason: &str) {
+    pub(crate) fn report_rows(&mut self, rows: &[Option<Row>; 2], reason: &str) {
         self.report(
             rows,
             &Vec::from_iter(0..self.table.layout.columns.len()),

@@ -26,7 +26,7 @@ use crate::virtual_tables::triggers::feeds;
 
 /// Returns the upgraded base, and the conflicts about the rows that it may have wrong.
 /// `advised` is the side whose generated values, such as times, the conflicts suggest keeping.
-pub fn upgraded_base(
+pub(crate) fn upgraded_base(
     base: &Snapshot,
     sides: [Side; 2],
     rules: &Rules,

@@ -18,7 +18,7 @@ use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
 
 /// The inputs from which the upgraded base is derived.
-pub struct Upgrades<'u> {
+pub(crate) struct Upgrades<'u> {
     pub sides: [Side; 2],
     /// The connections to each side's state after its upgrade, and to its head.
     pub upgraded: [Connection; 2],
@@ -33,7 +33,11 @@ pub struct Upgrades<'u> {
 }
 
 impl<'u> Upgrades<'u> {
-    pub fn new(sides: [Side; 2], schema: &'u Schema, rules: &'u Rules) -> Result<Upgrades<'u>> {
+    pub(crate) fn new(
+        sides: [Side; 2],
+        schema: &'u Schema,
+        rules: &'u Rules,
+    ) -> Result<Upgrades<'u>> {
         let [ours, theirs] = &sides;
         let upgraded = [to_snapshot(&ours.snapshot)?, to_snapshot(&theirs.snapshot)?];
         let heads = [to_snapshot(&ours.head)?, to_snapshot(&theirs.head)?];
@@ -52,34 +56,34 @@ impl<'u> Upgrades<'u> {
     }
 }
 
-pub struct Comparison<'u> {
+pub(crate) struct Comparison<'u> {
     pub upgrades: &'u Upgrades<'u>,
     pub layout: Rc<Layout>,
 }
 
 /// The rows that have one key on the two sides.
-pub struct Versions<'u> {
+pub(crate) struct Versions<'u> {
     pub upgraded: [Option<Row>; 2],
     pub edits: [Option<&'u Edit>; 2],
 }
 
 impl<'u> Comparison<'u> {
     /// Returns true if a rowid may mean another row on each side.
-    pub fn is_shifted(&self) -> bool {
+    pub(crate) fn is_shifted(&self) -> bool {
         self.upgrades
             .sides
             .iter()
             .any(|side| side.shifted.contains(&self.layout.table))
     }
 
-    pub fn edits(&self, side: usize) -> Option<&'u Edits> {
+    pub(crate) fn edits(&self, side: usize) -> Option<&'u Edits> {
         self.upgrades.sides[side]
             .edits
             .get(&(self.layout.table.clone(), self.layout.null_key))
             .filter(|_| !self.is_shifted())
     }
 
-    pub fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
+    pub(crate) fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
         Ok([
             self.layout.read(&sides[OURS], key)?,
             self.layout.read(&sides[THEIRS], key)?,
@@ -87,7 +91,7 @@ impl<'u> Comparison<'u> {
     }
 
     /// Visits the keys whose rows differ, and those of equal rows that our edits may have reached.
-    pub fn each_key(
+    pub(crate) fn each_key(
         &self,
         visit: &mut dyn FnMut(&[Cell], Versions<'u>) -> Result<()>,
     ) -> Result<()> {
@@ -139,7 +143,7 @@ impl<'u> Comparison<'u> {
 
     /// Returns the new columns of a row that the upgrade may have computed from both sides' edits, as
     /// its foreign keys suggest. Neither result is then right, even if both are equal.
-    pub fn stale_columns(
+    pub(crate) fn stale_columns(
         &self,
         key: &[Cell],
         Versions { upgraded, edits }: &Versions<'_>,

@@ -20,7 +20,7 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The net change of a row before the last upgrade, under the names of the new schema version.
-pub struct Edit {
+pub(crate) struct Edit {
     /// The row before the first edit, without the values that an upgrade between two edits changed.
     pub before: Option<Values>,
     /// The row after the last edit.
@@ -32,7 +32,7 @@ pub struct Edit {
 }
 
 impl Edit {
-    pub fn key(&self, layout: &Layout) -> Option<Vec<Cell>> {
+    pub(crate) fn key(&self, layout: &Layout) -> Option<Vec<Cell>> {
         let row = self.after.as_ref().or(self.before.as_ref())?;
         layout
             .key
@@ -58,10 +58,10 @@ impl Edit {
 }
 
 /// The edits of a table, by their encoded keys.
-pub type Edits = BTreeMap<Vec<u8>, Edit>;
+pub(crate) type Edits = BTreeMap<Vec<u8>, Edit>;
 
 /// One side's way from the merge base to the new schema version.
-pub struct Side {
+pub(crate) struct Side {
     /// The state at the end of the last upgrade.
     pub snapshot: Snapshot,
     pub head: Snapshot,
@@ -86,7 +86,7 @@ pub struct Side {
 }
 
 /// Returns the tables that have changes.
-pub fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
+pub(crate) fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
     let targets = changes
         .sections()
         .iter()
@@ -97,7 +97,11 @@ pub fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
 }
 
 impl Side {
-    pub fn read(Timeline(periods): &Timeline, head: &Snapshot, renames: &[Rename]) -> Result<Side> {
+    pub(crate) fn read(
+        Timeline(periods): &Timeline,
+        head: &Snapshot,
+        renames: &[Rename],
+    ) -> Result<Side> {
         let snapshot = periods.last().map_or(head, |last| &last.to).clone();
         let head = head.clone();
         let is_mixed = periods.iter().any(|period| period.phase == Phase::Mixed);

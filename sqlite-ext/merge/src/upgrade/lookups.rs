@@ -28,7 +28,7 @@ use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
 /// Returns the new ids of the second side's rows, and a conflict for each table that lacks the rule.
-pub fn align(
+pub(crate) fn align(
     sides @ [keeper, mover]: [&Side; 2],
     rules: &Rules,
     policy: Policy,

@@ -38,7 +38,7 @@ use crate::schema_version::SchemaVersion;
 
 /// The choices of the merge.
 #[derive(Clone, Copy)]
-pub struct UpgradeOptions<'o> {
+pub(crate) struct UpgradeOptions<'o> {
     pub policy: Policy,
     pub rules: &'o Rules,
     pub renames: &'o [Rename],
@@ -49,7 +49,7 @@ pub struct UpgradeOptions<'o> {
 
 /// What the schema versions of two sides mean for their merge.
 #[derive(Default)]
-pub struct UpgradeOutcome {
+pub(crate) struct UpgradeOutcome {
     /// The base to merge from, if both sides have made the same upgrade.
     pub base: Option<Snapshot>,
     /// The version of the base from which that one was derived.
@@ -62,7 +62,7 @@ pub struct UpgradeOutcome {
 
 impl UpgradeOutcome {
     /// Aligns a clone with its origin, or fails with `UpgradeFirst`.
-    pub fn of_pull(
+    pub(crate) fn of_pull(
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
@@ -91,7 +91,7 @@ impl UpgradeOutcome {
     }
 
     /// Aligns two branches. Their schemas may differ, but a migration must not miss rows unnoticed.
-    pub fn of_branches(
+    pub(crate) fn of_branches(
         snapshots @ [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
@@ -241,7 +241,7 @@ fn may_have_found_no_rows(
 
 /// Returns the unpushed states of `main` before and after each upgrade, the latter with true. The
 /// origin gets them as separate commits, so that other clones can tell edits from upgrades.
-pub fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot, bool)>> {
+pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot, bool)>> {
     let base = main.merge_bases(tracking)?.newest;
     if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
         return Ok(Vec::new());

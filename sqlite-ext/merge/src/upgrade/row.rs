@@ -13,13 +13,13 @@ use rusqlite::{Connection, OptionalExtension, params_from_iter};
 use crate::error::Result;
 use crate::spool::Spool;
 
-pub type Cell = Value<'static>;
+pub(crate) type Cell = Value<'static>;
 /// The lower-case name of a table, and the encoded key of a row.
-pub type RowId = (String, Vec<u8>);
-pub type Values = BTreeMap<String, Cell>;
+pub(crate) type RowId = (String, Vec<u8>);
+pub(crate) type Values = BTreeMap<String, Cell>;
 
 /// A table in one schema version.
-pub struct Layout {
+pub(crate) struct Layout {
     pub table: String,
     /// The stored columns, after the rowid if that identifies the rows.
     pub columns: Vec<String>,
@@ -35,7 +35,11 @@ pub struct Layout {
 
 impl Layout {
     /// Returns `None` if the schema lacks the table.
-    pub fn new(schema: &Schema, target: Target<'_>, keys: &[ForeignKey]) -> Option<Rc<Layout>> {
+    pub(crate) fn new(
+        schema: &Schema,
+        target: Target<'_>,
+        keys: &[ForeignKey],
+    ) -> Option<Rc<Layout>> {
         let table = schema
             .table(target.table)
             .filter(|table| table.is_tracked())?;
@@ -94,14 +98,14 @@ impl Layout {
         }))
     }
 
-    pub fn has_key_of(&self, other: &Layout) -> bool {
+    pub(crate) fn has_key_of(&self, other: &Layout) -> bool {
         self.key
             .iter()
             .map(|n| &self.columns[*n])
             .eq(other.key.iter().map(|n| &other.columns[*n]))
     }
 
-    pub fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
+    pub(crate) fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
         let mut select = db.prepare(&format!(
             "SELECT {} {}",
             column_list(&self.columns),
@@ -116,14 +120,14 @@ impl Layout {
         }))
     }
 
-    pub fn delete(&self, db: &Connection, key: &[Cell]) -> Result<()> {
+    pub(crate) fn delete(&self, db: &Connection, key: &[Cell]) -> Result<()> {
         db.prepare(&format!("DELETE {}", self.selection))?
             .execute(params_from_iter(key.iter().map(sql_value)))?;
         Ok(())
     }
 
     /// Calls `visit` with the key of each row of this table in `changes`.
-    pub fn each_key(
+    pub(crate) fn each_key(
         &self,
         changes: &Spool,
         visit: &mut dyn FnMut(&[Cell]) -> Result<()>,
@@ -154,7 +158,7 @@ fn key_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<Cell> {
 }
 
 #[derive(Clone)]
-pub struct Row {
+pub(crate) struct Row {
     pub layout: Rc<Layout>,
     pub values: Vec<Cell>,
 }
@@ -167,13 +171,13 @@ impl PartialEq for Row {
 
 impl Row {
     /// Returns each row that this one refers to, with the referring value.
-    pub fn parents(&self) -> impl Iterator<Item = (RowId, Cell)> {
+    pub(crate) fn parents(&self) -> impl Iterator<Item = (RowId, Cell)> {
         let columns = self.layout.parents.iter().zip(&self.values);
         columns.filter_map(|(table, id)| Some(((table.clone()?, encoded([id])), id.clone())))
     }
 
     /// Returns the values by the names of their columns.
-    pub fn named(self) -> Values {
+    pub(crate) fn named(self) -> Values {
         self.layout
             .columns
             .iter()
@@ -182,7 +186,7 @@ impl Row {
             .collect()
     }
 
-    pub fn json(&self, columns: impl IntoIterator<Item = usize>) -> String {
+    pub(crate) fn json(&self, columns: impl IntoIterator<Item = usize>) -> String {
         let mut object = JsonObject::default();
         for n in columns {
             object.add(&self.layout.columns[n], &self.values[n]);
@@ -191,7 +195,7 @@ impl Row {
     }
 
     /// Inserts the row. Returns false if a constraint or an indexed expression refuses it.
-    pub fn insert(&self, db: &Connection) -> Result<bool> {
+    pub(crate) fn insert(&self, db: &Connection) -> Result<bool> {
         let table = quote_identifier(&self.layout.table);
         let marks = vec!["?"; self.values.len()].join(", ");
         let sql = format!(

@@ -15,7 +15,7 @@ use crate::identity::ids::RowsById;
 use crate::schema_cache::schema_of;
 
 /// Returns a conflict for each table that has such rows, unless the migration has created it.
-pub fn duplicates([ours, theirs]: &[Side; 2], policy: Policy) -> Result<Vec<Conflict>> {
+pub(crate) fn duplicates([ours, theirs]: &[Side; 2], policy: Policy) -> Result<Vec<Conflict>> {
     let schema = schema_of(&ours.head)?;
     let mut conflicts = Vec::new();
     for table in &schema.tables {

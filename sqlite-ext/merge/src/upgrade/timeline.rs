@@ -9,14 +9,14 @@ use crate::schema_cache::schema_of;
 use crate::schema_version::SchemaVersion;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     Edits,
     Upgrade,
     /// Edits, among which may be steps of an upgrade.
     Mixed,
 }
 
-pub struct Period {
+pub(crate) struct Period {
     pub phase: Phase,
     pub from: Snapshot,
     pub to: Snapshot,
@@ -24,11 +24,11 @@ pub struct Period {
 
 /// The periods up to the end of the last upgrade.
 #[derive(Default)]
-pub struct Timeline(pub Vec<Period>);
+pub(crate) struct Timeline(pub Vec<Period>);
 
 impl Timeline {
     /// Reads the history of `head`. On the tracking branch, each commit says if it is an upgrade.
-    pub fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
+    pub(crate) fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
         let mut reader = Reader {
             timeline: Timeline::default(),
             version: SchemaVersion::read(base)?,

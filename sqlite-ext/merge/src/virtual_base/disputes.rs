@@ -19,10 +19,10 @@ use crate::spool::defined;
 const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
 
 /// The tables and the JSON keys under which the bases have inserted different rows.
-pub type Collisions = HashSet<(String, String)>;
+pub(crate) type Collisions = HashSet<(String, String)>;
 
 /// The disputed columns by table and key. `None` stands for the existence of the row.
-pub struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
+pub(crate) struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 
 fn written<'n>(
     names: &'n [String],
@@ -60,7 +60,7 @@ fn edited(
 impl Disputes {
     /// Compares the two results of merging the bases. Returns `None` if they differ in the schema,
     /// or in rows that have no key to find them by.
-    pub fn between(base: &Snapshot, rival: &Snapshot) -> Result<Option<Disputes>> {
+    pub(crate) fn between(base: &Snapshot, rival: &Snapshot) -> Result<Option<Disputes>> {
         let (changes, mut is_unknown) = changes(base, rival)?;
         let schema = schema_of(rival)?;
         let mut rows = HashMap::new();
@@ -87,7 +87,7 @@ impl Disputes {
 
     /// Moves to the base the rows that only the rival has. They stay disputed, and can be followed
     /// to the ids that they have on the sides.
-    pub fn gather_rows(&self, base: &Snapshot, rival: &Snapshot) -> Result<[Snapshot; 2]> {
+    pub(crate) fn gather_rows(&self, base: &Snapshot, rival: &Snapshot) -> Result<[Snapshot; 2]> {
         let schema = schema_of(rival)?;
         let mut moves = Vec::new();
         changes(base, rival)?.0.for_each(&mut |header, insert| {
@@ -130,7 +130,7 @@ impl Disputes {
 
     /// Returns the conflicts between the sides, and a base that has the losing side's disputed
     /// values, so that a three-way merge takes the winner's.
-    pub fn settle(
+    pub(crate) fn settle(
         &self,
         base: &Snapshot,
         collisions: &Collisions,

@@ -4,7 +4,7 @@
 //! policies, and `disputes` handles the values in which the two results differ. See
 //! docs/design/merges.md#row-identity.
 
-pub mod disputes;
+pub(crate) mod disputes;
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ use crate::identity::trace::Node;
 
 /// A stored or a virtual merge base.
 #[derive(Clone)]
-pub struct Base {
+pub(crate) struct Base {
     pub node: Node,
     /// The result under the other policy, if the bases conflict.
     pub rival: Option<Node>,
@@ -27,7 +27,7 @@ pub struct Base {
 }
 
 impl Base {
-    pub fn stored(snapshot: &Snapshot) -> Base {
+    pub(crate) fn stored(snapshot: &Snapshot) -> Base {
         Base {
             node: Node::stored(snapshot),
             rival: None,
@@ -37,11 +37,12 @@ impl Base {
 }
 
 /// Merges two nodes into a draft, and also returns their conflicts.
-pub type MergeDrafts<'m> = &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
+pub(crate) type MergeDrafts<'m> =
+    &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
 /// cannot be merged without the user or without the application's functions.
-pub fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<Base>> {
+pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<Base>> {
     match (Builder {
         merge,
         built: HashMap::new(),

@@ -12,7 +12,7 @@ use crate::trigger::Trigger;
 
 /// The content of a virtual table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
+pub(crate) enum Content {
     /// A document is a row of the shadow table `_content`: FTS5, FTS3 and FTS4.
     Documents { columns: Vec<String> },
     /// R-Tree: an entry is a leaf cell in the shadow table `_node`, with further columns in
@@ -31,7 +31,7 @@ pub enum Content {
     Opaque,
 }
 
-pub struct VirtualTable {
+pub(crate) struct VirtualTable {
     pub table: Arc<Table>,
     pub content: Content,
     /// The shadow tables in which the module stores the virtual table's data.
@@ -45,7 +45,7 @@ pub struct VirtualTable {
 const WITHOUT_STORAGE: [&str; 4] = ["fts5vocab", "fts4aux", "fts3tokenize", "csv"];
 
 /// Returns the virtual tables of a schema by their lower-case names.
-pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
+pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
     let mut found = BTreeMap::new();
     for table in &schema.tables {
         let TableKind::Virtual { module } = &table.kind else {
@@ -84,7 +84,7 @@ pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
 }
 
 /// Returns the virtual tables whose content can neither be read nor derived from their triggers.
-pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
+pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<String> {
     let is_derived = |table: &Table| {
         matches!(&table.kind, TableKind::Virtual { module } if module.eq_ignore_ascii_case("fts5"))
             && !Trigger::writers(schema, &table.name).is_empty()
@@ -99,7 +99,7 @@ pub fn unmergeable_tables(schema: &Schema) -> Vec<String> {
 }
 
 /// Returns the external-content indexes that no trigger writes to.
-pub fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
+pub(crate) fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
     let external = virtual_tables(schema)
         .into_values()
         .filter(|found| matches!(found.content, Content::External { .. }));
@@ -111,7 +111,7 @@ pub fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
 
 /// Returns the full-text tables and R-Trees that neither a trigger nor a rule ties to a table. As
 /// advice, each has the table whose name and columns are most like its own.
-pub fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option<String>)> {
+pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option<String>)> {
     let undeclared = virtual_tables(schema)
         .into_iter()
         .filter_map(|(name, index)| {
@@ -151,7 +151,10 @@ pub fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option
 }
 
 /// Returns the conflict about one of the [`undeclared_indexes`].
-pub fn undeclared_index((index, table): &(String, Option<String>), policy: Policy) -> Conflict {
+pub(crate) fn undeclared_index(
+    (index, table): &(String, Option<String>),
+    policy: Policy,
+) -> Conflict {
     let reason = "no trigger or rule 'indexed by' says which rows it describes, so its entries may come to belong to \
                   other rows (a policy merges them as they are)";
     let conflict = Conflict::of_object("table", index, reason, policy);
@@ -162,7 +165,7 @@ pub fn undeclared_index((index, table): &(String, Option<String>), policy: Polic
 
 /// Returns a query for the indexed columns of the content table, if `sql` creates an
 /// external-content full-text table.
-pub fn content_query(sql: &str) -> Option<String> {
+pub(crate) fn content_query(sql: &str) -> Option<String> {
     let call = ModuleCall::parse(sql)?;
     let known = ["fts4", "fts5"].contains(&call.module.as_str());
     let Some(Content::External { table, rowid }) = known.then(|| external_content(&call)).flatten()
@@ -276,7 +279,7 @@ fn rtree(call: &ModuleCall) -> Option<Content> {
 }
 
 /// Returns the shadow table called `<table>_<suffix>`.
-pub fn shadow<'t>(
+pub(crate) fn shadow<'t>(
     table: &Table,
     storage: &'t [Arc<Table>],
     suffix: &str,
@@ -291,7 +294,7 @@ impl VirtualTable {
     /// Returns the shadow tables with a rowid that is not their key, and so is in no changeset. A
     /// module may rely on that rowid: sqlite-vec opens its blobs by it. SQLite's own modules do
     /// not.
-    pub fn storage_with_hidden_rowids(&self) -> impl Iterator<Item = &Arc<Table>> {
+    pub(crate) fn storage_with_hidden_rowids(&self) -> impl Iterator<Item = &Arc<Table>> {
         let is_fts = matches!(&self.table.kind, TableKind::Virtual { module } if module.to_ascii_lowercase().starts_with("fts"));
         self.storage.iter().filter(move |table| {
             !is_fts && !table.key.is_empty() && table.rowid_alias.is_none() && !table.without_rowid
@@ -300,7 +303,7 @@ impl VirtualTable {
 
     /// Returns true if the index refers to its content table by rowids that are neither a column
     /// nor the key. Changesets do not carry such rowids.
-    pub fn has_loose_rowids(&self, schema: &Schema) -> bool {
+    pub(crate) fn has_loose_rowids(&self, schema: &Schema) -> bool {
         let Content::External { table, rowid } = &self.content else {
             return false;
         };
@@ -312,7 +315,7 @@ impl VirtualTable {
         })
     }
 
-    pub fn shadow(&self, suffix: &str) -> Option<&Arc<Table>> {
+    pub(crate) fn shadow(&self, suffix: &str) -> Option<&Arc<Table>> {
         shadow(&self.table, &self.storage, suffix)
     }
 }

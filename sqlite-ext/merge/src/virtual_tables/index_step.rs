@@ -2,7 +2,7 @@
 
 /// A step to run for a virtual table after all rows are in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Index {
+pub(crate) struct Index {
     /// The name of the virtual table.
     pub table: String,
     /// The action to take.
@@ -11,7 +11,7 @@ pub struct Index {
 
 /// The action that a virtual table needs after a merge or a changeset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IndexStep {
+pub(crate) enum IndexStep {
     /// Rows are written through the virtual table, so its module must be loaded.
     Write,
     /// Settings of FTS5 have changed in its shadow table `_config`.

@@ -2,10 +2,10 @@
 //!
 //! The planner and `apply` both build on this module, which depends on neither.
 
-pub mod content;
-pub mod index_step;
-pub mod read;
-pub mod replaced;
-pub mod search;
-pub mod translate;
-pub mod triggers;
+pub(crate) mod content;
+pub(crate) mod index_step;
+pub(crate) mod read;
+pub(crate) mod replaced;
+pub(crate) mod search;
+pub(crate) mod translate;
+pub(crate) mod triggers;

@@ -11,17 +11,17 @@ use maniac_store::Snapshot;
 use super::content::{Content, VirtualTable};
 
 /// Entries by their ids, each as a changeset's record.
-pub type Entries = BTreeMap<i64, Vec<u8>>;
+pub(crate) type Entries = BTreeMap<i64, Vec<u8>>;
 
 /// Returns the rowids of a table in ascending order.
-pub fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryError> {
+pub(crate) fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryError> {
     let mut found = Vec::new();
     each_row(snapshot, table, &mut |rowid, _| found.push(rowid))?;
     Ok(found)
 }
 
 /// Writes the rows of a content table, whose first column is its key, as inserts into `name`.
-pub fn inserts(
+pub(crate) fn inserts(
     snapshot: &Snapshot,
     table: &Table,
     name: &str,
@@ -37,7 +37,7 @@ pub fn inserts(
 }
 
 /// Reads the entries of an R-Tree.
-pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, HistoryError> {
+pub(crate) fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, HistoryError> {
     let Content::Entries {
         coordinates,
         integers,
@@ -99,7 +99,7 @@ fn cells(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[u8])> 
 }
 
 /// Writes the changes between two sets of R-Tree entries.
-pub fn changes(name: &str, columns: usize, from: &Entries, to: &Entries, out: &mut Writer) {
+pub(crate) fn changes(name: &str, columns: usize, from: &Entries, to: &Entries, out: &mut Writer) {
     if from == to {
         return;
     }

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::spool::Spool;
 
 /// The treatment of a shadow table's changes.
-pub enum ShadowRule {
+pub(crate) enum ShadowRule {
     Dropped,
     /// The changes become changes of the named virtual table.
     Documents(String),
@@ -18,7 +18,7 @@ pub enum ShadowRule {
 
 /// The changes and rows that replace those of shadow tables.
 #[derive(Default)]
-pub struct Replacements {
+pub(crate) struct Replacements {
     pub rules: HashMap<String, ShadowRule>,
     pub base_to_theirs: Vec<u8>,
     pub base_to_ours: Vec<u8>,
@@ -30,12 +30,12 @@ pub struct Replacements {
 }
 
 impl Replacements {
-    pub fn is_document(&self, lineage: usize) -> bool {
+    pub(crate) fn is_document(&self, lineage: usize) -> bool {
         self.documents.contains(&lineage)
     }
 
     /// Applies the rules to a changeset, and appends the changes that replace those that they drop.
-    pub fn rewritten(&self, changeset: Spool, added: &[u8]) -> Result<Spool> {
+    pub(crate) fn rewritten(&self, changeset: Spool, added: &[u8]) -> Result<Spool> {
         let mut out = rewritten(changeset, &self.rules)?;
         out.extend(added)?;
         Ok(out)
@@ -43,7 +43,7 @@ impl Replacements {
 }
 
 /// Applies the rules to the changes of shadow tables. Other changes are copied.
-pub fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -> Result<Spool> {
+pub(crate) fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -> Result<Spool> {
     if rules.is_empty() {
         return Ok(changeset);
     }

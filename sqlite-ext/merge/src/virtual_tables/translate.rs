@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::spool::{Spool, each};
 
 /// A changeset as it can be applied to a database with virtual tables.
-pub struct Translated {
+pub(crate) struct Translated {
     /// The changeset, with changes of full-text tables in place of those of their shadow tables.
     pub changeset: Spool,
     /// The steps to run for virtual tables after the changeset is applied.
@@ -23,7 +23,7 @@ pub struct Translated {
 
 /// A virtual table whose shadow tables a changeset writes directly. These changes are consistent
 /// only if all of them apply.
-pub struct ShadowChanges {
+pub(crate) struct ShadowChanges {
     /// The name of the virtual table.
     pub table: String,
     /// The name of its module, in lower case.
@@ -40,7 +40,7 @@ pub struct ShadowChanges {
 ///
 /// # Errors
 /// Fails if the changeset is malformed.
-pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
+pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated> {
     let changes = Spool::in_memory(changeset)?;
     let touched = changes.tables();
     let mut rules = HashMap::new();

@@ -10,7 +10,7 @@ use crate::trigger::Trigger;
 
 /// Returns the table that `writers`, all triggers that write to `index`, maintain it for. Their
 /// effect must depend only on the changed row, because an undo changes rows in another order.
-pub fn maintained_table<'s>(
+pub(crate) fn maintained_table<'s>(
     writers: &[(&'s SchemaRow, Rc<Trigger>)],
     index: &str,
 ) -> Option<&'s str> {
@@ -32,7 +32,7 @@ pub fn maintained_table<'s>(
 }
 
 /// Returns true if a trigger or a rule ties a virtual table to `table`, whose ids are its rowids.
-pub fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) -> bool {
+pub(crate) fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) -> bool {
     let mut triggers = schema
         .rows
         .iter()

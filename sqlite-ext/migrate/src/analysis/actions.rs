@@ -11,11 +11,12 @@ use rusqlite::Connection;
 use super::catalog::{Definition, OBJECTS, Reason, calls_random};
 use super::query::{Equality, Nulls, Query, Scan, Term};
 
-pub const FIRES_TRIGGER: Reason = "it fires a trigger that does more than update the same row";
+pub(crate) const FIRES_TRIGGER: Reason =
+    "it fires a trigger that does more than update the same row";
 const UNKNOWN_KEY: Reason = "it runs the action of a foreign key whose columns cannot be compared";
 
 #[derive(Clone, PartialEq)]
-pub enum Event {
+pub(crate) enum Event {
     Insert,
     /// An update of these columns.
     Update(BTreeSet<String>),
@@ -25,7 +26,7 @@ pub enum Event {
 }
 
 /// A foreign key with CASCADE, SET NULL or SET DEFAULT.
-pub struct Referrer {
+pub(crate) struct Referrer {
     pub child: String,
     cascades: bool,
     /// The referring column, and the referenced one if it exists.
@@ -34,7 +35,11 @@ pub struct Referrer {
 
 impl Referrer {
     /// Returns the keys that have an action for an event in `parent`.
-    pub fn all(db: &Connection, parent: &str, event: &Event) -> rusqlite::Result<Vec<Referrer>> {
+    pub(crate) fn all(
+        db: &Connection,
+        parent: &str,
+        event: &Event,
+    ) -> rusqlite::Result<Vec<Referrer>> {
         if *event == Event::Insert {
             return Ok(Vec::new());
         }
@@ -90,14 +95,14 @@ impl Referrer {
 }
 
 /// All writes of a statement, beginning with its own.
-pub struct Writes {
+pub(crate) struct Writes {
     pub events: Vec<(Definition, Event)>,
     /// The foreign key actions among them.
     pub cascades: Vec<Query>,
 }
 
 impl Writes {
-    pub fn of(
+    pub(crate) fn of(
         db: &Connection,
         table: Definition,
         event: Event,
@@ -228,7 +233,7 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
 }
 
 /// Returns true if a trigger of the table mentions one of these columns.
-pub fn triggers_mention(db: &Connection, table: &str, columns: &BTreeSet<String>) -> bool {
+pub(crate) fn triggers_mention(db: &Connection, table: &str, columns: &BTreeSet<String>) -> bool {
     let mentions = |sql: &String| {
         maniac_sqlite_format::tokens(sql)
             .iter()

@@ -8,15 +8,15 @@ use rusqlite::{Connection, OptionalExtension};
 use crate::script::with_actions;
 
 /// The objects of both schemas. `db` is the schema's number in a program.
-pub const OBJECTS: &str =
+pub(crate) const OBJECTS: &str =
     "(SELECT 1 AS db, * FROM temp.sqlite_master UNION ALL SELECT 0, * FROM main.sqlite_master)";
 
 /// Why the result of a statement for a row may depend on all other rows.
-pub type Reason = &'static str;
+pub(crate) type Reason = &'static str;
 
 /// A column, or the hidden rowid.
 #[derive(Clone, PartialEq)]
-pub struct Column {
+pub(crate) struct Column {
     /// In lower case.
     pub name: String,
     pub affinity: Affinity,
@@ -28,7 +28,7 @@ pub struct Column {
 
 /// An ordinary table.
 #[derive(Clone)]
-pub struct Definition {
+pub(crate) struct Definition {
     /// In lower case.
     pub name: String,
     pub sql: String,
@@ -40,7 +40,7 @@ pub struct Definition {
 
 impl Definition {
     /// Returns `None` for a view, a virtual table or a missing table.
-    pub fn read(db: &Connection, name: &str) -> Option<Definition> {
+    pub(crate) fn read(db: &Connection, name: &str) -> Option<Definition> {
         let query = format!(
             "SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?"
         );
@@ -82,7 +82,7 @@ impl Definition {
     }
 
     /// Resolves a lower-case name.
-    pub fn column(&self, name: &str) -> Option<&Column> {
+    pub(crate) fn column(&self, name: &str) -> Option<&Column> {
         let rowid = self.rowid.as_ref().filter(|_| ROWID_NAMES.contains(&name));
         self.columns
             .iter()
@@ -90,26 +90,26 @@ impl Definition {
             .or(rowid)
     }
 
-    pub fn stored_columns(&self) -> impl Iterator<Item = &Column> {
+    pub(crate) fn stored_columns(&self) -> impl Iterator<Item = &Column> {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 
-    pub fn hidden_rowid(&self) -> Option<&Column> {
+    pub(crate) fn hidden_rowid(&self) -> Option<&Column> {
         self.rowid
             .as_ref()
             .filter(|rowid| !self.columns.contains(rowid))
     }
 
-    pub fn has_keyword(&self, keyword: &str) -> bool {
+    pub(crate) fn has_keyword(&self, keyword: &str) -> bool {
         maniac_sqlite_format::has_keyword(&self.sql, keyword)
     }
 }
 
-pub fn is_random(function: &str) -> bool {
+pub(crate) fn is_random(function: &str) -> bool {
     ["random", "randomblob"].contains(&function)
 }
 
-pub fn calls_random(sql: &str) -> bool {
+pub(crate) fn calls_random(sql: &str) -> bool {
     let tokens = maniac_sqlite_format::tokens(sql).unwrap_or_default();
     tokens
         .windows(2)
@@ -118,7 +118,7 @@ pub fn calls_random(sql: &str) -> bool {
 
 /// What a statement uses, including through views, defaults, triggers and foreign keys.
 #[derive(Default)]
-pub struct Program {
+pub(crate) struct Program {
     /// The tables that it reads or writes, except SQLite's own.
     pub opened: BTreeSet<String>,
     pub written: BTreeSet<String>,
@@ -128,7 +128,7 @@ pub struct Program {
 }
 
 impl Program {
-    pub fn compile(
+    pub(crate) fn compile(
         db: &Connection,
         sql: &str,
         has_foreign_keys: bool,

@@ -7,7 +7,7 @@ use super::query::Term;
 
 /// The rows that one table of the source contributes to a table.
 #[derive(Clone, Default)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub source: String,
     /// The source's column for each column that still has its values, affinity and collation.
     pub columns: BTreeMap<String, String>,
@@ -17,7 +17,7 @@ pub struct Origin {
 
 impl Origin {
     /// Returns true if the term can be evaluated on the source.
-    pub fn knows(&self, term: &Term) -> bool {
+    pub(crate) fn knows(&self, term: &Term) -> bool {
         term.columns
             .values()
             .all(|column| self.columns.contains_key(&column.name))
@@ -26,7 +26,7 @@ impl Origin {
 
 /// A table at one point of the script.
 #[derive(Clone, Default)]
-pub struct Lineage {
+pub(crate) struct Lineage {
     pub origins: Vec<Origin>,
     /// True if it is a table of the source that the script has at most read.
     pub is_untouched: bool,
@@ -45,7 +45,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    pub fn of_source(table: &Definition) -> Lineage {
+    pub(crate) fn of_source(table: &Definition) -> Lineage {
         let names = table
             .stored_columns()
             .chain(&table.rowid)
@@ -62,11 +62,11 @@ impl Lineage {
         }
     }
 
-    pub fn knows(&self, term: &Term) -> bool {
+    pub(crate) fn knows(&self, term: &Term) -> bool {
         self.origins.iter().all(|origin| origin.knows(term))
     }
 
-    pub fn sources(&self) -> BTreeSet<String> {
+    pub(crate) fn sources(&self) -> BTreeSet<String> {
         self.origins
             .iter()
             .map(|origin| origin.source.clone())
@@ -74,7 +74,7 @@ impl Lineage {
     }
 
     /// Renames a column, or drops it if `new` is `None`.
-    pub fn rename_column(&mut self, old: &str, new: Option<&String>) {
+    pub(crate) fn rename_column(&mut self, old: &str, new: Option<&String>) {
         for origin in &mut self.origins {
             let source = origin.columns.remove(old);
             origin.columns.extend(new.cloned().zip(source));
@@ -86,4 +86,4 @@ impl Lineage {
 }
 
 /// The tables that the script has used so far, by lower-case name.
-pub type Lineages = BTreeMap<String, Lineage>;
+pub(crate) type Lineages = BTreeMap<String, Lineage>;

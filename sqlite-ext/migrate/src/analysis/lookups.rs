@@ -42,7 +42,7 @@ struct Linker<'q> {
 }
 
 /// Returns links through which each driving row reaches all rows that its result depends on.
-pub fn links(query: &Query, tables: &Lineages) -> Result<Vec<Link>, Reason> {
+pub(crate) fn links(query: &Query, tables: &Lineages) -> Result<Vec<Link>, Reason> {
     let mut linker = Linker {
         query,
         tables,

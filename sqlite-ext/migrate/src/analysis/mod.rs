@@ -24,7 +24,7 @@ use maniac_sqlite_host::syntax::name_of;
 use rusqlite::Connection;
 
 use self::actions::{Event, Referrer};
-pub use self::catalog::Definition;
+pub(crate) use self::catalog::Definition;
 use self::catalog::{OBJECTS, Program, Reason, is_random};
 use self::lineage::{Lineage, Lineages, Origin};
 use self::resolve::USES_RANDOM;
@@ -39,7 +39,7 @@ const NO_KEY: Reason =
     "it looks up rows without an equality between columns that the script has not changed";
 
 /// Rows that a run may need all at once, so that there must be few.
-pub struct Bounded {
+pub(crate) struct Bounded {
     pub rows: Selection,
     pub statement: String,
     pub reason: Reason,
@@ -48,7 +48,7 @@ pub struct Bounded {
 }
 
 #[derive(Default)]
-pub struct Analysis {
+pub(crate) struct Analysis {
     pub tables: Lineages,
     /// The tables of the source that the script uses.
     pub sources: BTreeSet<String>,
@@ -66,7 +66,7 @@ pub struct Analysis {
 
 impl Analysis {
     /// Analyzes the next statement, and applies its changes of the schema to `db`.
-    pub fn step(&mut self, db: &Connection, statement: &Statement) -> Result<()> {
+    pub(crate) fn step(&mut self, db: &Connection, statement: &Statement) -> Result<()> {
         let last_insert = self.last_insert.take();
         match &statement.action {
             Action::Other => statement.run(db),
@@ -107,7 +107,7 @@ impl Analysis {
     }
 
     /// Pins the resulting tables whose rows cannot be found again without their random values.
-    pub fn finish(&mut self, db: &Connection) -> Result<()> {
+    pub(crate) fn finish(&mut self, db: &Connection) -> Result<()> {
         let keys = r#"SELECT i.name, lower(c.name), c."notnull" OR i.origin = 'pk'
             FROM pragma_index_list(?1) i, pragma_index_info(i.name) k LEFT JOIN pragma_table_info(?1) c ON c.name = k.name
             WHERE i."unique" AND NOT i.partial"#;

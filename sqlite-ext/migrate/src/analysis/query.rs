@@ -8,7 +8,7 @@ use super::catalog::{Column, Definition};
 
 /// A deterministic expression of one row of one [`Scan`].
 #[derive(Clone)]
-pub struct Term {
+pub(crate) struct Term {
     /// An index into [`Query::scans`].
     pub scan: usize,
     pub sql: String,
@@ -18,7 +18,7 @@ pub struct Term {
 }
 
 impl Term {
-    pub fn of(scan: usize, column: &Column) -> Term {
+    pub(crate) fn of(scan: usize, column: &Column) -> Term {
         let columns = BTreeMap::from([(column.name.clone(), column.clone())]);
         Term {
             scan,
@@ -29,12 +29,12 @@ impl Term {
     }
 
     /// Returns the column that the term consists of.
-    pub fn column(&self) -> Option<&Column> {
+    pub(crate) fn column(&self) -> Option<&Column> {
         self.columns.values().next().filter(|_| self.is_column)
     }
 
     /// Returns the condition that the term is NULL, unless it never is.
-    pub fn null_test(&self) -> Option<Term> {
+    pub(crate) fn null_test(&self) -> Option<Term> {
         let test = Term {
             sql: format!("({}) IS NULL", self.sql),
             is_column: false,
@@ -48,7 +48,7 @@ impl Term {
 
 /// How NULL affects an [`Equality`].
 #[derive(Clone, Copy, PartialEq)]
-pub enum Nulls {
+pub(crate) enum Nulls {
     NeverMatch,
     /// As in NOT IN: a looked-up NULL matters for every row. A NULL that is searched for depends on
     /// whether the subquery has any row, which without a WHERE clause any row of the table shows.
@@ -58,14 +58,14 @@ pub enum Nulls {
 }
 
 /// Says that a row of a scan matters only if `own` equals `other`, a term of another scan.
-pub struct Equality {
+pub(crate) struct Equality {
     pub own: Term,
     pub other: Term,
     pub nulls: Nulls,
 }
 
 /// One occurrence of a table in a statement.
-pub struct Scan {
+pub(crate) struct Scan {
     pub table: Definition,
     pub alias: String,
     /// True for the right side of a LEFT JOIN.
@@ -78,7 +78,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    pub fn new(table: Definition, alias: String, is_optional: bool) -> Scan {
+    pub(crate) fn new(table: Definition, alias: String, is_optional: bool) -> Scan {
         Scan {
             table,
             alias,
@@ -89,7 +89,7 @@ impl Scan {
         }
     }
 
-    pub fn read_all(&mut self) {
+    pub(crate) fn read_all(&mut self) {
         self.reads
             .extend(self.table.columns.iter().map(|column| column.name.clone()));
     }
@@ -97,7 +97,7 @@ impl Scan {
 
 /// A value that a statement stores.
 #[derive(Clone)]
-pub enum Stored {
+pub(crate) enum Stored {
     Column(Term),
     /// A CAST of a column.
     Cast(Term),
@@ -107,7 +107,7 @@ pub enum Stored {
 
 /// A statement that produces, changes or deletes rows for each row of one table.
 #[derive(Default)]
-pub struct Query {
+pub(crate) struct Query {
     pub scans: Vec<Scan>,
     /// The index of that table's scan. All other scans are lookups.
     pub driver: usize,
@@ -121,7 +121,7 @@ pub struct Query {
 }
 
 impl Query {
-    pub fn lookups(&self) -> impl Iterator<Item = &Scan> {
+    pub(crate) fn lookups(&self) -> impl Iterator<Item = &Scan> {
         self.scans
             .iter()
             .enumerate()

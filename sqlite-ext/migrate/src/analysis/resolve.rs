@@ -12,14 +12,14 @@ use rusqlite::Connection;
 use super::catalog::{Column, Definition, Reason, is_random};
 use super::query::{Equality, Nulls, Scan, Term};
 
-pub const COMBINES_ROWS: Reason = "it combines or limits rows";
-pub const UNKNOWN_FORM: Reason =
+pub(crate) const COMBINES_ROWS: Reason = "it combines or limits rows";
+pub(crate) const UNKNOWN_FORM: Reason =
     "it reads rows through a view, or in another way that cannot be traced";
-pub const USES_RANDOM: Reason = "it computes with a random value";
+pub(crate) const USES_RANDOM: Reason = "it computes with a random value";
 
 /// The names that one SELECT defines.
 #[derive(Default)]
-pub struct Scope {
+pub(crate) struct Scope {
     pub scans: Vec<usize>,
     /// The aliases of its subqueries and table-valued functions, whose columns are unknown.
     pub derived: Vec<String>,
@@ -38,7 +38,7 @@ struct Uses {
     is_opaque: bool,
 }
 
-pub struct Resolver<'c> {
+pub(crate) struct Resolver<'c> {
     db: &'c Connection,
     pub scans: Vec<Scan>,
     pub scope: Scope,
@@ -51,7 +51,7 @@ pub struct Resolver<'c> {
 }
 
 impl<'c> Resolver<'c> {
-    pub fn new(db: &'c Connection) -> Resolver<'c> {
+    pub(crate) fn new(db: &'c Connection) -> Resolver<'c> {
         let (scans, scope, outer, common_tables) = Default::default();
         Resolver {
             db,
@@ -64,7 +64,7 @@ impl<'c> Resolver<'c> {
         }
     }
 
-    pub fn add_common_tables(&mut self, with: Option<&With<'_>>) -> Result<(), Reason> {
+    pub(crate) fn add_common_tables(&mut self, with: Option<&With<'_>>) -> Result<(), Reason> {
         let tables = with.map_or(&[][..], |with| with.ctes);
         self.common_tables
             .extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
@@ -97,11 +97,11 @@ impl<'c> Resolver<'c> {
 
     /// Returns true if a column may have been read without a trace: SQLite resolves a common table
     /// expression where it is used.
-    pub fn may_miss_reads(&self) -> bool {
+    pub(crate) fn may_miss_reads(&self) -> bool {
         !self.common_tables.is_empty()
     }
 
-    pub fn add_table(
+    pub(crate) fn add_table(
         &mut self,
         name: &Name<'_>,
         alias: Option<&Name<'_>>,
@@ -123,7 +123,7 @@ impl<'c> Resolver<'c> {
     }
 
     /// Adds the tables and the conditions of a statement or a SELECT to the current scope.
-    pub fn add_clauses(
+    pub(crate) fn add_clauses(
         &mut self,
         from: Option<&FromClause<'_>>,
         filter: Option<&Expr<'_>>,
@@ -339,7 +339,7 @@ impl<'c> Resolver<'c> {
         }))
     }
 
-    pub fn begin_select(&mut self, columns: &[ResultColumn<'_>]) {
+    pub(crate) fn begin_select(&mut self, columns: &[ResultColumn<'_>]) {
         self.selects += 1;
         for column in columns {
             if let ResultColumn::Expr(_, alias) = column {
@@ -350,7 +350,7 @@ impl<'c> Resolver<'c> {
         }
     }
 
-    pub fn visit<'e>(
+    pub(crate) fn visit<'e>(
         &mut self,
         values: impl IntoIterator<Item = &'e Expr<'e>>,
     ) -> Result<(), Reason> {
@@ -360,7 +360,7 @@ impl<'c> Resolver<'c> {
     }
 
     /// Returns the column that an expression consists of, without counting it as read.
-    pub fn column(&self, value: &Expr<'_>) -> Option<Term> {
+    pub(crate) fn column(&self, value: &Expr<'_>) -> Option<Term> {
         term_of(value, &self.resolve(value)?)
     }
 

@@ -18,7 +18,7 @@ const NEW_IDS: Reason = "it assigns new ids, instead of selecting the old id, th
                          INTEGER PRIMARY KEY";
 
 /// Returns the links of a statement that writes to `target`, and the tables after it.
-pub fn trace(
+pub(crate) fn trace(
     db: &Connection,
     statement: &Statement,
     target: &str,

@@ -12,11 +12,12 @@ use super::catalog::Reason;
 use super::query::{Query, Scan, Stored, Term};
 use super::resolve::{COMBINES_ROWS, Resolver, UNKNOWN_FORM, USES_RANDOM};
 
-pub const RESOLVES_CONFLICTS: Reason = "it resolves conflicts with IGNORE, REPLACE or ON CONFLICT";
-pub const INSERTS_CONSTANTS: Reason = "it inserts rows that come from no table";
+pub(crate) const RESOLVES_CONFLICTS: Reason =
+    "it resolves conflicts with IGNORE, REPLACE or ON CONFLICT";
+pub(crate) const INSERTS_CONSTANTS: Reason = "it inserts rows that come from no table";
 
 /// Reads an INSERT, an UPDATE, a DELETE, a CREATE TABLE with SELECT, or a DROP TABLE.
-pub fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
+pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     use ResolveType::{Ignore, Replace};
     let arena = Bump::new();
     let mut resolver = Resolver::new(db);

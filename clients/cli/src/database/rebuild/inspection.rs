@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The newest version of a store, its settings, and the name and version of each branch and tag.
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     pub version: u64,
     /// In bytes. It is `None` or 0 before the first commit.
     pub page_size: Option<u32>,
@@ -33,14 +33,14 @@ pub struct Inventory {
 }
 
 /// The findings about one store.
-pub struct Inspection {
+pub(crate) struct Inspection {
     /// `None` if the store cannot be opened.
     pub inventory: Option<Inventory>,
     pub corruption: Option<String>,
 }
 
 impl Inspection {
-    pub fn of(context: &Context, store: &Path) -> Result<Inspection> {
+    pub(crate) fn of(context: &Context, store: &Path) -> Result<Inspection> {
         let mut command = own_command();
         if let Some(path) = &context.keyfile {
             command.arg("--keyfile").arg(path);
@@ -78,7 +78,7 @@ impl Inspection {
 }
 
 /// Prints the inventory and then the first corruption, each as a line of JSON.
-pub fn inspect(context: &Context, store: &Path) -> Result {
+pub(crate) fn inspect(context: &Context, store: &Path) -> Result {
     const INVENTORY: &str = "SELECT json_object('version', latest_version, \
         'page_size', page_size, 'retention', retention, \
         'branches', json((SELECT json_group_array(json_array(name, head_version)) FROM maniac_branches WHERE name != 'main')), \

@@ -11,6 +11,6 @@ mod inspection;
 mod rebuilder;
 mod report;
 
-pub use inspection::inspect;
-pub use rebuilder::{MAX_REBUILDS, RebuildOptions, Rebuilder};
-pub use report::RebuildReport;
+pub(crate) use inspection::inspect;
+pub(crate) use rebuilder::{MAX_REBUILDS, RebuildOptions, Rebuilder};
+pub(crate) use report::RebuildReport;

@@ -28,11 +28,11 @@ const INSPECTION_INTERVAL: Duration = Duration::from_secs(3600);
 /// A file that was corrupt is copied into a new store again after this time.
 const CORRUPT_FILE_INTERVAL: Duration = Duration::from_secs(60);
 /// A store that comes from the bucket may need a second rebuild, if the file has another page size.
-pub const MAX_REBUILDS: usize = 2;
+pub(crate) const MAX_REBUILDS: usize = 2;
 
 /// The facts about a database that its configuration does not have.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RebuildOptions {
+pub(crate) struct RebuildOptions {
     /// The operator has declared that the file is current.
     pub trusts_file: bool,
     /// The store must be inspected before it is opened.
@@ -87,14 +87,14 @@ struct Defect {
 }
 
 /// A new store that is ready to replace the defective one.
-pub struct StagedStore {
+pub(crate) struct StagedStore {
     staging: Staging,
     /// The checksum of the root whose history it replaces, unless it continues that history.
     replaces_root: Option<String>,
 }
 
 /// Watches over the store of one followed file that has a bucket.
-pub struct Rebuilder {
+pub(crate) struct Rebuilder {
     context: Context,
     file: PathBuf,
     /// The bucket, and the store as its target.
@@ -108,7 +108,7 @@ pub struct Rebuilder {
 }
 
 impl Rebuilder {
-    pub fn new(
+    pub(crate) fn new(
         context: &Context,
         file: PathBuf,
         mut restore: Restore,
@@ -127,23 +127,23 @@ impl Rebuilder {
     }
 
     /// Records that this instance has become the prefix's writer, or has ceased to be.
-    pub fn set_owner(&mut self, is_owner: bool) {
+    pub(crate) fn set_owner(&mut self, is_owner: bool) {
         self.options.is_owner = is_owner;
         self.was_owner |= is_owner;
     }
 
     /// Returns true if the file belongs to the prefix, whatever has become of its store.
-    pub fn knows_file(&self) -> bool {
+    pub(crate) fn knows_file(&self) -> bool {
         self.options.trusts_file || self.options.is_owner
     }
 
     /// Returns true if the operator has declared that the file is current.
-    pub fn trusts_file(&self) -> bool {
+    pub(crate) fn trusts_file(&self) -> bool {
         self.options.trusts_file
     }
 
     /// Returns the error that ends the use of a store for which a rebuild is due.
-    pub fn failure(&self) -> Option<Failure> {
+    pub(crate) fn failure(&self) -> Option<Failure> {
         let defect = self.defect.as_ref()?;
         let kind = match defect.cause {
             Cause::Corruption => Kind::Corrupt,
@@ -156,14 +156,14 @@ impl Rebuilder {
     }
 
     /// Returns true if a rebuild is due, and has not been refused.
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.defect
             .as_ref()
             .is_some_and(|defect| defect.refusal.is_none())
     }
 
     /// Returns true if the store must not be used. A check that is due reads all of it.
-    pub fn is_needed(&mut self) -> Result<bool> {
+    pub(crate) fn is_needed(&mut self) -> Result<bool> {
         let store = identity(self.store());
         let has_file = self.file.metadata().is_ok_and(|file| file.len() > 0);
         if let Some(defect) = &self.defect {
@@ -215,7 +215,10 @@ impl Rebuilder {
     }
 
     /// Like `is_needed`, but inspects the store if one of these local errors is new.
-    pub fn explains<'a>(&mut self, errors: impl IntoIterator<Item = &'a str>) -> Result<bool> {
+    pub(crate) fn explains<'a>(
+        &mut self,
+        errors: impl IntoIterator<Item = &'a str>,
+    ) -> Result<bool> {
         self.dismissed
             .retain(|_, time| time.elapsed() < INSPECTION_INTERVAL);
         for error in errors
@@ -230,7 +233,11 @@ impl Rebuilder {
 
     /// Like `explains`, for the failure of a step. With `blames_bucket`, `Unavailable`
     /// is taken for an outage, which must not cost an inspection.
-    pub fn explains_failure(&mut self, failure: &Failure, blames_bucket: bool) -> Result<bool> {
+    pub(crate) fn explains_failure(
+        &mut self,
+        failure: &Failure,
+        blames_bucket: bool,
+    ) -> Result<bool> {
         let is_expected = [Kind::Busy, Kind::Stale, Kind::Full, Kind::Interrupted]
             .iter()
             .any(|kind| failure.is(*kind));
@@ -267,13 +274,16 @@ impl Rebuilder {
     }
 
     /// Makes a rebuild due, because the store is missing or has another history than the bucket.
-    pub fn require(&mut self, reason: &str) {
+    pub(crate) fn require(&mut self, reason: &str) {
         self.set_defect(Cause::OtherHistory, reason.into(), None);
     }
 
     /// Prepares the new store, and fails if the file may be older than the bucket. `owns_prefix`
     /// returns true if this instance holds the lease, and was the last to write to the prefix.
-    pub fn stage(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result<StagedStore> {
+    pub(crate) fn stage(
+        &mut self,
+        owns_prefix: impl FnOnce() -> Result<bool>,
+    ) -> Result<StagedStore> {
         match &self.defect {
             Some(Defect {
                 refusal: Some(refusal),
@@ -387,7 +397,7 @@ impl Rebuilder {
     }
 
     /// Replaces the store, which the caller has closed. Its next capture records the file.
-    pub fn rebuild(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result {
+    pub(crate) fn rebuild(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result {
         let StagedStore {
             staging,
             replaces_root,

@@ -15,7 +15,7 @@ const NAME: &str = "REBUILT";
 
 /// The cause and the result of a rebuild.
 #[derive(Deserialize, Serialize)]
-pub struct RebuildReport {
+pub(crate) struct RebuildReport {
     reason: String,
     /// The bucket's version, after which version numbers are used again.
     version: u64,
@@ -64,7 +64,7 @@ impl RebuildReport {
         }
     }
 
-    pub fn read(store: &Path) -> Option<RebuildReport> {
+    pub(crate) fn read(store: &Path) -> Option<RebuildReport> {
         serde_json::from_slice(&fs::read(store.join(NAME)).ok()?).ok()
     }
 

@@ -21,14 +21,14 @@ const MAX_RELATIONS: usize = 5_000;
 
 /// The context in which a name is resolved.
 #[derive(Clone, Default)]
-pub struct Context<'c> {
+pub(crate) struct Context<'c> {
     /// The parameters of the enclosing lambdas.
     pub parameters: Vec<String>,
     /// In HAVING, outside its aggregates: the group keys, and true after GROUP BY ALL.
     pub group_keys: Option<(&'c [Expr], bool)>,
 }
 
-pub struct Binder<'p> {
+pub(crate) struct Binder<'p> {
     planner: &'p Planner<'p>,
     /// True if a name such as `current_date` may stand for the current time.
     allows_clock: bool,
@@ -44,7 +44,7 @@ pub struct Binder<'p> {
 }
 
 impl<'p> Binder<'p> {
-    pub fn new(planner: &'p Planner<'p>, allows_clock: bool) -> Binder<'p> {
+    pub(crate) fn new(planner: &'p Planner<'p>, allows_clock: bool) -> Binder<'p> {
         let (scopes, with_queries, templates) = Default::default();
         Binder {
             planner,
@@ -57,7 +57,7 @@ impl<'p> Binder<'p> {
         }
     }
 
-    pub fn relation_count(&self) -> usize {
+    pub(crate) fn relation_count(&self) -> usize {
         self.next_relation
     }
 
@@ -67,7 +67,7 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a query node, and returns it with the names of its columns.
-    pub fn query(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
+    pub(crate) fn query(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
         if self.next_relation > MAX_RELATIONS {
             return Err(PlanError::not_incremental(
                 "the query is too large: make views of its WITH queries",

@@ -79,7 +79,7 @@ pub(super) struct ForkSafeFile {
 impl ForkSafeFile {
     /// Opens a file with `open`. If that races with a fork, the file goes to `discard`, and `open`
     /// is called again.
-    pub fn open(
+    pub(crate) fn open(
         open: impl Fn() -> io::Result<File>,
         discard: fn(ForkSafeFile),
     ) -> io::Result<ForkSafeFile> {
@@ -103,7 +103,7 @@ impl ForkSafeFile {
     }
 
     /// Returns the file. Fails in a forked child.
-    pub fn file(&self) -> io::Result<&File> {
+    pub(crate) fn file(&self) -> io::Result<&File> {
         if self.forks == forks() {
             Ok(&self.file)
         } else {
@@ -112,7 +112,7 @@ impl ForkSafeFile {
     }
 
     /// Returns the descriptor. In a forked child, it is one on which each system call fails.
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.file().map_or(NONE, File::as_raw_fd)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// The directory that lists the descriptors of this process.
-pub const DESCRIPTORS: &str = "/proc/self/fd";
+pub(crate) const DESCRIPTORS: &str = "/proc/self/fd";
 
 /// At this nice value, a thread gets a third of the CPU time of a competing thread (sched(7)).
 const NICE: i32 = 5;
@@ -86,7 +86,7 @@ pub fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
+pub(crate) fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(fallocate(
         file,
         FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,

@@ -22,7 +22,7 @@ pub(super) enum Op {
 pub(super) struct LockFile(ForkSafeFile);
 
 impl LockFile {
-    pub fn open(path: &Path) -> io::Result<LockFile> {
+    pub(crate) fn open(path: &Path) -> io::Result<LockFile> {
         let open = || {
             create(
                 OpenOptions::new()
@@ -36,7 +36,7 @@ impl LockFile {
         ForkSafeFile::open(open, drop).map(LockFile)
     }
 
-    pub fn open_read_only(path: &Path) -> io::Result<LockFile> {
+    pub(crate) fn open_read_only(path: &Path) -> io::Result<LockFile> {
         ForkSafeFile::open(|| File::open(path), drop).map(LockFile)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{io, mem, ptr};
 
 /// The directory that lists the descriptors of this process.
-pub const DESCRIPTORS: &str = "/dev/fd";
+pub(crate) const DESCRIPTORS: &str = "/dev/fd";
 
 /// Permanently lowers the scheduling priority of the calling thread. Failures are ignored.
 pub fn lower_thread_priority() {

@@ -14,7 +14,7 @@ use crate::{HEAD_BYTES, HeadWords, Map, Words};
 pub(super) struct FileMap(MmapRaw);
 
 impl FileMap {
-    pub fn new(file: &File, length: usize) -> io::Result<FileMap> {
+    pub(crate) fn new(file: &File, length: usize) -> io::Result<FileMap> {
         MmapOptions::new()
             .len(length)
             .map_raw_read_only(file)
@@ -64,7 +64,7 @@ impl Map for FileMap {
 pub(super) struct LookupMap(FileMap);
 
 impl LookupMap {
-    pub fn new(file: &File, length: usize) -> io::Result<LookupMap> {
+    pub(crate) fn new(file: &File, length: usize) -> io::Result<LookupMap> {
         let map = FileMap::new(file, length)?;
         // Advice affects only the speed, so its failure is ignored.
         let _ = map.0.advise(Advice::Random);
@@ -112,7 +112,7 @@ impl Map for LookupMap {
 pub(super) struct WordMap(MmapRaw);
 
 impl WordMap {
-    pub fn new(file: &File, writable: bool) -> io::Result<WordMap> {
+    pub(crate) fn new(file: &File, writable: bool) -> io::Result<WordMap> {
         let mut options = MmapOptions::new();
         options.len(HEAD_BYTES);
         let map = if writable {

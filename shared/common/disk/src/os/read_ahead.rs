@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::ops::Range;
 
 /// The unit of read-ahead, which is also the default of Linux.
-pub const REGION_BYTES: usize = 128 << 10;
+pub(crate) const REGION_BYTES: usize = 128 << 10;
 const PAGE_BYTES: usize = REGION_BYTES / u32::BITS as usize;
 /// A region belongs to a scan once this many of its 32 pages have been read.
 const SCAN_PAGES: u32 = 12;
@@ -44,7 +44,7 @@ thread_local! {
 
 /// Records a read of `range` in the mapping at the address `mapping`. Returns the range that a scan
 /// will need soon, which may reach beyond the mapping.
-pub fn record(mapping: usize, range: Range<usize>) -> Option<Range<usize>> {
+pub(crate) fn record(mapping: usize, range: Range<usize>) -> Option<Range<usize>> {
     let start = range.start - range.start % REGION_BYTES;
     let address = mapping + start;
     REGIONS.with(|regions| {

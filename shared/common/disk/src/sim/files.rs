@@ -62,7 +62,7 @@ impl Inode {
         content
     }
 
-    pub fn stat(&self) -> Stat {
+    pub(crate) fn stat(&self) -> Stat {
         let length = self.content().bytes.len() as u64;
         Stat {
             length,
@@ -73,7 +73,7 @@ impl Inode {
         }
     }
 
-    pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let content = self.content();
         let from = content
             .bytes
@@ -83,7 +83,7 @@ impl Inode {
     }
 
     /// Treats every sector of zeroes as a hole.
-    pub fn allocated_bytes(&self) -> u64 {
+    pub(crate) fn allocated_bytes(&self) -> u64 {
         (self
             .content()
             .bytes
@@ -99,18 +99,18 @@ impl Inode {
         content.pending.push(change);
     }
 
-    pub fn write(&self, bytes: &[u8], offset: usize) {
+    pub(crate) fn write(&self, bytes: &[u8], offset: usize) {
         self.change(Change::Write {
             offset,
             bytes: bytes.to_vec(),
         });
     }
 
-    pub fn set_length(&self, length: usize) {
+    pub(crate) fn set_length(&self, length: usize) {
         self.change(Change::Length(length));
     }
 
-    pub fn sync(&self) {
+    pub(crate) fn sync(&self) {
         let content = &mut *self.content();
         for change in content.pending.drain(..) {
             change.apply(&mut content.on_disk);
@@ -121,12 +121,12 @@ impl Inode {
     }
 
     /// Simulates a failed fsync as on Linux: dirty pages are marked clean, whether written or not.
-    pub fn lose_sync(&self, random: &mut Random) {
+    pub(crate) fn lose_sync(&self, random: &mut Random) {
         let content = &mut *self.content();
         some_of(content.pending.drain(..), &mut content.on_disk, random);
     }
 
-    pub fn words(&self) -> Arc<HeadWords> {
+    pub(crate) fn words(&self) -> Arc<HeadWords> {
         let mut content = self.content();
         content.bytes.resize(HEAD_BYTES, 0);
         let bytes = content.bytes.clone();
@@ -177,7 +177,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub fn new_inode(&mut self) -> Arc<Inode> {
+    pub(crate) fn new_inode(&mut self) -> Arc<Inode> {
         self.inode(false)
     }
 
@@ -208,7 +208,7 @@ impl Files {
         self.journal.push(self.names.clone());
     }
 
-    pub fn open(&mut self, path: &Path, how: Open) -> io::Result<Arc<Inode>> {
+    pub(crate) fn open(&mut self, path: &Path, how: Open) -> io::Result<Arc<Inode>> {
         match (self.find(path).cloned(), how) {
             (Ok(_), Open::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
             (Ok(inode), how) if inode.is_directory && how != Open::Read => {
@@ -229,11 +229,11 @@ impl Files {
         }
     }
 
-    pub fn stat(&self, path: &Path) -> io::Result<Stat> {
+    pub(crate) fn stat(&self, path: &Path) -> io::Result<Stat> {
         self.find(path).map(|inode| inode.stat())
     }
 
-    pub fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
+    pub(crate) fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
         self.find(directory)?;
         let inside = self
             .names
@@ -245,7 +245,7 @@ impl Files {
             .collect())
     }
 
-    pub fn create_directory(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn create_directory(&mut self, path: &Path) -> io::Result<()> {
         if self.find(path).is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -254,7 +254,7 @@ impl Files {
         Ok(())
     }
 
-    pub fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+    pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.find(from)?;
         let moved: Vec<PathBuf> = self
             .names
@@ -276,20 +276,20 @@ impl Files {
         Ok(())
     }
 
-    pub fn remove(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, path: &Path) -> io::Result<()> {
         self.find(path)?;
         self.names.remove(path);
         self.named();
         Ok(())
     }
 
-    pub fn remove_directory(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove_directory(&mut self, path: &Path) -> io::Result<()> {
         self.names.retain(|name, _| !name.starts_with(path));
         self.named();
         Ok(())
     }
 
-    pub fn sync_directory(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn sync_directory(&mut self, path: &Path) -> io::Result<()> {
         if path != Path::new("/") {
             self.find(path)?;
         }
@@ -298,7 +298,7 @@ impl Files {
     }
 
     /// Syncs a random file, like the kernel's background writeback.
-    pub fn write_back(&mut self, random: &mut Random) {
+    pub(crate) fn write_back(&mut self, random: &mut Random) {
         let n = random.below(self.names.len().max(1) as u64) as usize;
         if let Some(inode) = self.names.values().nth(n) {
             inode.sync();
@@ -306,7 +306,7 @@ impl Files {
     }
 
     /// Simulates a power failure.
-    pub fn stop(&mut self, random: &mut Random) {
+    pub(crate) fn stop(&mut self, random: &mut Random) {
         let survivors = match self.journal.len() {
             0 => Names::new(),
             n => self.journal.swap_remove(random.below(n as u64) as usize),

@@ -45,7 +45,7 @@ fn number(variable: &str, default: u64) -> u64 {
 pub(super) struct Random(pub u64);
 
 impl Random {
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -53,16 +53,16 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    pub fn happens(&mut self, in_a_million: u64) -> bool {
+    pub(crate) fn happens(&mut self, in_a_million: u64) -> bool {
         self.below(1_000_000) < in_a_million
     }
 
     /// Like [`Random::happens`], and counts the fault for [`each_seed_with_faults`].
-    pub fn injects_fault(&mut self, in_a_million: u64) -> bool {
+    pub(crate) fn injects_fault(&mut self, in_a_million: u64) -> bool {
         let happens = self.happens(in_a_million);
         FAULTS.fetch_add(happens.into(), Relaxed);
         happens

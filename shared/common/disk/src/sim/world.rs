@@ -62,7 +62,7 @@ enum Process {
 pub(super) struct LockTable(HashMap<(u64, u64), (bool, Vec<u64>)>);
 
 impl LockTable {
-    pub fn take(&mut self, byte: (u64, u64), handle: u64) -> bool {
+    pub(crate) fn take(&mut self, byte: (u64, u64), handle: u64) -> bool {
         let (exclusive, holders) = self.0.entry(byte).or_default();
         let free = holders.iter().all(|holder| *holder == handle);
         if free {
@@ -72,7 +72,7 @@ impl LockTable {
         free
     }
 
-    pub fn share(&mut self, byte: (u64, u64), handle: u64) {
+    pub(crate) fn share(&mut self, byte: (u64, u64), handle: u64) {
         let (exclusive, holders) = self.0.entry(byte).or_default();
         if !*exclusive || holders.is_empty() {
             *exclusive = false;
@@ -81,7 +81,7 @@ impl LockTable {
         }
     }
 
-    pub fn is_held(&self, file: u64, bytes: std::ops::Range<u64>, handle: u64) -> bool {
+    pub(crate) fn is_held(&self, file: u64, bytes: std::ops::Range<u64>, handle: u64) -> bool {
         let locks = self
             .0
             .iter()
@@ -92,7 +92,7 @@ impl LockTable {
     }
 
     /// Releases a handle's lock on `byte`, or all of its locks if that is `None`.
-    pub fn release(&mut self, handle: u64, byte: Option<u64>) {
+    pub(crate) fn release(&mut self, handle: u64, byte: Option<u64>) {
         for ((_, at), (_, holders)) in &mut self.0 {
             if byte.is_none_or(|byte| byte == *at) {
                 holders.retain(|holder| *holder != handle);
@@ -123,16 +123,16 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn new_handle(&mut self) -> u64 {
+    pub(crate) fn new_handle(&mut self) -> u64 {
         self.handles += 1;
         self.handles
     }
 
-    pub fn clock_ms(&self) -> i64 {
+    pub(crate) fn clock_ms(&self) -> i64 {
         1_700_000_000_000 + (self.now / 1_000_000) as i64 + self.offset_ms
     }
 
-    pub fn fails_to_sync(&mut self) -> bool {
+    pub(crate) fn fails_to_sync(&mut self) -> bool {
         let chance = self.chances.sync_fails;
         self.random.injects_fault(chance)
     }

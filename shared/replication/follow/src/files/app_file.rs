@@ -11,7 +11,7 @@ use crate::error::{FollowError, Result};
 
 /// The files of one SQLite database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Database,
     Wal,
     Index,
@@ -19,15 +19,15 @@ pub enum Role {
 }
 
 impl Role {
-    pub const ALL: [Role; 4] = [Role::Database, Role::Wal, Role::Index, Role::Journal];
+    pub(crate) const ALL: [Role; 4] = [Role::Database, Role::Wal, Role::Index, Role::Journal];
 
-    pub fn path(self, database: &Path) -> PathBuf {
+    pub(crate) fn path(self, database: &Path) -> PathBuf {
         with_suffix(database, ["", "-wal", "-shm", "-journal"][self as usize])
     }
 }
 
 /// One of the application's files. It stays readable after it has been deleted.
-pub struct AppFile {
+pub(crate) struct AppFile {
     pub path: PathBuf,
     file: ForeignFile,
     identity: (u64, u64),
@@ -35,7 +35,7 @@ pub struct AppFile {
 
 impl AppFile {
     /// Returns `None` if the file does not exist.
-    pub fn open(database: &Path, role: Role) -> Result<Option<AppFile>> {
+    pub(crate) fn open(database: &Path, role: Role) -> Result<Option<AppFile>> {
         let path = role.path(database);
         let file = match role {
             Role::Database | Role::Index => ForeignFile::open(&path),
@@ -53,43 +53,43 @@ impl AppFile {
     }
 
     /// Returns false if the file has been deleted or replaced.
-    pub fn is_in_place(&self) -> bool {
+    pub(crate) fn is_in_place(&self) -> bool {
         Os.stat(&self.path)
             .is_ok_and(|stat| stat.identity == self.identity)
     }
 
-    pub fn stat(&self) -> Result<Stat> {
+    pub(crate) fn stat(&self) -> Result<Stat> {
         self.file
             .stat()
             .map_err(FollowError::io(&self.path, "examine"))
     }
 
     /// Reads until `buffer` is full or the file ends, and returns the number of bytes.
-    pub fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+    pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.file
             .read(buffer, offset)
             .map_err(FollowError::io(&self.path, "read"))
     }
 
     /// Returns `None` if the file ends before the last byte.
-    pub fn read_array<const N: usize>(&self, offset: u64) -> Result<Option<[u8; N]>> {
+    pub(crate) fn read_array<const N: usize>(&self, offset: u64) -> Result<Option<[u8; N]>> {
         let mut bytes = [0; N];
         Ok((self.read(&mut bytes, offset)? == N).then_some(bytes))
     }
 
-    pub fn try_share(&self, bytes: Range<u64>) -> Result<bool> {
+    pub(crate) fn try_share(&self, bytes: Range<u64>) -> Result<bool> {
         self.file
             .try_share(bytes)
             .map_err(FollowError::io(&self.path, "lock"))
     }
 
-    pub fn unlock(&self, bytes: Range<u64>) -> Result<()> {
+    pub(crate) fn unlock(&self, bytes: Range<u64>) -> Result<()> {
         self.file
             .unlock(bytes)
             .map_err(FollowError::io(&self.path, "unlock"))
     }
 
-    pub fn other_lock(&self, bytes: Range<u64>) -> Result<Option<LockMode>> {
+    pub(crate) fn other_lock(&self, bytes: Range<u64>) -> Result<Option<LockMode>> {
         self.file
             .other_lock(bytes)
             .map_err(FollowError::io(&self.path, "query the locks of"))
@@ -97,12 +97,12 @@ impl AppFile {
 }
 
 /// Returns the big-endian integer at an offset.
-pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
 /// Returns the path of a file that SQLite keeps beside a database, such as `-wal`.
-pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()

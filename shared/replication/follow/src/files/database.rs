@@ -14,13 +14,14 @@ const PENDING_BYTE: u64 = 1 << 30;
 const SHARED: Range<u64> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The header, and the type of the b-tree page that follows it.
-pub const HEADER_BYTES: usize = 101;
+pub(crate) const HEADER_BYTES: usize = 101;
 
-pub const INCOMPLETE: &str = "it is shorter than its header says, like a copy that is not finished";
+pub(crate) const INCOMPLETE: &str =
+    "it is shorter than its header says, like a copy that is not finished";
 
 /// The fields of the database header that a capture needs.
 #[derive(Clone, Copy, PartialEq)]
-pub struct DatabaseHeader {
+pub(crate) struct DatabaseHeader {
     pub page_size: usize,
     /// The bytes of a page before those that are reserved for extensions.
     pub usable_size: usize,
@@ -34,7 +35,7 @@ pub struct DatabaseHeader {
 
 impl DatabaseHeader {
     /// Parses the first [`HEADER_BYTES`] of page 1, or returns the reason for refusing the file.
-    pub fn parse(bytes: &[u8]) -> std::result::Result<DatabaseHeader, &'static str> {
+    pub(crate) fn parse(bytes: &[u8]) -> std::result::Result<DatabaseHeader, &'static str> {
         let page_size = match u16::from_be_bytes([bytes[16], bytes[17]]) {
             1 => 1 << 16,
             size => usize::from(size),
@@ -69,18 +70,18 @@ impl DatabaseHeader {
     }
 
     /// Returns the byte offset of a page in the file.
-    pub fn offset(&self, page: u32) -> u64 {
+    pub(crate) fn offset(&self, page: u32) -> u64 {
         u64::from(page - 1) * self.page_size as u64
     }
 }
 
 /// The application's database file. The capture queries its locks, and never takes one.
-pub struct DatabaseFile {
+pub(crate) struct DatabaseFile {
     pub file: AppFile,
 }
 
 impl DatabaseFile {
-    pub fn open(path: &Path) -> Result<DatabaseFile> {
+    pub(crate) fn open(path: &Path) -> Result<DatabaseFile> {
         check_writers(path)?;
         let missing = || FollowError::Busy {
             path: path.to_owned(),
@@ -91,7 +92,7 @@ impl DatabaseFile {
         })
     }
 
-    pub fn busy(&self, reason: &'static str) -> FollowError {
+    pub(crate) fn busy(&self, reason: &'static str) -> FollowError {
         FollowError::Busy {
             path: self.file.path.clone(),
             reason,
@@ -99,7 +100,7 @@ impl DatabaseFile {
     }
 
     /// Returns `None` for an empty file.
-    pub fn header(&self) -> Result<Option<DatabaseHeader>> {
+    pub(crate) fn header(&self) -> Result<Option<DatabaseHeader>> {
         let mut bytes = [0; HEADER_BYTES];
         if self.file.read(&mut bytes, 0)? == 0 {
             return Ok(None);
@@ -114,13 +115,13 @@ impl DatabaseFile {
     }
 
     /// Returns the length of the file in whole pages.
-    pub fn stored_pages(&self, page_size: usize) -> Result<u32> {
+    pub(crate) fn stored_pages(&self, page_size: usize) -> Result<u32> {
         Ok(u32::try_from(self.file.stat()?.length / page_size as u64).unwrap_or(u32::MAX))
     }
 
     /// Returns the application's lock. The VFS `unix-dotfile` and node-sqlite3-wasm lock by creating
     /// a directory, which does not distinguish readers from writers.
-    pub fn lock(&self) -> Result<Option<LockMode>> {
+    pub(crate) fn lock(&self) -> Result<Option<LockMode>> {
         let has_directory = || {
             Os.stat(&with_suffix(&self.file.path, ".lock"))
                 .is_ok_and(|stat| stat.is_directory)
@@ -133,7 +134,7 @@ impl DatabaseFile {
 }
 
 /// Fails if the file has writers that do not use SQLite's protocol.
-pub fn check_writers(path: &Path) -> Result<()> {
+pub(crate) fn check_writers(path: &Path) -> Result<()> {
     let reason =
         "it has a -tshm file, so Turso coordinates its writers, and does not use SQLite's locks";
     Os.stat(&with_suffix(path, "-tshm"))

@@ -16,14 +16,14 @@ use crate::files::watcher::{Event, Subscription};
 use crate::scheduler::Waker;
 
 /// Two writes within this time may leave the same change time.
-pub const CLOCK_TICK: Duration = Duration::from_millis(20);
+pub(crate) const CLOCK_TICK: Duration = Duration::from_millis(20);
 /// Replaces `CLOCK_TICK` on a file system that records whole seconds.
 const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
 
 type ByRole<T> = [T; Role::ALL.len()];
 
 /// Returns the time after which another write will certainly change the file's change time.
-pub fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
+pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
     let tick = if stat.changed_ns % 1_000_000_000 == 0 {
         COARSE_CLOCK_TICK
     } else {
@@ -34,7 +34,7 @@ pub fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
     ))
 }
 
-pub struct FileEvents {
+pub(crate) struct FileEvents {
     paths: ByRole<PathBuf>,
     status_file: PathBuf,
     waker: Waker,
@@ -55,7 +55,7 @@ pub struct FileEvents {
 }
 
 impl FileEvents {
-    pub fn new(database: &Path, status_file: &Path, waker: Waker) -> FileEvents {
+    pub(crate) fn new(database: &Path, status_file: &Path, waker: Waker) -> FileEvents {
         FileEvents {
             paths: Role::ALL.map(|role| role.path(database)),
             status_file: status_file.to_owned(),
@@ -72,17 +72,17 @@ impl FileEvents {
         }
     }
 
-    pub fn database(&self) -> &Path {
+    pub(crate) fn database(&self) -> &Path {
         &self.paths[Role::Database as usize]
     }
 
     /// Returns the metadata of the database at the last restart or verification.
-    pub fn database_stat(&self) -> Option<Stat> {
+    pub(crate) fn database_stat(&self) -> Option<Stat> {
         self.stats[Role::Database as usize]
     }
 
     /// Like [`FileEvents::database_stat`], but only if each later write changes the metadata.
-    pub fn stable_database_stat(&self) -> Option<Stat> {
+    pub(crate) fn stable_database_stat(&self) -> Option<Stat> {
         self.database_stat()
             .filter(|stat| time_to_next_tick(stat, self.verified_ms).is_zero())
     }
@@ -92,7 +92,7 @@ impl FileEvents {
     }
 
     /// Begins a new sequence of events, in which the existing files count as just created.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.stop();
         self.subscribe();
         (self.verified_ms, self.stats) = (Os.now_ms(), self.read_stats());
@@ -149,7 +149,7 @@ impl FileEvents {
     }
 
     /// Discards all events until the next restart.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.end_batching();
         for (subscription, _) in self.subscription.iter() {
             subscription.stop();
@@ -160,7 +160,7 @@ impl FileEvents {
 
     /// Keeps commits to the WAL from waking the capture. Returns false if a checkpoint could then go
     /// unnoticed, in which case the capture must poll as usual.
-    pub fn begin_batching(&self) -> bool {
+    pub(crate) fn begin_batching(&self) -> bool {
         match &self.subscription {
             Some((subscription, _)) if !self.is_polled() => subscription.begin_batching(),
             _ => false,
@@ -168,47 +168,47 @@ impl FileEvents {
     }
 
     /// Lets commits wake the capture again.
-    pub fn end_batching(&self) {
+    pub(crate) fn end_batching(&self) {
         if let Some((subscription, _)) = &self.subscription {
             subscription.end_batching();
         }
     }
 
     /// Returns true if the database file itself has changed within `period`.
-    pub fn has_database_changed_within(&self, period: Duration) -> bool {
+    pub(crate) fn has_database_changed_within(&self, period: Duration) -> bool {
         self.last_database_change
             .is_some_and(|time| time.elapsed() < period)
     }
 
     /// Returns true if changes do not wake the capture.
-    pub fn is_polled(&self) -> bool {
+    pub(crate) fn is_polled(&self) -> bool {
         self.subscription.is_none() || self.is_reported == Some(false)
     }
 
     /// Returns true if the database has been written after its journal.
-    pub fn ends_with_write(&self) -> bool {
+    pub(crate) fn ends_with_write(&self) -> bool {
         self.ends_with_write
     }
 
     /// Returns false until a file changes for the first time.
-    pub fn has_changed(&self) -> bool {
+    pub(crate) fn has_changed(&self) -> bool {
         self.is_reported.is_some()
     }
 
-    pub fn idle_time(&self) -> Duration {
+    pub(crate) fn idle_time(&self) -> Duration {
         self.last_change.elapsed()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    pub fn pop(&mut self) -> Option<Event> {
+    pub(crate) fn pop(&mut self) -> Option<Event> {
         self.queue.pop_front()
     }
 
     /// Queues the events of all changes that have ended.
-    pub fn refresh(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         if self.is_reported == Some(true) {
             self.receive()
         } else {
@@ -217,7 +217,7 @@ impl FileEvents {
     }
 
     /// Like [`FileEvents::refresh`], but does not rely on the kernel's events.
-    pub fn verify(&mut self) {
+    pub(crate) fn verify(&mut self) {
         let old_ms = std::mem::replace(&mut self.verified_ms, Os.now_ms());
         let new = self.read_stats();
         let old = std::mem::replace(&mut self.stats, new);

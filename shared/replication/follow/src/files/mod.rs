@@ -1,6 +1,6 @@
 //! Opens the application's files, and reports their changes in order.
 
-pub mod app_file;
-pub mod database;
-pub mod events;
-pub mod watcher;
+pub(crate) mod app_file;
+pub(crate) mod database;
+pub(crate) mod events;
+pub(crate) mod watcher;

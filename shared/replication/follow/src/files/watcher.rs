@@ -25,12 +25,12 @@ use crate::scheduler::Waker;
 const BURST_INTERVAL: Duration = Duration::from_millis(5);
 /// The time between two polls of a capture that reads commits in batches. A version gets the time
 /// of its poll, which must be right to a tenth of a second.
-pub const BATCH_INTERVAL: Duration = Duration::from_millis(90);
+pub(crate) const BATCH_INTERVAL: Duration = Duration::from_millis(90);
 /// A capture that lags by more open files or events loses the later ones.
 const MAX_OPEN_FILES: usize = 128;
 const MAX_EVENTS: usize = 1 << 16;
 
-pub enum Event {
+pub(crate) enum Event {
     /// The handle is `None` if the file was unreadable, or was deleted before it could be opened.
     Created(Role, Option<Box<AppFile>>),
     Removed(Role),
@@ -54,7 +54,7 @@ impl Event {
 
 /// The events that one capture has not taken yet.
 #[derive(Default)]
-pub struct Inbox {
+pub(crate) struct Inbox {
     pub events: Vec<Event>,
     /// The files that have had an event, including the events that were not queued.
     pub touched: [bool; Role::ALL.len()],
@@ -270,14 +270,18 @@ impl Watcher {
 }
 
 /// The registration of one database with the process's watcher.
-pub struct Subscription {
+pub(crate) struct Subscription {
     watcher: Arc<Watcher>,
     id: u64,
 }
 
 impl Subscription {
     /// Has `waker` called for each change of the database's files, and when `status_file` is closed.
-    pub fn new(database: &Path, status_file: &Path, waker: Waker) -> io::Result<Subscription> {
+    pub(crate) fn new(
+        database: &Path,
+        status_file: &Path,
+        waker: Waker,
+    ) -> io::Result<Subscription> {
         let watcher = Watcher::get()?;
         let directory = database.parent().unwrap_or(database);
         let id = watcher.with_routes(|routes| {
@@ -325,7 +329,7 @@ impl Subscription {
     }
 
     /// Starts queuing events. The existing files count as just created.
-    pub fn start(&self) {
+    pub(crate) fn start(&self) {
         self.watcher.with_routes(|routes| {
             routes.subscriber(self.id).is_queuing = true;
             for role in [Role::Wal, Role::Index, Role::Journal] {
@@ -342,13 +346,13 @@ impl Subscription {
     }
 
     /// Stops queuing events, whose open files would keep disk space allocated.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.watcher.routes.lock().subscriber(self.id).is_queuing = false;
     }
 
     /// Keeps writes to the WAL from waking the capture, until the database is written or
     /// [`Subscription::end_batching`] is called. Returns false if the database cannot be watched.
-    pub fn begin_batching(&self) -> bool {
+    pub(crate) fn begin_batching(&self) -> bool {
         let mut routes = self.watcher.routes.lock();
         let subscriber = routes.subscriber(self.id);
         if subscriber.batching.is_none() {
@@ -360,7 +364,7 @@ impl Subscription {
     }
 
     /// Lets each event wake the capture again, including those that it has not taken yet.
-    pub fn end_batching(&self) {
+    pub(crate) fn end_batching(&self) {
         let mut routes = self.watcher.routes.lock();
         let subscriber = routes.subscriber(self.id);
         let Some(watch) = subscriber.batching.take() else {
@@ -380,7 +384,7 @@ impl Subscription {
     }
 
     /// Returns the events of all system calls that have ended since the last call.
-    pub fn take(&self) -> Inbox {
+    pub(crate) fn take(&self) -> Inbox {
         self.watcher
             .with_routes(|routes| std::mem::take(&mut routes.subscriber(self.id).inbox))
     }

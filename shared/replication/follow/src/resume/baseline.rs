@@ -11,17 +11,17 @@ use crate::poll::CHUNK_BYTES;
 
 /// The device, the inode, the length, the change time, and the checksum of the header.
 #[derive(Clone, Copy, PartialEq)]
-pub struct FileStamp(pub [u64; 5]);
+pub(crate) struct FileStamp(pub [u64; 5]);
 
 impl FileStamp {
     /// Returns false if one read compares the file, or if its times have only milliseconds. Such
     /// file systems, like FAT, may have no true change time.
-    pub fn is_useful(stat: &Stat) -> bool {
+    pub(crate) fn is_useful(stat: &Stat) -> bool {
         stat.length > CHUNK_BYTES as u64 && stat.changed_ns % 1_000_000 != 0
     }
 
     /// Also returns the metadata, which is read last.
-    pub fn read(database: &DatabaseFile) -> Result<(FileStamp, Stat)> {
+    pub(crate) fn read(database: &DatabaseFile) -> Result<(FileStamp, Stat)> {
         let header = database
             .file
             .read_array::<HEADER_BYTES>(0)?
@@ -41,7 +41,7 @@ impl FileStamp {
 }
 
 /// The pages of the database file that the head of the branch has too. Page 1 is never among them.
-pub struct CommonPages {
+pub(crate) struct CommonPages {
     /// The number of the last one.
     pub last: u32,
     /// The pages that the branch has from frames which may not be checkpointed.
@@ -51,7 +51,7 @@ pub struct CommonPages {
 }
 
 /// Pages that stay common for as long as the file has this stamp.
-pub struct Baseline {
+pub(crate) struct Baseline {
     pub stamp: FileStamp,
     pub pages: CommonPages,
 }
@@ -62,7 +62,7 @@ impl Baseline {
     ///
     /// The reader skips the first `backfilled` frames of the WAL. If these have become more, a
     /// checkpoint has written through a mapping, which need not change the file's time.
-    pub fn confirm(
+    pub(crate) fn confirm(
         self,
         database: &DatabaseFile,
         backfilled: u32,

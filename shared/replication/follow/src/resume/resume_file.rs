@@ -21,7 +21,7 @@ const HOUR_MS: i64 = 3_600_000;
 const MAX_AGE_HOURS: u64 = 24;
 
 /// Reads and writes the file for the holder of the capture's lock.
-pub struct ResumeFile {
+pub(crate) struct ResumeFile {
     path: PathBuf,
     /// The hour in which the loaded baseline was last saved by a capture that had read all pages.
     verified_hour: u64,
@@ -30,7 +30,7 @@ pub struct ResumeFile {
 }
 
 impl ResumeFile {
-    pub fn new(store: &Store) -> ResumeFile {
+    pub(crate) fn new(store: &Store) -> ResumeFile {
         ResumeFile {
             path: store.path().join(NAME),
             verified_hour: 0,
@@ -39,7 +39,7 @@ impl ResumeFile {
     }
 
     /// Returns `None`, and removes the file, unless it is intact, recent, and describes `head`.
-    pub fn load(&mut self, head: &Snapshot) -> Result<Option<(Baseline, Structure)>> {
+    pub(crate) fn load(&mut self, head: &Snapshot) -> Result<Option<(Baseline, Structure)>> {
         let Ok(bytes) = read_whole(&**head.store().disk(), &self.path, u64::MAX) else {
             return Ok(None);
         };
@@ -85,7 +85,7 @@ impl ResumeFile {
 
     /// Writes the file, unless it is current or space is short. `is_verified` is false if the
     /// capture still relies on the baseline that it has loaded.
-    pub fn save(
+    pub(crate) fn save(
         &mut self,
         head: &Snapshot,
         baseline: &Baseline,
@@ -131,7 +131,7 @@ impl ResumeFile {
     }
 
     /// Makes the next capture compare all pages.
-    pub fn remove(&mut self, store: &Store) -> Result<()> {
+    pub(crate) fn remove(&mut self, store: &Store) -> Result<()> {
         self.known = None;
         match store.disk().remove(&self.path) {
             Err(error) if error.kind() != NotFound => {

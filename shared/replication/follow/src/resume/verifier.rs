@@ -21,7 +21,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 const CONFIRMATIONS: u32 = 5;
 const DIFFERS: &str = "it has changed without a change of its time";
 
-pub struct Verifier {
+pub(crate) struct Verifier {
     next_page: u32,
     /// The checksum with which the next page has differed, and how often in a row.
     suspect: Option<(u64, u32)>,
@@ -29,7 +29,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    pub fn new() -> Verifier {
+    pub(crate) fn new() -> Verifier {
         Verifier {
             next_page: 2,
             suspect: None,
@@ -37,19 +37,19 @@ impl Verifier {
         }
     }
 
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         Instant::now() >= self.next_step
     }
 
     /// Returns the time until the next attempt. A step that is overdue waits for a writer.
-    pub fn delay(&self) -> Duration {
+    pub(crate) fn delay(&self) -> Duration {
         self.next_step
             .checked_duration_since(Instant::now())
             .unwrap_or(MAX_PAUSE)
     }
 
     /// Compares one chunk. Returns true after the last one, and a gap if a page differs.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         (database, format): (&DatabaseFile, &DatabaseHeader),
         common: &CommonPages,

@@ -8,7 +8,10 @@ use crate::files::app_file::u32_at;
 
 /// Returns the next trunk and the leaves, or `None` if the page cannot be a trunk page of a
 /// database with `page_count` pages.
-pub fn parse_trunk(page: &[u8], page_count: u32) -> Option<(u32, impl Iterator<Item = u32>)> {
+pub(crate) fn parse_trunk(
+    page: &[u8],
+    page_count: u32,
+) -> Option<(u32, impl Iterator<Item = u32>)> {
     let next = u32_at(page, 0);
     let words = page[8..].as_chunks::<4>().0;
     let leaves = words

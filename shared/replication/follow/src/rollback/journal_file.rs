@@ -16,20 +16,20 @@ use crate::error::Result;
 use crate::files::app_file::{AppFile, u32_at};
 use crate::rollback::freelist::parse_trunk;
 
-pub const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+pub(crate) const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 const HEADER: usize = 28;
 /// The checksum of a record adds every 200th byte of its page to the nonce, from the end.
 const CHECKSUM_STEP: usize = 200;
 
 /// The fields of the first header. The nonce is random, so they identify a transaction.
 #[derive(Clone, Copy, PartialEq)]
-pub struct JournalHeader {
+pub(crate) struct JournalHeader {
     nonce: u32,
     pub original_pages: u32,
     sector_size: u64,
 }
 
-pub struct JournalFile {
+pub(crate) struct JournalFile {
     pub file: AppFile,
     page_size: usize,
     /// `None` until a transaction has written it.
@@ -47,7 +47,7 @@ pub struct JournalFile {
 }
 
 impl JournalFile {
-    pub fn new(file: AppFile, page_size: usize) -> JournalFile {
+    pub(crate) fn new(file: AppFile, page_size: usize) -> JournalFile {
         let (images, leaves) = Default::default();
         JournalFile {
             file,
@@ -62,16 +62,16 @@ impl JournalFile {
     }
 
     /// Returns true if the transaction may have written the database.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.synced_end > 0
     }
 
-    pub fn pages(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = u32> {
         self.images.keys().copied()
     }
 
     /// Reads the start of a page's original content. Returns false if the journal does not have it.
-    pub fn read_original(&self, page: u32, out: &mut [u8]) -> Result<bool> {
+    pub(crate) fn read_original(&self, page: u32, out: &mut [u8]) -> Result<bool> {
         let offset = self
             .images
             .get(&page)
@@ -82,7 +82,7 @@ impl JournalFile {
     }
 
     /// Returns true if the journal names a super-journal, whose deletion commits several databases.
-    pub fn has_super_journal(&self) -> Result<bool> {
+    pub(crate) fn has_super_journal(&self) -> Result<bool> {
         let length = self.file.stat()?.length;
         Ok(self.is_active()
             && self
@@ -92,7 +92,7 @@ impl JournalFile {
     }
 
     /// Returns false if the transaction has ended by truncating or overwriting the header.
-    pub fn is_unchanged(&self) -> Result<bool> {
+    pub(crate) fn is_unchanged(&self) -> Result<bool> {
         Ok(self.header.is_none()
             || self.header == self.parse_header(&self.file.read_array(0)?.unwrap_or_default()))
     }
@@ -109,7 +109,7 @@ impl JournalFile {
     }
 
     /// Reads the new records. Returns false if the journal is invalid, or has another transaction.
-    pub fn refresh(&mut self) -> Result<bool> {
+    pub(crate) fn refresh(&mut self) -> Result<bool> {
         let mut record = vec![0; self.page_size + 8];
         while let Some(bytes) = self.file.read_array::<HEADER>(self.segment)? {
             let is_synced = bytes.starts_with(&MAGIC);

@@ -18,9 +18,9 @@ use crate::files::watcher::Event;
 use crate::poll::{Attempt, Stop, require};
 use crate::rollback::journal_file::JournalFile;
 
-pub const CHANGING: &str = "it changes more often than it can be compared, and its journals cannot be read in time. \
+pub(crate) const CHANGING: &str = "it changes more often than it can be compared, and its journals cannot be read in time. \
                             Switch it to WAL mode with `maniac follow --enable-wal`";
-pub const LOCKED: &str = "a process keeps it locked exclusively, and has no journal file that shows what is \
+pub(crate) const LOCKED: &str = "a process keeps it locked exclusively, and has no journal file that shows what is \
                           committed. End that transaction, or stop the application and run `maniac follow --enable-wal`";
 const UNREADABLE: &str = "its hot journal is incomplete, or belongs to several databases. Start the application, \
                           which recovers it";
@@ -54,13 +54,13 @@ impl Journal {
 }
 
 /// Pages of the target state.
-pub struct Pages {
+pub(crate) struct Pages {
     pub bytes: Vec<u8>,
     /// The pages that a later transaction may have overwritten or truncated without a record.
     pub lost: Vec<u32>,
 }
 
-pub struct Journals {
+pub(crate) struct Journals {
     pub database: DatabaseFile,
     pub format: DatabaseHeader,
     /// The journals in order. Only the last one may still exist.
@@ -72,7 +72,7 @@ pub struct Journals {
 }
 
 impl Journals {
-    pub fn new(database: DatabaseFile, format: DatabaseHeader) -> Journals {
+    pub(crate) fn new(database: DatabaseFile, format: DatabaseHeader) -> Journals {
         Journals {
             database,
             format,
@@ -83,7 +83,7 @@ impl Journals {
     }
 
     /// Returns the number of transactions that have ended after the target state.
-    pub fn finished(&self) -> usize {
+    pub(crate) fn finished(&self) -> usize {
         self.queue
             .range(self.applied..)
             .filter(|journal| journal.is_removed)
@@ -91,14 +91,14 @@ impl Journals {
     }
 
     /// Returns the journals that may have changed the file after the target state.
-    pub fn later(&self) -> impl Iterator<Item = &JournalFile> {
+    pub(crate) fn later(&self) -> impl Iterator<Item = &JournalFile> {
         self.queue
             .range(self.applied..)
             .filter_map(Journal::active_file)
     }
 
     /// Moves the target past the next finished transaction, and returns its journal.
-    pub fn advance(&mut self) -> Option<&JournalFile> {
+    pub(crate) fn advance(&mut self) -> Option<&JournalFile> {
         while self.applied > 0
             && self
                 .queue
@@ -116,12 +116,12 @@ impl Journals {
     }
 
     /// Closes the journals before the target state.
-    pub fn mark_recorded(&mut self) {
+    pub(crate) fn mark_recorded(&mut self) {
         self.queue.drain(..std::mem::take(&mut self.applied));
     }
 
     /// Returns the reason if the transaction of the remaining journal may be committed.
-    pub fn doubt(&self) -> Result<Option<&'static str>> {
+    pub(crate) fn doubt(&self) -> Result<Option<&'static str>> {
         let open = self
             .queue
             .back()
@@ -133,7 +133,7 @@ impl Journals {
     }
 
     /// Applies the file events, and reads the new records. Returns true if there was a late write.
-    pub fn refresh(&mut self, events: &mut FileEvents) -> Attempt<bool> {
+    pub(crate) fn refresh(&mut self, events: &mut FileEvents) -> Attempt<bool> {
         let mut has_late_write = false;
         loop {
             events.refresh();
@@ -207,7 +207,11 @@ impl Journals {
     ///
     /// The file is read first. SQLite writes a page after its record, so the journals then have
     /// every page that was read in a later state.
-    pub fn read(&mut self, events: &mut FileEvents, numbers: &[u32]) -> Attempt<Option<Pages>> {
+    pub(crate) fn read(
+        &mut self,
+        events: &mut FileEvents,
+        numbers: &[u32],
+    ) -> Attempt<Option<Pages>> {
         let size = self.format.page_size;
         let mut bytes = vec![0; numbers.len() * size];
         let mut is_stored = Vec::with_capacity(numbers.len());

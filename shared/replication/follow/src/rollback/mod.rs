@@ -1,6 +1,6 @@
 //! Follows a file that has a rollback journal, or none.
 
-pub mod freelist;
-pub mod journal_file;
+pub(crate) mod freelist;
+pub(crate) mod journal_file;
 mod journals;
-pub mod reader;
+pub(crate) mod reader;

@@ -59,7 +59,7 @@ enum Batch {
     Lost,
 }
 
-pub struct RollbackReader {
+pub(crate) struct RollbackReader {
     journals: Journals,
     pending: Option<Pending>,
     is_comparing: bool,
@@ -71,7 +71,7 @@ pub struct RollbackReader {
 }
 
 impl RollbackReader {
-    pub fn new(
+    pub(crate) fn new(
         database: DatabaseFile,
         format: DatabaseHeader,
         recorded: Option<DatabaseHeader>,
@@ -87,12 +87,12 @@ impl RollbackReader {
         }
     }
 
-    pub fn file(&self) -> (&DatabaseFile, &DatabaseHeader) {
+    pub(crate) fn file(&self) -> (&DatabaseFile, &DatabaseHeader) {
         (&self.journals.database, &self.journals.format)
     }
 
     /// Returns the common pages up to `last`, if the file has the recorded state and no writer.
-    pub fn common_pages(&self, last: u32) -> Result<Option<CommonPages>> {
+    pub(crate) fn common_pages(&self, last: u32) -> Result<Option<CommonPages>> {
         let is_recorded = self.pending.is_none() && !self.has_writer()?;
         Ok(is_recorded.then(|| CommonPages {
             last,
@@ -107,7 +107,7 @@ impl RollbackReader {
     }
 
     /// Returns the number of compared pages, until the comparison has been committed.
-    pub fn compared_pages(&self) -> Option<u32> {
+    pub(crate) fn compared_pages(&self) -> Option<u32> {
         self.pending
             .as_ref()
             .filter(|_| self.is_comparing)
@@ -115,13 +115,17 @@ impl RollbackReader {
     }
 
     /// Returns the recorded header, if the file's change counter continues from it.
-    pub fn into_recorded(self) -> Option<DatabaseHeader> {
+    pub(crate) fn into_recorded(self) -> Option<DatabaseHeader> {
         self.recorded
             .filter(|header| !header.is_wal && self.journals.database.file.is_in_place())
     }
 
     /// Records the finished transactions, or compares one batch of pages.
-    pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+    pub(crate) fn poll(
+        &mut self,
+        events: &mut FileEvents,
+        recorder: &mut Recorder,
+    ) -> Attempt<Poll> {
         self.journals.refresh(events)?;
         if let Some(baseline) = self.baseline.take()
             && !self.has_writer()?

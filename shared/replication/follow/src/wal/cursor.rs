@@ -74,7 +74,7 @@ fn backfill_of(header: IndexHeader) -> (Salt, u32, u32) {
     (header.salt, header.backfilled, header.attempted)
 }
 
-pub struct WalCursor {
+pub(crate) struct WalCursor {
     pub database: DatabaseFile,
     pub format: DatabaseHeader,
     /// The number of frames that were not read, because they were checkpointed at the start.
@@ -90,7 +90,7 @@ pub struct WalCursor {
 }
 
 impl WalCursor {
-    pub fn new(database: DatabaseFile, format: DatabaseHeader) -> WalCursor {
+    pub(crate) fn new(database: DatabaseFile, format: DatabaseHeader) -> WalCursor {
         let (files, position) = Default::default();
         WalCursor {
             database,
@@ -105,7 +105,7 @@ impl WalCursor {
     }
 
     /// Returns true if something has changed that raises no file event.
-    pub fn has_work(&self) -> Result<bool> {
+    pub(crate) fn has_work(&self) -> Result<bool> {
         match self.files.presence {
             Presence::Absent => Ok(self.database.lock()? == Some(LockMode::Shared)),
             _ => Ok(self.trusted_header()? != self.last_header),
@@ -114,7 +114,7 @@ impl WalCursor {
 
     /// Returns true if new frames may stay unread until the next checkpoint begins. None can be lost
     /// meanwhile, and the cursor's lock does not hinder the application.
-    pub fn can_wait(&self) -> bool {
+    pub(crate) fn can_wait(&self) -> bool {
         let (Some(index), Some(header)) = (&self.files.index, &self.last_header) else {
             return false;
         };
@@ -125,7 +125,7 @@ impl WalCursor {
 
     /// Returns the pages up to `last` in which the database file has the state that was read.
     /// Returns `None` while a write to the file is unexplained.
-    pub fn common_pages(&self, last: u32) -> Option<CommonPages> {
+    pub(crate) fn common_pages(&self, last: u32) -> Option<CommonPages> {
         (!self.files.evidence.has_unexplained_write).then(|| CommonPages {
             last: last.min(self.position.min_page_count.unwrap_or(last)),
             except: self.position.pages.clone(),
@@ -134,7 +134,11 @@ impl WalCursor {
     }
 
     /// Queues the new committed frames.
-    pub fn poll(&mut self, events: &mut FileEvents, queue: &mut FrameQueue) -> Attempt<Poll> {
+    pub(crate) fn poll(
+        &mut self,
+        events: &mut FileEvents,
+        queue: &mut FrameQueue,
+    ) -> Attempt<Poll> {
         // Events are taken only when these have been applied, so that the watcher's limit holds.
         if events.is_empty() {
             events.refresh();

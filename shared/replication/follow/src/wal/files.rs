@@ -7,14 +7,14 @@ use crate::poll::{Attempt, Stop, require};
 use crate::wal::index::WalIndex;
 use crate::wal::log_file::WalFile;
 
-pub const REWRITTEN: &str = "another program keeps rewriting it";
-pub const MISSED: &str = "the application keeps restarting or deleting its WAL before it can be read. Keep a \
+pub(crate) const REWRITTEN: &str = "another program keeps rewriting it";
+pub(crate) const MISSED: &str = "the application keeps restarting or deleting its WAL before it can be read. Keep a \
                           connection in the normal locking mode open, and check the limits of inotify";
 
 /// The worst that may have happened to an unread frame. SQLite overwrites a frame only after a
 /// checkpoint, so losing one takes a write to the WAL, one to the database, and another to the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Exposure {
+pub(crate) enum Exposure {
     #[default]
     NoFrame,
     Written,
@@ -35,7 +35,7 @@ impl Exposure {
 
 /// What the events of one WAL file have shown.
 #[derive(Default)]
-pub struct Evidence {
+pub(crate) struct Evidence {
     /// The exposure since all frames were last read.
     pub exposure: Exposure,
     /// The exposure since the current attempt to read them began.
@@ -55,7 +55,7 @@ pub struct Evidence {
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-pub enum Presence {
+pub(crate) enum Presence {
     #[default]
     Absent,
     Present,
@@ -63,7 +63,7 @@ pub enum Presence {
 }
 
 #[derive(Default)]
-pub struct WalFiles {
+pub(crate) struct WalFiles {
     /// `None` if there is no WAL, or if it could not be opened.
     pub wal: Option<WalFile>,
     pub presence: Presence,
@@ -75,7 +75,7 @@ pub struct WalFiles {
 
 impl WalFiles {
     /// Applies the events up to the removal of the WAL. Returns true if a file was created or removed.
-    pub fn absorb(&mut self, events: &mut FileEvents, page_size: usize) -> Attempt<bool> {
+    pub(crate) fn absorb(&mut self, events: &mut FileEvents, page_size: usize) -> Attempt<bool> {
         let mut has_other_files = false;
         while self.presence != Presence::Removed
             && let Some(event) = events.pop()

@@ -8,27 +8,27 @@ use crate::wal::log_file::Frames;
 const MAX_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
-pub struct FrameQueue {
+pub(crate) struct FrameQueue {
     chunks: VecDeque<Frames>,
     bytes: usize,
 }
 
 impl FrameQueue {
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes >= MAX_BYTES
     }
 
     /// Returns the number of chunks.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.chunks.len()
     }
 
-    pub fn push(&mut self, frames: Frames) {
+    pub(crate) fn push(&mut self, frames: Frames) {
         self.bytes += frames.byte_count();
         self.chunks.push_back(frames);
     }
 
-    pub fn pop(&mut self) -> Option<Frames> {
+    pub(crate) fn pop(&mut self) -> Option<Frames> {
         self.chunks
             .pop_front()
             .inspect(|frames| self.bytes -= frames.byte_count())

@@ -16,16 +16,16 @@ use crate::wal::log_file::{Salt, checksum};
 /// The offsets of fields, which have the machine's byte order. The file starts with two copies of
 /// the header.
 mod at {
-    pub const VERSION: usize = 0;
-    pub const COMMITS: usize = 8;
-    pub const FRAMES: usize = 16;
-    pub const SALT: usize = 32;
-    pub const CHECKSUM: usize = 40;
-    pub const SECOND_COPY: usize = 48;
-    pub const BACKFILLED: usize = 96;
-    pub const READ_MARKS: usize = 100;
-    pub const ATTEMPTED: usize = 128;
-    pub const END: usize = 136;
+    pub(crate) const VERSION: usize = 0;
+    pub(crate) const COMMITS: usize = 8;
+    pub(crate) const FRAMES: usize = 16;
+    pub(crate) const SALT: usize = 32;
+    pub(crate) const CHECKSUM: usize = 40;
+    pub(crate) const SECOND_COPY: usize = 48;
+    pub(crate) const BACKFILLED: usize = 96;
+    pub(crate) const READ_MARKS: usize = 100;
+    pub(crate) const ATTEMPTED: usize = 128;
+    pub(crate) const END: usize = 136;
 }
 
 const VERSION: u32 = 3_007_000;
@@ -41,7 +41,7 @@ const READ_ATTEMPTS: usize = 10;
 
 /// The state of the WAL.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct IndexHeader {
+pub(crate) struct IndexHeader {
     pub salt: Salt,
     /// The number of committed frames.
     pub frames: u32,
@@ -59,14 +59,14 @@ pub struct IndexHeader {
 
 impl IndexHeader {
     /// Returns true if the WAL has restarted exactly once, which increments the salt's first half.
-    pub fn follows(&self, earlier: &IndexHeader) -> bool {
+    pub(crate) fn follows(&self, earlier: &IndexHeader) -> bool {
         u32_at(&self.salt, 0) == u32_at(&earlier.salt, 0).wrapping_add(1)
     }
 }
 
 /// The lock that protects unread frames.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Hold {
+pub(crate) enum Hold {
     Nothing,
     /// Read lock 0. The WAL can restart once, if it is fully checkpointed.
     Checkpoints,
@@ -85,25 +85,25 @@ impl Hold {
     }
 }
 
-pub struct WalIndex {
+pub(crate) struct WalIndex {
     file: AppFile,
     hold: Hold,
 }
 
 impl WalIndex {
-    pub fn new(file: AppFile) -> WalIndex {
+    pub(crate) fn new(file: AppFile) -> WalIndex {
         WalIndex {
             file,
             hold: Hold::Nothing,
         }
     }
 
-    pub fn hold(&self) -> Hold {
+    pub(crate) fn hold(&self) -> Hold {
         self.hold
     }
 
     /// Returns `None` if the file has no valid header, as before SQLite's recovery has built one.
-    pub fn header(&self) -> Result<Option<IndexHeader>> {
+    pub(crate) fn header(&self) -> Result<Option<IndexHeader>> {
         for _ in 0..READ_ATTEMPTS {
             // The file is not mapped, because another process may truncate it.
             let Some(bytes) = self.file.read_array::<{ at::END }>(0)? else {
@@ -133,17 +133,17 @@ impl WalIndex {
     }
 
     /// Returns true if a connection uses the file. Otherwise it may date from before a power loss.
-    pub fn is_in_use(&self) -> Result<bool> {
+    pub(crate) fn is_in_use(&self) -> Result<bool> {
         Ok(self.file.other_lock(IN_USE_LOCK)? == Some(LockMode::Shared))
     }
 
-    pub fn is_checkpoint_running(&self) -> Result<bool> {
+    pub(crate) fn is_checkpoint_running(&self) -> Result<bool> {
         Ok(self.file.other_lock(CHECKPOINT_LOCK)?.is_some())
     }
 
     /// Prevents a restart, by the read lock that limits checkpoints least. While a restart has
     /// that lock, it prevents the next one.
-    pub fn prevent_restart(&mut self, header: &IndexHeader) -> Result<()> {
+    pub(crate) fn prevent_restart(&mut self, header: &IndexHeader) -> Result<()> {
         let best = (1..header.marks.len())
             .max_by_key(|slot| header.marks[*slot])
             .expect("four read locks");
@@ -158,24 +158,24 @@ impl WalIndex {
     }
 
     /// Returns true if the capture's lock prevents a restart, and lets checkpoints copy all frames.
-    pub fn holds_unused_lock(&self, header: &IndexHeader) -> bool {
+    pub(crate) fn holds_unused_lock(&self, header: &IndexHeader) -> bool {
         matches!(self.hold, Hold::Restart(slot) if header.marks[slot] == UNUSED_MARK)
     }
 
     /// Takes a second lock, which the caller must then keep or release.
-    pub fn try_take(&self, second: Hold) -> Result<bool> {
+    pub(crate) fn try_take(&self, second: Hold) -> Result<bool> {
         second
             .bytes()
             .map_or(Ok(true), |bytes| self.file.try_share(bytes))
     }
 
     /// Releases the lock that was held before `second` was taken.
-    pub fn keep(&mut self, second: Hold) -> Result<()> {
+    pub(crate) fn keep(&mut self, second: Hold) -> Result<()> {
         let first = std::mem::replace(&mut self.hold, second);
         self.release(first)
     }
 
-    pub fn release(&self, second: Hold) -> Result<()> {
+    pub(crate) fn release(&self, second: Hold) -> Result<()> {
         second
             .bytes()
             .map_or(Ok(()), |bytes| self.file.unlock(bytes))

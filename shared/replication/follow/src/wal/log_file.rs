@@ -21,11 +21,11 @@ const SALT: Range<usize> = 8..16;
 const MAGIC: u32 = 0x377f_0682;
 
 /// Identifies one generation of a WAL. It changes when the WAL restarts at its first frame.
-pub type Salt = [u8; 8];
-pub type FrameHeader = [u8; FRAME_HEADER];
+pub(crate) type Salt = [u8; 8];
+pub(crate) type FrameHeader = [u8; FRAME_HEADER];
 
 /// Continues SQLite's WAL checksum over `bytes`, whose length is a multiple of 8.
-pub fn checksum(mut sum: [u32; 2], bytes: &[u8], word: fn([u8; 4]) -> u32) -> [u32; 2] {
+pub(crate) fn checksum(mut sum: [u32; 2], bytes: &[u8], word: fn([u8; 4]) -> u32) -> [u32; 2] {
     for [first, second] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {
         sum[0] = sum[0].wrapping_add(word(*first)).wrapping_add(sum[1]);
         sum[1] = sum[1].wrapping_add(word(*second)).wrapping_add(sum[0]);
@@ -34,68 +34,68 @@ pub fn checksum(mut sum: [u32; 2], bytes: &[u8], word: fn([u8; 4]) -> u32) -> [u
 }
 
 /// Consecutive frames.
-pub struct Frames {
+pub(crate) struct Frames {
     bytes: Vec<u8>,
     frame_size: usize,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub struct Frame<'a>(&'a [u8]);
+pub(crate) struct Frame<'a>(&'a [u8]);
 
 impl Frames {
-    pub fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         (self.bytes.len() / self.frame_size) as u32
     }
 
-    pub fn byte_count(&self) -> usize {
+    pub(crate) fn byte_count(&self) -> usize {
         self.bytes.len()
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Frame<'_>> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = Frame<'_>> {
         self.bytes.chunks_exact(self.frame_size).map(Frame)
     }
 }
 
 impl<'a> Frame<'a> {
-    pub fn header(self) -> FrameHeader {
+    pub(crate) fn header(self) -> FrameHeader {
         *self.0.first_chunk().expect("a frame has a header")
     }
 
-    pub fn page_no(self) -> PageNo {
+    pub(crate) fn page_no(self) -> PageNo {
         PageNo(u32_at(self.0, 0))
     }
 
-    pub fn page(self) -> &'a [u8] {
+    pub(crate) fn page(self) -> &'a [u8] {
         &self.0[FRAME_HEADER..]
     }
 
     /// Returns the size of the database in pages, if the frame commits a transaction.
-    pub fn commit_size(self) -> Option<u32> {
+    pub(crate) fn commit_size(self) -> Option<u32> {
         Some(u32_at(self.0, 4)).filter(|pages| *pages > 0)
     }
 
-    pub fn has_salt(self, salt: Salt) -> bool {
+    pub(crate) fn has_salt(self, salt: Salt) -> bool {
         self.0[SALT] == salt
     }
 }
 
 /// The end of the committed frames of one generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct End {
+pub(crate) struct End {
     pub salt: Salt,
     pub frames: u32,
 }
 
 /// What SQLite's recovery would find.
 #[derive(Default)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     pub end: End,
     /// A later frame is marked as a commit, but it or an earlier one is invalid. A writer is still
     /// writing it, or is older than SQLite 3.50.2 and regards it as committed.
     pub has_invalid_commit: bool,
 }
 
-pub struct WalFile {
+pub(crate) struct WalFile {
     pub file: AppFile,
     pub page_size: usize,
 }
@@ -110,12 +110,12 @@ impl WalFile {
     }
 
     /// Returns the header of a frame, counted from 0.
-    pub fn frame_header(&self, frame: u32) -> Result<Option<FrameHeader>> {
+    pub(crate) fn frame_header(&self, frame: u32) -> Result<Option<FrameHeader>> {
         self.file.read_array(self.offset(frame))
     }
 
     /// Returns the pages that have a frame in the current generation, committed or not.
-    pub fn page_numbers(&self) -> Result<BTreeSet<u32>> {
+    pub(crate) fn page_numbers(&self) -> Result<BTreeSet<u32>> {
         let salt = self.file.read_array(16)?.unwrap_or_default();
         let mut pages = BTreeSet::new();
         let mut next = 0;
@@ -135,7 +135,7 @@ impl WalFile {
     ///
     /// Their own salts and checksums are not checked, because SQLite before 3.50.2 can commit frames
     /// without them. A restart changes the salt of the file's header before it writes a frame.
-    pub fn read(&self, first: u32, end: End) -> Result<Option<Frames>> {
+    pub(crate) fn read(&self, first: u32, end: End) -> Result<Option<Frames>> {
         let frames = self.read_existing(first, end.frames)?;
         let is_valid = frames.len() > 0 && frames.iter().all(|frame| frame.page_no() != PageNo(0));
         Ok((is_valid && self.file.read_array(16)? == Some(end.salt)).then_some(frames))
@@ -151,7 +151,7 @@ impl WalFile {
     }
 
     /// Counts the transactions before `end`. Returns `None` if they have been overwritten.
-    pub fn count_commits(&self, end: End) -> Result<Option<u32>> {
+    pub(crate) fn count_commits(&self, end: End) -> Result<Option<u32>> {
         let mut next = 0;
         let mut commits = 0;
         let mut previous = None;
@@ -173,7 +173,7 @@ impl WalFile {
     }
 
     /// Finds the committed frames by their checksums. The frames before `known` are not checked.
-    pub fn recover(&self, known: End) -> Result<Recovery> {
+    pub(crate) fn recover(&self, known: End) -> Result<Recovery> {
         loop {
             let header = self.file.read_array(0)?;
             let recovery = self.recover_generation(header.unwrap_or_default(), known)?;

@@ -4,5 +4,5 @@ mod cursor;
 mod files;
 mod frame_queue;
 mod index;
-pub mod log_file;
-pub mod reader;
+pub(crate) mod log_file;
+pub(crate) mod reader;

@@ -33,7 +33,7 @@ struct Comparison {
     min_pages: u64,
 }
 
-pub struct WalReader {
+pub(crate) struct WalReader {
     cursor: WalCursor,
     queue: FrameQueue,
     comparison: Option<Comparison>,
@@ -43,7 +43,7 @@ pub struct WalReader {
 }
 
 impl WalReader {
-    pub fn new(
+    pub(crate) fn new(
         database: DatabaseFile,
         format: DatabaseHeader,
         file_bytes: u64,
@@ -62,12 +62,12 @@ impl WalReader {
         }
     }
 
-    pub fn file(&self) -> (&DatabaseFile, &DatabaseHeader) {
+    pub(crate) fn file(&self) -> (&DatabaseFile, &DatabaseHeader) {
         (&self.cursor.database, &self.cursor.format)
     }
 
     /// Returns the common pages up to `last`, if all frames that were read are recorded.
-    pub fn common_pages(&self, last: u32) -> Option<CommonPages> {
+    pub(crate) fn common_pages(&self, last: u32) -> Option<CommonPages> {
         if self.comparison.is_none() && self.queue.len() == 0 {
             self.cursor.common_pages(last)
         } else {
@@ -76,28 +76,32 @@ impl WalReader {
     }
 
     /// Returns the number of compared pages, until the comparison has been committed.
-    pub fn compared_pages(&self) -> Option<u32> {
+    pub(crate) fn compared_pages(&self) -> Option<u32> {
         self.comparison
             .as_ref()
             .map(|comparison| comparison.compared_pages)
     }
 
     /// Returns the number of polls after which the queued transactions will have been recorded.
-    pub fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.queue.len()
     }
 
-    pub fn has_work(&self) -> Result<bool> {
+    pub(crate) fn has_work(&self) -> Result<bool> {
         self.cursor.has_work()
     }
 
     /// See [`WalCursor::can_wait`].
-    pub fn can_wait(&self) -> bool {
+    pub(crate) fn can_wait(&self) -> bool {
         self.cursor.can_wait()
     }
 
     /// Queues new frames, and then compares or records one chunk.
-    pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+    pub(crate) fn poll(
+        &mut self,
+        events: &mut FileEvents,
+        recorder: &mut Recorder,
+    ) -> Attempt<Poll> {
         let poll = self.cursor.poll(events, &mut self.queue);
         if self.comparison.is_some() {
             return self.compare(poll?, recorder);

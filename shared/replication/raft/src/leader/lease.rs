@@ -13,7 +13,7 @@ use maniac_store::{Lease, Store};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 
-pub struct LeaseGrant {
+pub(crate) struct LeaseGrant {
     pub lease: Lease,
     /// The end of the leader's log at the grant, which includes the earlier holders' entries.
     pub written: Version,
@@ -22,7 +22,7 @@ pub struct LeaseGrant {
 }
 
 #[derive(Default)]
-pub struct Leases(Mutex<HashMap<BranchId, Queue>>);
+pub(crate) struct Leases(Mutex<HashMap<BranchId, Queue>>);
 
 #[derive(Clone, Default)]
 struct Queue {
@@ -54,7 +54,7 @@ impl Leases {
     }
 
     /// Returns `None` if the lease is held.
-    pub fn try_take(&self, branch: BranchId, node: u64) -> Option<Lease> {
+    pub(crate) fn try_take(&self, branch: BranchId, node: u64) -> Option<Lease> {
         let Queue { lock, holder, .. } = self.queue(branch);
         let taken = lock.try_lock_owned().ok()?;
         *holder.lock() = Some(node);
@@ -62,7 +62,7 @@ impl Leases {
     }
 
     /// Waits for the lease. Returns `None` if another node still holds it after the timeout.
-    pub async fn take(
+    pub(crate) async fn take(
         &self,
         store: &Store,
         branch: BranchId,
@@ -91,7 +91,7 @@ impl Leases {
     }
 
     /// Takes all leases that become free within `timeout`.
-    pub async fn drain(&self, timeout: Duration) -> Lease {
+    pub(crate) async fn drain(&self, timeout: Duration) -> Lease {
         let queues: Vec<_> = self.0.lock().values().cloned().collect();
         let take = |queue: Queue| async move {
             queue

@@ -24,7 +24,7 @@ const MAX_SLICE: Duration = Duration::from_millis(800);
 const IDLE_DIVISOR: u32 = 16;
 
 #[derive(Default)]
-pub struct LeaseCache(Mutex<HashMap<BranchId, Cached>>);
+pub(crate) struct LeaseCache(Mutex<HashMap<BranchId, Cached>>);
 
 struct Cached {
     /// The term of the leader that granted the lease.
@@ -34,13 +34,13 @@ struct Cached {
 }
 
 /// Returns how long a node may keep a lease for which another one waits.
-pub fn time_slice(round_trip: Duration) -> Duration {
+pub(crate) fn time_slice(round_trip: Duration) -> Duration {
     (round_trip * ROUND_TRIPS_PER_SLICE).clamp(MIN_SLICE, MAX_SLICE)
 }
 
 impl LeaseCache {
     /// Returns the lease if this node has kept it from the leader of `term`.
-    pub fn get(&self, branch: BranchId, term: u64) -> Option<Lease> {
+    pub(crate) fn get(&self, branch: BranchId, term: u64) -> Option<Lease> {
         let cached = self.0.lock();
         let Cached { uses, .. } = cached.get(&branch).filter(|cached| cached.term == term)?;
         uses.send_modify(|count| *count += 1);
@@ -48,12 +48,12 @@ impl LeaseCache {
     }
 
     /// Gives the lease to no further writer, so that it becomes idle.
-    pub fn evict(&self, branch: BranchId) {
+    pub(crate) fn evict(&self, branch: BranchId) {
         self.0.lock().remove(&branch);
     }
 
     /// Keeps a new lease, and returns it for its first writer.
-    pub fn insert(
+    pub(crate) fn insert(
         self: &Arc<Self>,
         store: Arc<Store>,
         (branch, term): (BranchId, u64),

@@ -1,5 +1,5 @@
 //! The leader's write path: write leases, proposals, and appending ahead of Raft.
 
-pub mod lease;
-pub mod lease_cache;
-pub mod proposals;
+pub(crate) mod lease;
+pub(crate) mod lease_cache;
+pub(crate) mod proposals;

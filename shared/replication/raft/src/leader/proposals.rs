@@ -37,7 +37,7 @@ use crate::types::{Payload, TypeConfig};
 const LINGER: Duration = Duration::from_millis(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-pub const LEADERSHIP_LOST: &str =
+pub(crate) const LEADERSHIP_LOST: &str =
     "the leader that received the entry has lost leadership or stopped";
 
 /// The only path by which entries may be proposed to a node's Raft instance.

@@ -27,14 +27,14 @@ use tokio::sync::{Notify, watch};
 use super::watchers::WriteWatchers;
 
 /// A larger append takes too long to run under the appender's lock or on the runtime's thread.
-pub const LARGE_APPEND_BYTES: usize = 1 << 20;
+pub(crate) const LARGE_APPEND_BYTES: usize = 1 << 20;
 
 /// Once this many entries are uncommitted, no further entry is acknowledged early.
 const MAX_AHEAD: usize = 64;
 
 /// The outcome of an entry. Every variant except the first is final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The entry has reached its requested durability, but is not committed yet.
     Acknowledged(Version),
     Committed(Version),
@@ -45,7 +45,7 @@ pub enum Outcome {
 }
 
 /// Receives an entry's outcomes. It may be called under the appender's lock and must not block.
-pub type Listener = Box<dyn Fn(Outcome) + Send>;
+pub(crate) type Listener = Box<dyn Fn(Outcome) + Send>;
 
 /// Serializes appends to a node's log, both by writers and by Raft.
 ///
@@ -88,7 +88,7 @@ struct State {
 }
 
 /// The leader's id, and the voter sets that each need a majority (two during joint consensus).
-pub struct Leadership {
+pub(crate) struct Leadership {
     pub id: u64,
     pub voters: Vec<BTreeSet<u64>>,
     /// The last version that each follower has reported as written.

@@ -1,9 +1,9 @@
 //! openraft's storage traits, implemented on a store's own log and checkpoints.
 
-pub mod appender;
-pub mod log_store;
-pub mod point;
-pub mod reader;
-pub mod state_machine;
-pub mod watchers;
-pub mod worker;
+pub(crate) mod appender;
+pub(crate) mod log_store;
+pub(crate) mod point;
+pub(crate) mod reader;
+pub(crate) mod state_machine;
+pub(crate) mod watchers;
+pub(crate) mod worker;

@@ -7,19 +7,19 @@ use openraft::type_config::alias::LogIdOf;
 
 use crate::types::TypeConfig;
 
-pub type LogId<R> = LogIdOf<TypeConfig<R>>;
+pub(crate) type LogId<R> = LogIdOf<TypeConfig<R>>;
 
-pub fn version(index: u64) -> Version {
+pub(crate) fn version(index: u64) -> Version {
     Version(index + 1)
 }
 
-pub fn point<R: AsyncRuntime>(id: &LogId<R>) -> LogPoint {
+pub(crate) fn point<R: AsyncRuntime>(id: &LogId<R>) -> LogPoint {
     LogPoint {
         term: Term(id.committed_leader_id().term),
         version: version(id.index),
     }
 }
 
-pub fn log_id<R: AsyncRuntime>(point: LogPoint) -> LogId<R> {
+pub(crate) fn log_id<R: AsyncRuntime>(point: LogPoint) -> LogId<R> {
     LogId::<R>::new(point.term.0.into(), point.version.0 - 1)
 }

@@ -242,7 +242,7 @@ impl<R: AsyncRuntime> RaftLogReader<TypeConfig<R>> for EntryReader {
 }
 
 /// Returns the log position of a version, or `None` for version 0.
-pub fn point_at(node: &Arc<Node>, at: Version) -> Result<Option<LogPoint>, LogError> {
+pub(crate) fn point_at(node: &Arc<Node>, at: Version) -> Result<Option<LogPoint>, LogError> {
     if at == Version(0) {
         return Ok(None);
     }

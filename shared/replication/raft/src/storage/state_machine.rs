@@ -47,7 +47,7 @@ impl<R: AsyncRuntime> StateMachine<R> {
 }
 
 /// Returns the branch and version that the entry refers to, if it creates a branch or a tag.
-pub fn referenced_version(entry: &EntryCopy) -> Option<(BranchId, Version)> {
+pub(crate) fn referenced_version(entry: &EntryCopy) -> Option<(BranchId, Version)> {
     match entry.header().kind? {
         EntryKind::BranchCreated => {
             BranchNote::decode(entry.note()).map(|note| (note.parent, note.fork))
@@ -237,7 +237,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<R>> for SnapshotBuilder<R> 
 }
 
 /// Returns a checkpoint that includes the currently visible version.
-pub fn checkpoint(node: &Node) -> Result<(Version, SnapshotData), StoreError> {
+pub(crate) fn checkpoint(node: &Node) -> Result<(Version, SnapshotData), StoreError> {
     let _guard = node.checkpoint.lock();
     build(node, Version(0))
 }

@@ -12,17 +12,17 @@ use parking_lot::Mutex;
 type Callback = Box<dyn Fn(Version) + Send>;
 
 #[derive(Default)]
-pub struct WriteWatchers(Mutex<HashMap<CommitId, Callback>>);
+pub(crate) struct WriteWatchers(Mutex<HashMap<CommitId, Callback>>);
 
 /// Unregisters a callback when dropped.
-pub struct Registration {
+pub(crate) struct Registration {
     watchers: Arc<WriteWatchers>,
     identity: Option<CommitId>,
 }
 
 impl WriteWatchers {
     /// Registers a callback that receives the entry's version each time the entry is appended.
-    pub fn register(
+    pub(crate) fn register(
         self: &Arc<Self>,
         entry: &EntryCopy,
         notify: impl Fn(Version) + Send + 'static,
@@ -38,7 +38,7 @@ impl WriteWatchers {
     }
 
     /// Runs the callbacks of newly appended entries, the last of which has version `last`.
-    pub fn notify<'a>(
+    pub(crate) fn notify<'a>(
         &self,
         entries: impl DoubleEndedIterator<Item = &'a EntryCopy>,
         last: Version,

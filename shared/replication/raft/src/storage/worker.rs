@@ -40,7 +40,7 @@ impl Worker for WorkerThread {
 }
 
 /// Runs a job on the worker and awaits its result.
-pub async fn run<T: Send + 'static>(
+pub(crate) async fn run<T: Send + 'static>(
     worker: &dyn Worker,
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

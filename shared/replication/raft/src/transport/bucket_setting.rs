@@ -35,7 +35,7 @@ impl From<RemoteSetting> for BucketSetting {
 }
 
 /// Polls other nodes until this one stops. A failed poll is retried in the next round.
-pub async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peers) {
+pub(crate) async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peers) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = raft.metrics().borrow_watched().clone();

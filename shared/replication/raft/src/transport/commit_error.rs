@@ -3,13 +3,14 @@
 use maniac_store::StoreError;
 use tonic::{Code, Status};
 
-pub const NO_LEADER: &str = "no node leads the cluster, since no majority of them can be reached";
-pub const NO_QUORUM: &str = "no majority of the nodes answers";
+pub(crate) const NO_LEADER: &str =
+    "no node leads the cluster, since no majority of them can be reached";
+pub(crate) const NO_QUORUM: &str = "no majority of the nodes answers";
 
 /// The status of a rejected entry for which a retry would fail too.
-pub const REFUSED: Code = Code::PermissionDenied;
+pub(crate) const REFUSED: Code = Code::PermissionDenied;
 
-pub fn not_a_member(node: u64) -> Status {
+pub(crate) fn not_a_member(node: u64) -> Status {
     Status::new(REFUSED, format!("node {node} is not in the cluster"))
 }
 

@@ -14,7 +14,7 @@ use super::tls::{Credentials, Tls};
 use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 use crate::config::is_local;
 
-pub struct Connection {
+pub(crate) struct Connection {
     endpoint: Endpoint,
     tls: Option<Arc<Tls>>,
     /// The channel, and the credentials that it presents.
@@ -22,7 +22,7 @@ pub struct Connection {
 }
 
 /// Formats an error with its chain of causes, since the innermost is often the useful one.
-pub fn chain(error: &dyn Error) -> String {
+pub(crate) fn chain(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
     let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
     texts.dedup();
@@ -40,7 +40,7 @@ fn open(
 }
 
 impl Connection {
-    pub fn tcp(
+    pub(crate) fn tcp(
         address: &str,
         tls: Option<&Arc<Tls>>,
         max_silence: Duration,
@@ -71,7 +71,7 @@ impl Connection {
     }
 
     /// Connects at once, and fails if no process listens.
-    pub async fn unix(socket: &Path) -> Result<Arc<Connection>, Status> {
+    pub(crate) async fn unix(socket: &Path) -> Result<Arc<Connection>, Status> {
         let unavailable = |error: tonic::transport::Error| {
             let cause = std::iter::successors(error.source(), |error| (*error).source())
                 .find_map(|error| error.downcast_ref());
@@ -98,7 +98,7 @@ impl Connection {
     }
 
     /// Makes later requests use a new TCP connection.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         let (channel, credentials) = &mut *self.current.lock();
         if let Ok(new) = open(&self.endpoint, credentials.as_deref()) {
             *channel = new;
@@ -107,7 +107,7 @@ impl Connection {
 
     /// Returns the channel for a new request. Requests in progress keep the one that a renewed
     /// certificate replaces.
-    pub fn channel(&self) -> Channel {
+    pub(crate) fn channel(&self) -> Channel {
         let credentials = self.tls.as_deref().map(Tls::current);
         let mut current = self.current.lock();
         if credentials != current.1

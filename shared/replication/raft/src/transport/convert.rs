@@ -47,7 +47,7 @@ impl SyncLevel {
 }
 
 impl CommitProgress {
-    pub fn new(version: Version, stage: Stage) -> CommitProgress {
+    pub(crate) fn new(version: Version, stage: Stage) -> CommitProgress {
         CommitProgress {
             version: version.0,
             stage: stage.into(),
@@ -78,7 +78,7 @@ fn missing(what: &'static str) -> Status {
 }
 
 impl Vote {
-    pub fn new(vote: &VoteOf<Config>) -> Vote {
+    pub(crate) fn new(vote: &VoteOf<Config>) -> Vote {
         Vote {
             term: vote.leader_id.term,
             node: vote.leader_id.voted_for,
@@ -124,7 +124,7 @@ impl Point {
 }
 
 /// Parses and validates an entry that a node or a local process has sent.
-pub fn parse_entry(bytes: Vec<u8>) -> Result<EntryCopy, Status> {
+pub(crate) fn parse_entry(bytes: Vec<u8>) -> Result<EntryCopy, Status> {
     let copy = blocking_if_large(bytes.len(), || EntryCopy::new(bytes.into()))
         .map_err(|defect| Status::invalid_argument(format!("invalid entry: {defect:?}")))?;
     let is_raft = copy.header().kind == Some(EntryKind::Membership);
@@ -189,7 +189,7 @@ impl Entry {
 }
 
 impl FeedMessage {
-    pub fn entries(entries: &[EntryOf<Config>]) -> FeedMessage {
+    pub(crate) fn entries(entries: &[EntryOf<Config>]) -> FeedMessage {
         FeedMessage {
             entries: entries
                 .iter()
@@ -199,7 +199,7 @@ impl FeedMessage {
         }
     }
 
-    pub fn of_checkpoint(pack: Option<u32>, bytes: &[u8]) -> FeedMessage {
+    pub(crate) fn of_checkpoint(pack: Option<u32>, bytes: &[u8]) -> FeedMessage {
         FeedMessage {
             piece: Some(SnapshotPiece {
                 header: None,
@@ -210,7 +210,7 @@ impl FeedMessage {
         }
     }
 
-    pub fn end_of_checkpoint(last: LogPoint) -> FeedMessage {
+    pub(crate) fn end_of_checkpoint(last: LogPoint) -> FeedMessage {
         FeedMessage {
             checkpoint: Some(Point {
                 term: last.term.0,
@@ -221,7 +221,7 @@ impl FeedMessage {
     }
 
     /// Encrypts the message if the store has keys.
-    pub fn encrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, LogError> {
+    pub(crate) fn encrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, LogError> {
         let Some(keys) = keys else { return Ok(self) };
         Ok(FeedMessage {
             encrypted: keys.encrypt_message(self.encode_to_vec())?,
@@ -229,7 +229,7 @@ impl FeedMessage {
         })
     }
 
-    pub fn decrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, Status> {
+    pub(crate) fn decrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, Status> {
         let Some(keys) = keys else { return Ok(self) };
         let message = keys
             .decrypt_message(&self.encrypted)
@@ -241,7 +241,7 @@ impl FeedMessage {
         })
     }
 
-    pub fn checkpoint(&self) -> Result<Option<LogPoint>, Status> {
+    pub(crate) fn checkpoint(&self) -> Result<Option<LogPoint>, Status> {
         Ok(self
             .checkpoint
             .map(Point::validate)
@@ -251,7 +251,7 @@ impl FeedMessage {
     }
 
     /// Returns the version that precedes the entries, and the entries with their terms.
-    pub fn into_entries(self) -> Result<(Version, Vec<(Term, EntryCopy)>), Status> {
+    pub(crate) fn into_entries(self) -> Result<(Version, Vec<(Term, EntryCopy)>), Status> {
         let entries = Entry::validate_all(self.entries)?;
         let before = entries
             .first()
@@ -271,7 +271,7 @@ impl FeedMessage {
 }
 
 impl AppendRequest {
-    pub fn new(request: &AppendEntriesRequest<Config>, compresses: bool) -> AppendRequest {
+    pub(crate) fn new(request: &AppendEntriesRequest<Config>, compresses: bool) -> AppendRequest {
         AppendRequest {
             vote: Some(Vote::new(&request.vote)),
             previous: request.prev_log_id.as_ref().map(Point::new),
@@ -285,7 +285,7 @@ impl AppendRequest {
         }
     }
 
-    pub fn validate(self) -> Result<AppendEntriesRequest<Config>, Status> {
+    pub(crate) fn validate(self) -> Result<AppendEntriesRequest<Config>, Status> {
         let entry = |(at, copy)| EntryOf::<Config>::new(at, Payload(copy));
         let prev_log_id = self.previous.map(Point::validate).transpose()?;
         let entries = Entry::validate_all(self.entries)?;
@@ -307,7 +307,7 @@ impl AppendRequest {
 }
 
 impl AppendResponse {
-    pub fn new(result: &AppendResult<Config>) -> AppendResponse {
+    pub(crate) fn new(result: &AppendResult<Config>) -> AppendResponse {
         match result {
             Ok(_) => AppendResponse::default(),
             Err(AppendError::Conflict { .. }) => AppendResponse {
@@ -321,7 +321,7 @@ impl AppendResponse {
         }
     }
 
-    pub fn of_receipt(at: LogPoint) -> AppendResponse {
+    pub(crate) fn of_receipt(at: LogPoint) -> AppendResponse {
         AppendResponse {
             received: Some(Point {
                 term: at.term.0,
@@ -331,7 +331,7 @@ impl AppendResponse {
         }
     }
 
-    pub fn receipt(&self) -> Result<Option<LogPoint>, Status> {
+    pub(crate) fn receipt(&self) -> Result<Option<LogPoint>, Status> {
         Ok(self
             .received
             .map(Point::validate)
@@ -341,7 +341,7 @@ impl AppendResponse {
     }
 
     /// Converts the response to a batch, whose entries follow `previous` and end with `last`.
-    pub fn validate(
+    pub(crate) fn validate(
         self,
         previous: Option<LogId<Runtime>>,
         last: Option<LogId<Runtime>>,
@@ -358,7 +358,7 @@ impl AppendResponse {
 }
 
 impl VoteRequest {
-    pub fn new(request: &raft::VoteRequest<Config>) -> VoteRequest {
+    pub(crate) fn new(request: &raft::VoteRequest<Config>) -> VoteRequest {
         let last = request.last_log_id.as_ref().map(Point::new);
         VoteRequest {
             vote: Some(Vote::new(&request.vote)),
@@ -369,7 +369,7 @@ impl VoteRequest {
 
     /// Converts the request for a voter that follows `leader`. A transfer is authorized by the one
     /// leader of the preceding term, so it does not end the lease of any other term.
-    pub fn validate(self, leader: Option<u64>) -> Result<raft::VoteRequest<Config>, Status> {
+    pub(crate) fn validate(self, leader: Option<u64>) -> Result<raft::VoteRequest<Config>, Status> {
         let vote = Vote::validate(self.vote)?;
         let predecessor = vote
             .leader_id
@@ -387,7 +387,7 @@ impl VoteRequest {
 }
 
 impl VoteResponse {
-    pub fn new(response: &raft::VoteResponse<Config>) -> VoteResponse {
+    pub(crate) fn new(response: &raft::VoteResponse<Config>) -> VoteResponse {
         let last = response.last_log_id.as_ref().map(Point::new);
         VoteResponse {
             vote: Some(Vote::new(&response.vote)),
@@ -396,7 +396,7 @@ impl VoteResponse {
         }
     }
 
-    pub fn validate(self) -> Result<raft::VoteResponse<Config>, Status> {
+    pub(crate) fn validate(self) -> Result<raft::VoteResponse<Config>, Status> {
         let last = self.last.map(Point::validate).transpose()?;
         Ok(raft::VoteResponse {
             vote: Vote::validate(self.vote)?,
@@ -406,7 +406,7 @@ impl VoteResponse {
     }
 
     /// Returns a response that contains only the responder's vote.
-    pub fn of(vote: &VoteOf<Config>) -> VoteResponse {
+    pub(crate) fn of(vote: &VoteOf<Config>) -> VoteResponse {
         VoteResponse {
             vote: Some(Vote::new(vote)),
             ..VoteResponse::default()
@@ -415,7 +415,7 @@ impl VoteResponse {
 }
 
 impl TransferRequest {
-    pub fn new(request: &TransferLeaderRequest<Config>) -> TransferRequest {
+    pub(crate) fn new(request: &TransferLeaderRequest<Config>) -> TransferRequest {
         let last = request.last_log_id().map(Point::new);
         TransferRequest {
             from: Some(Vote::new(request.from_leader())),
@@ -424,7 +424,7 @@ impl TransferRequest {
         }
     }
 
-    pub fn validate(self) -> Result<TransferLeaderRequest<Config>, Status> {
+    pub(crate) fn validate(self) -> Result<TransferLeaderRequest<Config>, Status> {
         let last = self.last.map(Point::validate).transpose()?;
         Ok(TransferLeaderRequest::new(
             Vote::validate(self.from)?,
@@ -435,7 +435,7 @@ impl TransferRequest {
 }
 
 impl SnapshotHeader {
-    pub fn new(
+    pub(crate) fn new(
         vote: &VoteOf<Config>,
         meta: &SnapshotMetaOf<Config>,
         empty: bool,
@@ -454,7 +454,7 @@ impl SnapshotHeader {
         }
     }
 
-    pub fn validate(self) -> Result<(VoteOf<Config>, SnapshotMetaOf<Config>), Status> {
+    pub(crate) fn validate(self) -> Result<(VoteOf<Config>, SnapshotMetaOf<Config>), Status> {
         let last_membership = match self.membership {
             None => StoredMembershipOf::<Config>::default(),
             Some(Entry { at, bytes, .. }) => {

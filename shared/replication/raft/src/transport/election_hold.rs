@@ -14,25 +14,25 @@ use super::peer::Peer;
 use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 
 /// Smaller entries are appended well within the election timeout.
-pub const LARGE_ENTRY: usize = 16 << 20;
+pub(crate) const LARGE_ENTRY: usize = 16 << 20;
 
 /// The time of the leader's last signal.
 #[derive(Default)]
-pub struct ElectionHold(Mutex<Option<Instant>>);
+pub(crate) struct ElectionHold(Mutex<Option<Instant>>);
 
 impl ElectionHold {
-    pub fn renew(&self) {
+    pub(crate) fn renew(&self) {
         *self.0.lock() = Some(Instant::now());
     }
 
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.0
             .lock()
             .is_some_and(|signal| signal.elapsed() < PEER_TIMEOUT)
     }
 
     /// Renews the hold on this node and its peers, once.
-    pub async fn signal(&self, peers: &[Peer]) {
+    pub(crate) async fn signal(&self, peers: &[Peer]) {
         let period = KEEPALIVE_INTERVAL / 2;
         let started = tokio::time::Instant::now();
         self.renew();

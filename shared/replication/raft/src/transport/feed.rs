@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// takes longer than this to apply a batch anyway.
 const BATCH_DELAY: Duration = Duration::from_millis(4);
 
-pub struct Feed {
+pub(crate) struct Feed {
     pub node: Arc<Node>,
     pub sender: mpsc::Sender<Result<FeedMessage, Status>>,
 }
@@ -42,7 +42,7 @@ impl<E: Into<StoreError>> From<E> for End {
 
 impl Feed {
     /// Streams from the requested position until the replica disconnects. Blocks the thread.
-    pub fn run(self, since: FollowRequest) {
+    pub(crate) fn run(self, since: FollowRequest) {
         if let Err(End::Failed(status)) = self.send_from(since) {
             tracing::debug!(error = status.message(), "feed to a read replica failed");
             // The replica may have disconnected too.

@@ -12,9 +12,9 @@ use crate::runtime::blocking_if_large;
 const FRAGMENT_BYTES: usize = 1 << 20;
 
 /// The messages of a stream, up to its end or its first error.
-pub type Messages<M> = BoxStream<'static, Result<M, Status>>;
+pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-pub fn split<M: Message>(message: M) -> impl Stream<Item = Fragment> + Send + use<M> {
+pub(crate) fn split<M: Message>(message: M) -> impl Stream<Item = Fragment> + Send + use<M> {
     let mut rest = Bytes::from(blocking_if_large(message.encoded_len(), move || {
         message.encode_to_vec()
     }));
@@ -29,7 +29,7 @@ pub fn split<M: Message>(message: M) -> impl Stream<Item = Fragment> + Send + us
     )
 }
 
-pub fn split_all<M: Message + 'static>(messages: Messages<M>) -> Messages<Fragment> {
+pub(crate) fn split_all<M: Message + 'static>(messages: Messages<M>) -> Messages<Fragment> {
     let each = |message: Result<M, Status>| match message {
         Ok(message) => split(message).map(Ok).left_stream(),
         Err(status) => stream::iter([Err(status)]).right_stream(),
@@ -37,7 +37,7 @@ pub fn split_all<M: Message + 'static>(messages: Messages<M>) -> Messages<Fragme
     messages.flat_map(each).boxed()
 }
 
-pub fn join<M: Message + Default + 'static>(fragments: Streaming<Fragment>) -> Messages<M> {
+pub(crate) fn join<M: Message + Default + 'static>(fragments: Streaming<Fragment>) -> Messages<M> {
     let next = |mut fragments: Streaming<Fragment>| async move {
         let mut whole = Vec::new();
         while let Some(Fragment { bytes, continues }) = fragments.message().await? {

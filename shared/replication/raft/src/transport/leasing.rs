@@ -20,7 +20,7 @@ use crate::leader::lease_cache::{LeaseCache, time_slice};
 const SLICES_IN_QUEUE: u32 = 3;
 const LAGGING: &str = "this node is catching up with the leader";
 
-pub struct Leasing {
+pub(crate) struct Leasing {
     proposer: Arc<Proposer>,
     /// The leases that this node grants while it leads.
     leases: Leases,
@@ -28,7 +28,7 @@ pub struct Leasing {
 }
 
 impl Leasing {
-    pub fn new(proposer: Arc<Proposer>) -> Leasing {
+    pub(crate) fn new(proposer: Arc<Proposer>) -> Leasing {
         Leasing {
             proposer,
             leases: Leases::default(),
@@ -37,7 +37,7 @@ impl Leasing {
     }
 
     /// Acquires a lease without waiting: one that this node has kept, or a free one on the leader.
-    pub fn try_acquire(&self, branch: BranchId) -> Option<Lease> {
+    pub(crate) fn try_acquire(&self, branch: BranchId) -> Option<Lease> {
         let leads = self.proposer.leads();
         // A leader that has removed itself stays in office briefly.
         if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals.has_quorum())
@@ -50,7 +50,7 @@ impl Leasing {
 
     /// Acquires a lease, and waits for the entries of its earlier holders. Returns `None` if another
     /// node keeps it for too long.
-    pub async fn acquire(
+    pub(crate) async fn acquire(
         &self,
         branch: BranchId,
         busy_timeout: Duration,
@@ -112,12 +112,12 @@ impl Leasing {
     }
 
     /// Makes the next writer ask the leader again, after a commit has failed.
-    pub fn evict(&self, branch: BranchId) {
+    pub(crate) fn evict(&self, branch: BranchId) {
         self.cache.evict(branch);
     }
 
     /// Grants a lease to `node`. Fails unless this node leads.
-    pub async fn grant(
+    pub(crate) async fn grant(
         &self,
         branch: BranchId,
         node: u64,
@@ -143,7 +143,7 @@ impl Leasing {
 
     /// Returns when a node can no longer use or release its lease. A report of a failed link may
     /// predate the grant, so it counts only after a new probe.
-    pub async fn holder_lost(&self, node: u64) {
+    pub(crate) async fn holder_lost(&self, node: u64) {
         let granted_at = Instant::now();
         let is_cut_off = || {
             granted_at.elapsed() > KEEPALIVE_INTERVAL + PEER_TIMEOUT
@@ -158,7 +158,7 @@ impl Leasing {
     }
 
     /// Lets the open transactions of all nodes finish, and admits no others while the result is held.
-    pub async fn drain(&self) -> Lease {
+    pub(crate) async fn drain(&self) -> Lease {
         let slice = time_slice(self.proposer.reachability.round_trip());
         self.leases
             .drain(MAX_WRITER_LAG + slice * SLICES_IN_QUEUE)

@@ -30,7 +30,7 @@ use crate::storage::state_machine::SnapshotData;
 type Answers<'s> = BoxStream<'s, Result<AppendResult<Config>, RPCError<Config>>>;
 
 #[derive(Clone)]
-pub struct Network {
+pub(crate) struct Network {
     pub node: Arc<Node>,
     pub peers: Peers,
     pub reachability: Arc<Reachability>,
@@ -38,7 +38,7 @@ pub struct Network {
 }
 
 /// The connection to one node. An invalid address makes the node appear unreachable.
-pub struct Link {
+pub(crate) struct Link {
     network: Network,
     to: u64,
     peer: Result<Peer, Status>,

@@ -16,7 +16,7 @@ use super::tls::{Credentials, RELOAD_INTERVAL, Tls};
 use super::{BULK_TIMEOUT, KEEPALIVE_INTERVAL};
 use crate::config::{cluster_error, misconfigured};
 
-pub struct Listener {
+pub(crate) struct Listener {
     incoming: TcpIncoming,
     tls: Option<Arc<Tls>>,
 }
@@ -34,7 +34,10 @@ fn server(credentials: Option<&Credentials>) -> Result<Server, tonic::transport:
 
 impl Listener {
     /// Binds the port in the current runtime.
-    pub async fn bind(address: SocketAddr, tls: Option<Arc<Tls>>) -> Result<Listener, StoreError> {
+    pub(crate) async fn bind(
+        address: SocketAddr,
+        tls: Option<Arc<Tls>>,
+    ) -> Result<Listener, StoreError> {
         server(tls.as_deref().map(Tls::current).as_deref()).map_err(|error| {
             misconfigured(format!(
                 "tls_cert, tls_key or tls_ca is invalid: {}",
@@ -51,7 +54,7 @@ impl Listener {
 
     /// Serves until the runtime ends. A renewed certificate replaces the acceptor, and leaves the
     /// open connections alone.
-    pub async fn serve<S>(mut self, service: S)
+    pub(crate) async fn serve<S>(mut self, service: S)
     where
         S: tower::Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
         S: Clone + Send + 'static,

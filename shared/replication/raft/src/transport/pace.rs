@@ -8,18 +8,18 @@ use parking_lot::Mutex;
 const SUSPENSION: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct BatchPacer {
+pub(crate) struct BatchPacer {
     last_request: Mutex<Option<Instant>>,
 }
 
 impl BatchPacer {
     /// Records that a client on a follower is writing or reading, and so is waiting for
     /// replication.
-    pub fn suspend_batching(&self) {
+    pub(crate) fn suspend_batching(&self) {
         *self.last_request.lock() = Some(Instant::now());
     }
 
-    pub fn may_delay(&self) -> bool {
+    pub(crate) fn may_delay(&self) -> bool {
         self.last_request
             .lock()
             .is_none_or(|last_request| last_request.elapsed() > SUSPENSION)

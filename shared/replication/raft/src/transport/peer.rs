@@ -39,7 +39,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connections from one node to the other members. All of its tasks share them, so that a vote
 /// needs no handshake.
 #[derive(Clone)]
-pub struct Peers {
+pub(crate) struct Peers {
     store: StoreId,
     cluster: u32,
     /// The id of this node.
@@ -50,7 +50,7 @@ pub struct Peers {
 
 /// The client of one node.
 #[derive(Clone)]
-pub struct Peer {
+pub(crate) struct Peer {
     control: Arc<Connection>,
     /// Entries and checkpoints use a second connection, where they delay no small message.
     bulk: Arc<Connection>,
@@ -77,17 +77,17 @@ fn caused_by(mut status: Status, cause: impl Error + Send + Sync + 'static) -> S
     status
 }
 
-pub fn timed_out(elapsed: Elapsed) -> Status {
+pub(crate) fn timed_out(elapsed: Elapsed) -> Status {
     caused_by(Status::deadline_exceeded("the request timed out"), elapsed)
 }
 
 /// Returns true if the request timed out or its connection failed. A status that the other node has
 /// sent has no source, because gRPC carries only the code and the message.
-pub fn is_unanswered(status: &Status) -> bool {
+pub(crate) fn is_unanswered(status: &Status) -> bool {
     status.source().is_some()
 }
 
-pub fn unavailable(error: impl std::fmt::Display) -> Status {
+pub(crate) fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
@@ -132,7 +132,7 @@ async fn final_version(
 }
 
 impl Peers {
-    pub fn new(store: StoreId, cluster: u32, sender: u64, tls: Option<Arc<Tls>>) -> Peers {
+    pub(crate) fn new(store: StoreId, cluster: u32, sender: u64, tls: Option<Arc<Tls>>) -> Peers {
         Peers {
             store,
             cluster,
@@ -142,7 +142,7 @@ impl Peers {
         }
     }
 
-    pub fn at(&self, node: u64, address: &str) -> Result<Peer, Status> {
+    pub(crate) fn at(&self, node: u64, address: &str) -> Result<Peer, Status> {
         let peer = match self.by_address.lock().entry(address.to_owned()) {
             Entry::Occupied(entry) => entry.get().clone(),
             Entry::Vacant(entry) => entry.insert(Peer::tcp(address, self.tls.as_ref())?).clone(),
@@ -176,7 +176,11 @@ impl Peer {
     }
 
     /// Connects to the process that runs a node on this machine.
-    pub async fn on_socket(socket: &Path, store: StoreId, node: u64) -> Result<Peer, Status> {
+    pub(crate) async fn on_socket(
+        socket: &Path,
+        store: StoreId,
+        node: u64,
+    ) -> Result<Peer, Status> {
         let control = Connection::unix(socket).await?;
         Ok(Peer {
             bulk: control.clone(),
@@ -187,7 +191,7 @@ impl Peer {
     }
 
     /// Returns a client whose append requests do not queue behind entries.
-    pub fn for_heartbeats(self) -> Peer {
+    pub(crate) fn for_heartbeats(self) -> Peer {
         Peer {
             bulk: self.control.clone(),
             ..self
@@ -196,7 +200,7 @@ impl Peer {
 
     /// Like `nodes`, and also maintains the second connection. A new leader must find that one open,
     /// and its own timeout is too long to notice a partition.
-    pub async fn probe(self) -> Result<Vec<MemberState>, Status> {
+    pub(crate) async fn probe(self) -> Result<Vec<MemberState>, Status> {
         let view = self
             .nodes(PEER_TIMEOUT)
             .await
@@ -212,7 +216,7 @@ impl Peer {
     }
 
     /// Commits an entry through the local node, and reports the intermediate stages to `notify`.
-    pub async fn commit(
+    pub(crate) async fn commit(
         &self,
         entry: &EntryCopy,
         durability: Durability,
@@ -239,7 +243,7 @@ impl Peer {
     }
 
     /// Proposes an entry. Returns `None` if the node is not the leader.
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         entry: &EntryCopy,
         durability: Durability,
@@ -259,7 +263,7 @@ impl Peer {
     }
 
     /// Returns the leader's committed version, optionally confirmed by a quorum.
-    pub async fn leader_head(
+    pub(crate) async fn leader_head(
         &self,
         confirmed: bool,
         within: Duration,
@@ -272,7 +276,7 @@ impl Peer {
     }
 
     /// Requests a branch's write lease for `node`, or for the receiving node if `node` is `None`.
-    pub async fn lease(
+    pub(crate) async fn lease(
         &self,
         branch: BranchId,
         node: Option<u64>,
@@ -312,7 +316,7 @@ impl Peer {
     }
 
     /// Returns the cluster's members as the node sees them.
-    pub async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
+    pub(crate) async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
         Ok(
             unary(within, client(&self.control).nodes(self.request(Empty {})))
                 .await?
@@ -321,7 +325,7 @@ impl Peer {
     }
 
     /// Changes the cluster. The leader limits the time.
-    pub async fn change(&self, change: ChangeRequest) -> Result<(), Status> {
+    pub(crate) async fn change(&self, change: ChangeRequest) -> Result<(), Status> {
         client(&self.control)
             .change(self.request(change))
             .await
@@ -330,17 +334,20 @@ impl Peer {
     }
 
     /// Streams the committed data after a read replica's position.
-    pub async fn follow(&self, since: FollowRequest) -> Result<Messages<FeedMessage>, Status> {
+    pub(crate) async fn follow(
+        &self,
+        since: FollowRequest,
+    ) -> Result<Messages<FeedMessage>, Status> {
         messages(client(&self.bulk).follow(self.request(split(since))).await)
     }
 
     /// Waits until the node stops or its process exits.
-    pub async fn wait_for_exit(self) {
+    pub(crate) async fn wait_for_exit(self) {
         // The node never responds, so the call ends only when the connection breaks.
         let _ = client(&self.control).attend(self.request(Empty {})).await;
     }
 
-    pub async fn vote(
+    pub(crate) async fn vote(
         &self,
         request: VoteRequest,
         within: Duration,
@@ -348,7 +355,7 @@ impl Peer {
         unary(within, client(&self.control).vote(self.request(request))).await
     }
 
-    pub async fn pre_vote(
+    pub(crate) async fn pre_vote(
         &self,
         request: VoteRequest,
         within: Duration,
@@ -360,7 +367,7 @@ impl Peer {
         .await
     }
 
-    pub async fn transfer(
+    pub(crate) async fn transfer(
         &self,
         request: TransferRequest,
         within: Duration,
@@ -372,11 +379,15 @@ impl Peer {
         .await
     }
 
-    pub async fn hold_elections(&self, within: Duration) -> Result<Empty, Status> {
+    pub(crate) async fn hold_elections(&self, within: Duration) -> Result<Empty, Status> {
         unary(within, client(&self.control).hold(self.request(Empty {}))).await
     }
 
-    pub async fn head(&self, confirmed: bool, within: Duration) -> Result<HeadResponse, Status> {
+    pub(crate) async fn head(
+        &self,
+        confirmed: bool,
+        within: Duration,
+    ) -> Result<HeadResponse, Status> {
         unary(
             within,
             client(&self.control).head(self.request(HeadRequest { confirmed })),
@@ -384,7 +395,7 @@ impl Peer {
         .await
     }
 
-    pub async fn has_version(
+    pub(crate) async fn has_version(
         &self,
         branch: BranchId,
         at: Version,
@@ -400,7 +411,7 @@ impl Peer {
         .await
     }
 
-    pub async fn identity(&self, within: Duration) -> Result<Identity, Status> {
+    pub(crate) async fn identity(&self, within: Duration) -> Result<Identity, Status> {
         unary(
             within,
             client(&self.control).identify(self.request(Empty {})),
@@ -408,11 +419,11 @@ impl Peer {
         .await
     }
 
-    pub async fn bucket_setting(&self, within: Duration) -> Result<BucketSetting, Status> {
+    pub(crate) async fn bucket_setting(&self, within: Duration) -> Result<BucketSetting, Status> {
         unary(within, client(&self.control).bucket(self.request(Empty {}))).await
     }
 
-    pub async fn packs(&self) -> Result<PackList, Status> {
+    pub(crate) async fn packs(&self) -> Result<PackList, Status> {
         unary(
             Duration::MAX,
             client(&self.control).packs(self.request(Empty {})),
@@ -420,7 +431,7 @@ impl Peer {
         .await
     }
 
-    pub async fn send_snapshot(
+    pub(crate) async fn send_snapshot(
         &self,
         pieces: impl Stream<Item = SnapshotPiece> + Send + 'static,
     ) -> Result<VoteResponse, Status> {
@@ -431,7 +442,7 @@ impl Peer {
             .map_err(with_causes)
     }
 
-    pub async fn append(
+    pub(crate) async fn append(
         &self,
         requests: impl Stream<Item = AppendRequest> + Send + 'static,
     ) -> Result<Messages<AppendResponse>, Status> {
@@ -458,7 +469,7 @@ impl Peer {
 }
 
 /// A connection to a node, and the identity that the node reported.
-pub struct Identified {
+pub(crate) struct Identified {
     pub peer: Peer,
     pub node: u64,
     pub store: StoreId,
@@ -467,7 +478,7 @@ pub struct Identified {
 }
 
 /// Connects to the node at `address` without knowing its id or its store.
-pub async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Identified, Status> {
+pub(crate) async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Identified, Status> {
     let peer = Peer::tcp(address, tls)?;
     let Identity {
         store,

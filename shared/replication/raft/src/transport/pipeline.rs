@@ -44,7 +44,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 type Batch = AppendEntriesRequest<Config>;
 
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     batches: mpsc::UnboundedSender<AppendRequest>,
     /// The mutex is never locked. It only makes the type `Sync`, as openraft requires.
     responses: Mutex<BoxStream<'static, Result<AppendResponse, Status>>>,
@@ -70,7 +70,7 @@ struct Sent {
 
 impl Pipeline {
     /// Creates a pipeline. The stream is opened with the first batch.
-    pub fn new(
+    pub(crate) fn new(
         node: Arc<Node>,
         (to, peer): (u64, Peer),
         pace: Arc<BatchPacer>,
@@ -116,13 +116,13 @@ impl Pipeline {
     }
 
     /// Returns true if the stream is open and no batch is in flight.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && !self.batches.is_closed()
     }
 
     /// Sends requests until a response arrives. Returns `None` once all requests are answered.
     /// After an error or a rejected batch, the pipeline must be discarded.
-    pub async fn next<S>(
+    pub(crate) async fn next<S>(
         &mut self,
         requests: &mut S,
     ) -> Result<Option<AppendResult<Config>>, Status>

@@ -33,7 +33,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A running node's Raft instance, with what its tasks know about the other nodes.
-pub struct Proposer {
+pub(crate) struct Proposer {
     pub id: u64,
     pub store: Arc<Store>,
     pub node: Arc<Node>,
@@ -48,7 +48,7 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(
+    pub(crate) fn new(
         id: u64,
         node: Arc<Node>,
         raft: Raft,
@@ -73,7 +73,7 @@ impl Proposer {
 
     /// Commits an entry through the current leader, retrying until the timeout. An entry that is
     /// bound to a term fails once that term is over. See also `Proposals::propose`.
-    pub async fn commit(
+    pub(crate) async fn commit(
         self: &Arc<Self>,
         entry: EntryCopy,
         mut durability: Durability,
@@ -159,7 +159,7 @@ impl Proposer {
     /// Awaits a leader's response, but fails as soon as another leader is elected. A frozen leader
     /// would otherwise block the caller until the connection times out. If no response arrives, the
     /// error names the leader's `address`.
-    pub async fn while_leads<T>(
+    pub(crate) async fn while_leads<T>(
         &self,
         leader: u64,
         address: &str,
@@ -190,12 +190,12 @@ impl Proposer {
         }
     }
 
-    pub fn record_leader_contact(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         *self.last_contact.lock() = Instant::now();
     }
 
     /// Probes the links to the other nodes until this one stops. See `Reachability::probe`.
-    pub async fn probe_links(self: Arc<Self>, transfer: impl Fn(u64)) {
+    pub(crate) async fn probe_links(self: Arc<Self>, transfer: impl Fn(u64)) {
         self.reachability
             .probe(&self.peers, || self.nodes(), transfer)
             .await;
@@ -203,7 +203,7 @@ impl Proposer {
 
     /// Returns true if this leader's heartbeats reach a quorum, but not node `id`. That node cannot
     /// complete a commit, and would only keep the lease from the others.
-    pub fn has_lost_contact_with(&self, id: u64) -> bool {
+    pub(crate) fn has_lost_contact_with(&self, id: u64) -> bool {
         self.nodes()
             .iter()
             .any(|node| node.id == id && !self.reachability.is_live(node))
@@ -212,7 +212,7 @@ impl Proposer {
     }
 
     /// Returns true if this node is the leader and node `id` is not a member.
-    pub fn is_non_member(&self, id: u64) -> bool {
+    pub(crate) fn is_non_member(&self, id: u64) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.current_leader == Some(self.id)
@@ -224,7 +224,7 @@ impl Proposer {
     }
 
     /// Fails if this node is not in its own membership.
-    pub fn check_member(&self) -> Result<(), Status> {
+    pub(crate) fn check_member(&self) -> Result<(), Status> {
         let members = self
             .raft
             .metrics()
@@ -237,7 +237,7 @@ impl Proposer {
             .ok_or_else(|| not_a_member(self.id))
     }
 
-    pub fn leader(&self) -> Option<(u64, String)> {
+    pub(crate) fn leader(&self) -> Option<(u64, String)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
@@ -250,12 +250,12 @@ impl Proposer {
     }
 
     /// Returns true if this node believes that it is the leader.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.raft.metrics().borrow_watched().current_leader == Some(self.id)
     }
 
     /// Returns the current leader's committed version, optionally confirmed by a quorum.
-    pub async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
+    pub(crate) async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
         self.check_member()?;
         let (leader, address) = self
             .leader()
@@ -275,7 +275,7 @@ impl Proposer {
 
     /// Returns the leader's committed version, confirmed by a quorum, for the node's own regular
     /// check.
-    pub async fn confirmed_head(&self) -> Result<Version, Status> {
+    pub(crate) async fn confirmed_head(&self) -> Result<Version, Status> {
         let (leader, address) = self
             .leader()
             .ok_or_else(|| Status::unavailable(NO_LEADER))?;
@@ -293,7 +293,7 @@ impl Proposer {
 
     /// Returns the committed version if this node is the leader. Unless `confirmed`, it relies on
     /// the leader lease. A confirmed read also waits for entries that were acknowledged early.
-    pub async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
+    pub(crate) async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
         let policy = if confirmed {
             ReadPolicy::ReadIndex
         } else {
@@ -320,14 +320,14 @@ impl Proposer {
     }
 
     /// Returns true if this follower's links with its leader seem to work in both directions.
-    pub fn is_in_contact_with(&self, leader: u64) -> bool {
+    pub(crate) fn is_in_contact_with(&self, leader: u64) -> bool {
         self.last_contact.lock().elapsed()
             < Duration::from_millis(self.raft.config().election_timeout_max)
             && !self.reachability.is_unreachable(leader)
     }
 
     /// Waits until this node's log reaches `version`. Returns false after the deadline.
-    pub async fn receives(&self, version: Version, deadline: Instant) -> bool {
+    pub(crate) async fn receives(&self, version: Version, deadline: Instant) -> bool {
         let mut received = self.node.appender.received.subscribe();
         let arrived = received.wait_for(|_| self.store.last_written() >= version);
         tokio::time::timeout_at(deadline.into(), arrived)
@@ -335,12 +335,12 @@ impl Proposer {
             .is_ok()
     }
 
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
 
     /// Returns the cluster's members, ordered by id.
-    pub fn nodes(&self) -> Vec<MemberState> {
+    pub(crate) fn nodes(&self) -> Vec<MemberState> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let state = |(id, Address(address)): (&u64, &Address)| {
@@ -396,7 +396,7 @@ impl Proposer {
 
     /// Like `nodes`, with the write locks that this node holds, and those that the others held at
     /// the last probe.
-    pub fn nodes_with_locks(&self) -> Vec<MemberState> {
+    pub(crate) fn nodes_with_locks(&self) -> Vec<MemberState> {
         let mut nodes = self.nodes();
         for node in &mut nodes {
             if !node.is_here {
@@ -473,7 +473,7 @@ impl Proposer {
     }
 
     /// Fails unless this node has a branch at a version.
-    pub async fn has_version(&self, branch: BranchId, at: Version) -> Result<Empty, Status> {
+    pub(crate) async fn has_version(&self, branch: BranchId, at: Version) -> Result<Empty, Status> {
         let store = self.store.clone();
         let has = tokio::task::spawn_blocking(move || store.refs().has_version(branch, at))
             .await
@@ -487,7 +487,7 @@ impl Proposer {
     }
 
     /// Commits an entry. Returns `None` if this node is not the leader.
-    pub async fn commit_as_leader(
+    pub(crate) async fn commit_as_leader(
         self: &Arc<Self>,
         entry: EntryCopy,
         durability: Durability,

@@ -20,7 +20,7 @@ type Views = BTreeMap<u64, Vec<MemberState>>;
 
 /// The results of a node's last round of probes.
 #[derive(Default)]
-pub struct Reachability {
+pub(crate) struct Reachability {
     /// A link that has been silent for this long has failed.
     max_silence: Duration,
     /// The error of each failed probe.
@@ -38,7 +38,7 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    pub fn new(max_election_timeout: Duration) -> Reachability {
+    pub(crate) fn new(max_election_timeout: Duration) -> Reachability {
         let max_silence = max_election_timeout.max(KEEPALIVE_INTERVAL + PEER_TIMEOUT);
         Reachability {
             max_silence,
@@ -47,7 +47,7 @@ impl Reachability {
     }
 
     /// Returns the round-trip time to the farthest node that answers.
-    pub fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         self.round_trips
             .lock()
             .into_iter()
@@ -55,7 +55,7 @@ impl Reachability {
             .unwrap_or_default()
     }
 
-    pub fn write_locks_of(&self, node: u64) -> Vec<WriteLockState> {
+    pub(crate) fn write_locks_of(&self, node: u64) -> Vec<WriteLockState> {
         self.write_locks
             .lock()
             .get(&node)
@@ -63,34 +63,34 @@ impl Reachability {
             .unwrap_or_default()
     }
 
-    pub fn is_unreachable_from(&self, node: u64) -> bool {
+    pub(crate) fn is_unreachable_from(&self, node: u64) -> bool {
         self.one_way.lock().contains(&node)
     }
 
-    pub fn is_unreachable(&self, node: u64) -> bool {
+    pub(crate) fn is_unreachable(&self, node: u64) -> bool {
         self.unreachable.lock().contains_key(&node)
     }
 
-    pub fn probe_error(&self, node: u64) -> Option<String> {
+    pub(crate) fn probe_error(&self, node: u64) -> Option<String> {
         self.unreachable.lock().get(&node).cloned()
     }
 
     /// Returns true if this leader must stop sending. Its heartbeats may still arrive, and would
     /// prevent an election. One round proves nothing, because it may predate the leadership.
-    pub fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         self.rounds_isolated.load(Relaxed) > 1
     }
 
     /// Returns for how long this follower has lacked two-way contact with a leader that has a
     /// quorum.
-    pub fn cut_off_for(&self) -> Duration {
+    pub(crate) fn cut_off_for(&self) -> Duration {
         self.cut_off_at
             .lock()
             .map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Returns true if a member of the leader's view answers its heartbeats.
-    pub fn is_live(&self, node: &MemberState) -> bool {
+    pub(crate) fn is_live(&self, node: &MemberState) -> bool {
         node.is_here
             || node
                 .silent_ms
@@ -99,7 +99,7 @@ impl Reachability {
 
     /// Probes the other `members` until the node stops. Calls `transfer` with a successor if this
     /// node leads, and most voters have been unable to connect to it for a while.
-    pub async fn probe(
+    pub(crate) async fn probe(
         &self,
         peers: &Peers,
         members: impl Fn() -> Vec<MemberState>,

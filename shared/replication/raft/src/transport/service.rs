@@ -51,7 +51,7 @@ const MAX_ELECTIONS: u64 = 1 << 32;
 
 /// Checks the headers of each request, then passes it to the generated router.
 #[derive(Clone)]
-pub struct Service {
+pub(crate) struct Service {
     handler: Arc<Handler>,
     router: NodeServer<Handler>,
     /// True for the Unix socket, which only users who may write to the store can reach.
@@ -80,7 +80,7 @@ struct Handler {
 }
 
 impl Service {
-    pub fn new(
+    pub(crate) fn new(
         proposer: Arc<Proposer>,
         leasing: Arc<Leasing>,
         pace: Arc<BatchPacer>,
@@ -115,7 +115,7 @@ impl Service {
     }
 
     /// Returns the service for the Unix socket.
-    pub fn local(self) -> Service {
+    pub(crate) fn local(self) -> Service {
         Service {
             is_local: true,
             ..self

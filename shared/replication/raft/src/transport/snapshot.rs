@@ -32,7 +32,7 @@ fn has(image: &CheckpointImage, pack: &Pack) -> bool {
 }
 
 /// Lists the readable packs of the store's latest checkpoint.
-pub fn packs_of(store: &Arc<Store>) -> PackList {
+pub(crate) fn packs_of(store: &Arc<Store>) -> PackList {
     let Ok(Some(image)) = store.replication_source().checkpoint_image() else {
         return PackList::default();
     };
@@ -45,7 +45,7 @@ pub fn packs_of(store: &Arc<Store>) -> PackList {
     }
 }
 
-pub async fn send(
+pub(crate) async fn send(
     peer: &Peer,
     store: Arc<Store>,
     mut header: SnapshotHeader,
@@ -90,7 +90,7 @@ pub async fn send(
 }
 
 /// Assembles a checkpoint from the received pieces and the local packs in `reused`.
-pub async fn receive(
+pub(crate) async fn receive(
     store: Arc<Store>,
     reused: Vec<Pack>,
     mut pieces: Streaming<SnapshotPiece>,

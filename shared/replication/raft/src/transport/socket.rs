@@ -13,7 +13,7 @@ const NAME: &str = "SOCKET";
 
 /// Listens in the store's directory. Falls back to a temporary directory if the path is too long or
 /// the file system does not support sockets.
-pub fn listen(disk: &dyn Disk, store: &Path) -> io::Result<(UnixListener, PathBuf)> {
+pub(crate) fn listen(disk: &dyn Disk, store: &Path) -> io::Result<(UnixListener, PathBuf)> {
     let path = store.join(NAME);
     // The path is stored in JSON, so it must be valid UTF-8.
     if path.to_str().is_some()
@@ -45,7 +45,7 @@ fn bind(disk: &dyn Disk, path: &Path, store: &Path) -> io::Result<UnixListener> 
 }
 
 /// Returns the stream of accepted connections.
-pub fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<UnixStream>> {
+pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<UnixStream>> {
     unfold(listener, async |listener| {
         Some((listener.accept().await.map(|(stream, _)| stream), listener))
     })

@@ -12,7 +12,7 @@ use super::Peer;
 use crate::node_file::NodeFile;
 use crate::runtime::new_runtime;
 use crate::{
-    ChangeKind, Config, Location, attach, change, create, membership, open_read_replica, start,
+    ChangeKind, ClusterUrl, Config, attach, change, create, membership, open_read_replica, start,
     stop,
 };
 
@@ -102,7 +102,7 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
         directory.path().display()
     );
     let replica = open_read_replica(
-        &Location::parse(&url).unwrap().unwrap(),
+        &ClusterUrl::parse(&url).unwrap().unwrap(),
         &KeyChoice::None,
         false,
     )

@@ -20,10 +20,10 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The files are read at most this often.
-pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The files of a certificate, its key and its authority, and their last valid content.
-pub struct Tls {
+pub(crate) struct Tls {
     paths: [PathBuf; 3],
     /// The host that the certificate must name.
     host: Option<ServerName<'static>>,
@@ -39,14 +39,14 @@ struct Loaded {
 
 /// The content of the three files.
 #[derive(PartialEq)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     certificate: Vec<u8>,
     key: Vec<u8>,
     authority: Vec<u8>,
 }
 
 /// Returns a clause for error messages that names the likely TLS cause of a failed connection.
-pub fn tls_hint(tls: Option<&Tls>) -> String {
+pub(crate) fn tls_hint(tls: Option<&Tls>) -> String {
     match tls.map(Tls::defect) {
         None => "or requires a client certificate".into(),
         Some(Some(defect)) => format!("or refuses {defect}"),
@@ -57,7 +57,7 @@ pub fn tls_hint(tls: Option<&Tls>) -> String {
 impl Tls {
     /// Loads the three PEM files. Either all of them or none must be given. `address` is the one
     /// at which peers connect, if that is known.
-    pub fn open(
+    pub(crate) fn open(
         paths: [&Option<PathBuf>; 3],
         address: Option<&str>,
     ) -> Result<Option<Arc<Tls>>, StoreError> {
@@ -96,7 +96,7 @@ impl Tls {
 
     /// Returns the same `Arc` until the files are renewed. They are replaced one at a time, so a
     /// set that peers would refuse is ignored.
-    pub fn current(&self) -> Arc<Credentials> {
+    pub(crate) fn current(&self) -> Arc<Credentials> {
         let Loaded {
             current,
             read_at,
@@ -129,7 +129,7 @@ impl Tls {
     }
 
     /// Returns the reason why peers would refuse the certificate. They disconnect without giving one.
-    pub fn defect(&self) -> Option<String> {
+    pub(crate) fn defect(&self) -> Option<String> {
         let error = self
             .current()
             .verify(UnixTime::now(), self.host.as_ref())
@@ -164,7 +164,7 @@ impl Credentials {
         })
     }
 
-    pub fn server(&self) -> ServerTlsConfig {
+    pub(crate) fn server(&self) -> ServerTlsConfig {
         let config =
             ServerTlsConfig::new().identity(Identity::from_pem(&self.certificate, &self.key));
         config
@@ -172,7 +172,7 @@ impl Credentials {
             .timeout(HANDSHAKE_TIMEOUT)
     }
 
-    pub fn client(&self) -> ClientTlsConfig {
+    pub(crate) fn client(&self) -> ClientTlsConfig {
         let config =
             ClientTlsConfig::new().identity(Identity::from_pem(&self.certificate, &self.key));
         config
@@ -182,7 +182,7 @@ impl Credentials {
 
     /// Returns the certificate's `notAfter`, in seconds since the Unix epoch. rustls reports that
     /// field only in the error of a verification at a later time.
-    pub fn expiry(&self) -> Option<u64> {
+    pub(crate) fn expiry(&self) -> Option<u64> {
         match self
             .verify(UnixTime::since_unix_epoch(Duration::MAX), None)
             .err()?

@@ -19,7 +19,7 @@ const PAGES: u64 = 6;
 const CHAIN: PageNo = PageNo(7);
 
 /// A transaction that is ready to commit.
-pub struct Prepared {
+pub(crate) struct Prepared {
     pub pages: Transaction,
     pub changed: Vec<PageNo>,
     /// The transaction's id, and the id of the transaction that it builds on.
@@ -27,7 +27,10 @@ pub struct Prepared {
 }
 
 /// Starts a transaction. Returns `None` if another client of the store is writing.
-pub fn begin(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, Prepared)>, StoreError> {
+pub(crate) fn begin(
+    store: &Arc<Store>,
+    id: u64,
+) -> Result<Option<(WriteLock, Prepared)>, StoreError> {
     let mut lock = store.write_lock(BranchId::MAIN)?;
     if !lock.try_acquire()? {
         return Ok(None);
@@ -94,7 +97,7 @@ fn proposal(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, EntryCopy)
 }
 
 /// One transaction on a node.
-pub struct Client {
+pub(crate) struct Client {
     pub id: u64,
     pub from: u64,
     pub durability: Durability,
@@ -104,7 +107,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub async fn write(self) {
+    pub(crate) async fn write(self) {
         let truncations = self.running.store.truncations();
         let (mut lock, copy) = match proposal(&self.running.store, self.id) {
             Ok(Some(proposal)) => proposal,

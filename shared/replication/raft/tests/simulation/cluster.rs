@@ -31,7 +31,7 @@ struct Host {
     compared: Version,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     hosts: Vec<Host>,
     links: Arc<Mutex<Links>>,
     /// Nodes that have stopped because of a disk failure.
@@ -89,7 +89,7 @@ fn open(world: &Arc<World>) -> Result<Arc<Store>, StoreError> {
 }
 
 impl Cluster {
-    pub fn new(seed: u64, nodes: usize) -> Cluster {
+    pub(crate) fn new(seed: u64, nodes: usize) -> Cluster {
         let host = |n: usize| {
             // Use the same seed on every host, so that all stores get the same id.
             let world = World::new(seed);
@@ -303,7 +303,7 @@ impl Cluster {
     }
 
     /// Advances the simulated time.
-    pub fn run(&mut self, duration: Duration) {
+    pub(crate) fn run(&mut self, duration: Duration) {
         let end = runtime::now() + duration;
         while runtime::now() < end {
             let mut killed: Vec<bool> = vec![false; self.hosts.len()];
@@ -350,7 +350,7 @@ impl Cluster {
         }
     }
 
-    pub fn inject_random_event(&mut self) {
+    pub(crate) fn inject_random_event(&mut self) {
         let n = below(self.hosts.len() as u64) as usize;
         let other = below(self.hosts.len() as u64);
         match below(15) {
@@ -425,7 +425,7 @@ impl Cluster {
     }
 
     /// Stops injecting faults and restarts all stopped nodes.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         {
             let mut links = self.links.lock().unwrap();
             links.cut.clear();
@@ -460,7 +460,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes converge and verifies the result. Returns a fingerprint of the run.
-    pub fn converge(&mut self) -> u64 {
+    pub(crate) fn converge(&mut self) -> u64 {
         let end = runtime::now() + Duration::from_secs(60);
         while !self.has_stable_leader() {
             self.run(Duration::from_millis(100));

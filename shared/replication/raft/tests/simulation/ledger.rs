@@ -9,7 +9,7 @@ use maniac_store::{Store, StoreError};
 
 /// The outcome of a transaction as reported to its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reported {
+pub(crate) enum Reported {
     /// The transaction may or may not take effect.
     InDoubt,
     /// The entry is committed, and takes effect unless it conflicts. `once` means that no earlier
@@ -20,7 +20,7 @@ pub enum Reported {
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// The reported outcomes by transaction id.
     pub transactions: BTreeMap<u64, Reported>,
     /// The ids and versions of transactions that were acknowledged as written by a quorum.
@@ -40,13 +40,18 @@ pub struct Ledger {
 
 impl Ledger {
     /// A term has one leader.
-    pub fn record_leader(&mut self, term: u64, leader: u64) {
+    pub(crate) fn record_leader(&mut self, term: u64, leader: u64) {
         let known = *self.leaders.entry(term).or_insert(leader);
         assert_eq!(known, leader, "two leaders in term {term}");
     }
 
     /// Checks that a node's visible entries match those of all others. Returns its visible version.
-    pub fn check_visible(&mut self, node: usize, store: &Arc<Store>, after: Version) -> Version {
+    pub(crate) fn check_visible(
+        &mut self,
+        node: usize,
+        store: &Arc<Store>,
+        after: Version,
+    ) -> Version {
         let log = store.log();
         let visible = store.head();
         let (log_reader, mut cursor) = log.reader().unwrap();
@@ -142,12 +147,12 @@ impl Ledger {
     }
 
     /// How many transactions have an effect.
-    pub fn committed(&self) -> usize {
+    pub(crate) fn committed(&self) -> usize {
         self.found.values().filter(|(_, _, counts)| *counts).count()
     }
 
     /// Compares the reported outcomes with the final state of the cluster.
-    pub fn check_outcomes(&self) {
+    pub(crate) fn check_outcomes(&self) {
         let mut effective: BTreeMap<u64, Version> = BTreeMap::new();
         let mut last = None;
         for (version, (id, before, counts)) in &self.found {

@@ -20,12 +20,12 @@ use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use super::runtime::{Simulated, below, sleep, spawn_on};
 
-pub type Config = TypeConfig<Simulated>;
-pub type Raft = openraft::Raft<Config, StateMachine<Simulated>>;
+pub(crate) type Config = TypeConfig<Simulated>;
+pub(crate) type Raft = openraft::Raft<Config, StateMachine<Simulated>>;
 
 /// The components of a running node.
 #[derive(Clone)]
-pub struct Running {
+pub(crate) struct Running {
     pub store: Arc<Store>,
     pub node: Arc<Node>,
     pub raft: Raft,
@@ -33,7 +33,7 @@ pub struct Running {
 }
 
 #[derive(Default)]
-pub struct Links {
+pub(crate) struct Links {
     pub nodes: BTreeMap<u64, Running>,
     /// The `(from, to)` links that drop all messages.
     pub cut: BTreeSet<(u64, u64)>,
@@ -43,12 +43,12 @@ pub struct Links {
 
 /// The network as one node sees it.
 #[derive(Clone)]
-pub struct Network {
+pub(crate) struct Network {
     pub links: Arc<Mutex<Links>>,
     pub from: u64,
 }
 
-pub struct Link {
+pub(crate) struct Link {
     network: Network,
     to: u64,
 }

@@ -18,9 +18,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 /// The machine that a task runs on, or `None` for a task of the test itself.
-pub type Owner = Option<usize>;
+pub(crate) type Owner = Option<usize>;
 
-pub struct Task {
+pub(crate) struct Task {
     owner: Owner,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
@@ -46,7 +46,7 @@ fn with<T>(run: impl FnOnce(&mut Schedule) -> T) -> T {
 }
 
 /// Starts a new simulation on this thread.
-pub fn begin(seed: u64) {
+pub(crate) fn begin(seed: u64) {
     let schedule = Schedule {
         now: 1,
         random: SmallRng::seed_from_u64(seed),
@@ -60,19 +60,19 @@ pub fn begin(seed: u64) {
 }
 
 /// Drops the remaining tasks and ends the simulation.
-pub fn end() {
+pub(crate) fn end() {
     while let Some((_, task)) = with(|schedule| schedule.tasks.pop_first()) {
         drop(task);
     }
     drop(SCHEDULE.take());
 }
 
-pub fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     Duration::from_nanos(with(|schedule| schedule.now))
 }
 
 /// Returns a seeded random number below `bound`.
-pub fn below(bound: u64) -> u64 {
+pub(crate) fn below(bound: u64) -> u64 {
     with(|schedule| schedule.random.random_range(0..bound))
 }
 
@@ -97,7 +97,7 @@ fn waker(task: u64) -> Waker {
 }
 
 /// Spawns a task on a machine.
-pub fn spawn_on<T: Send + 'static>(
+pub(crate) fn spawn_on<T: Send + 'static>(
     owner: Owner,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Join<T> {
@@ -117,7 +117,7 @@ pub fn spawn_on<T: Send + 'static>(
 }
 
 /// Takes the tasks of a machine that has stopped.
-pub fn tasks_of(owner: usize) -> Vec<Task> {
+pub(crate) fn tasks_of(owner: usize) -> Vec<Task> {
     with(|schedule| {
         let is_its = |task: &Task| task.owner == Some(owner);
         let numbers: Vec<u64> = schedule
@@ -135,7 +135,7 @@ pub fn tasks_of(owner: usize) -> Vec<Task> {
 
 /// Runs tasks for `duration`. Each poll of a machine's task is passed to `enter`, which skips it if
 /// the machine has stopped.
-pub fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut())) {
+pub(crate) fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut())) {
     let until = with(|schedule| schedule.now) + duration.as_nanos() as u64;
     let ready = READY.with_borrow(Clone::clone);
     loop {
@@ -186,7 +186,7 @@ pub fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut()
     with(|schedule| schedule.now = schedule.now.max(until));
 }
 
-pub struct Join<T>(oneshot::Receiver<T>);
+pub(crate) struct Join<T>(oneshot::Receiver<T>);
 
 impl<T> Future for Join<T> {
     type Output = Result<T, Gone>;
@@ -198,7 +198,7 @@ impl<T> Future for Join<T> {
 
 /// The error of a task whose machine has stopped.
 #[derive(Debug)]
-pub struct Gone;
+pub(crate) struct Gone;
 
 impl fmt::Display for Gone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -209,7 +209,7 @@ impl fmt::Display for Gone {
 impl std::error::Error for Gone {}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SimInstant(u64);
+pub(crate) struct SimInstant(u64);
 
 impl Add<Duration> for SimInstant {
     type Output = SimInstant;
@@ -265,7 +265,7 @@ impl openraft_rt::Instant for SimInstant {
     }
 }
 
-pub struct Sleep {
+pub(crate) struct Sleep {
     until: SimInstant,
     timer: Option<(u64, u64)>,
 }
@@ -290,21 +290,21 @@ impl Future for Sleep {
     }
 }
 
-pub fn sleep(duration: Duration) -> Sleep {
+pub(crate) fn sleep(duration: Duration) -> Sleep {
     Sleep {
         until: <SimInstant as openraft_rt::Instant>::now() + duration,
         timer: None,
     }
 }
 
-pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
+pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
     Timeout {
         future: Box::pin(future),
         sleep: sleep(duration),
     }
 }
 
-pub struct Timeout<F> {
+pub(crate) struct Timeout<F> {
     future: Pin<Box<F>>,
     sleep: Sleep,
 }
@@ -323,7 +323,7 @@ impl<F: Future> Future for Timeout<F> {
 }
 
 #[derive(Debug)]
-pub struct Elapsed;
+pub(crate) struct Elapsed;
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -333,7 +333,7 @@ impl fmt::Display for Elapsed {
 
 /// The simulated runtime for openraft.
 #[derive(Debug)]
-pub struct Simulated;
+pub(crate) struct Simulated;
 
 impl AsyncRuntime for Simulated {
     type JoinError = Gone;

@@ -19,7 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts a download thread if the store was restored with `fetch = background` and no process is
 /// downloading it. The download stops when the store closes, and resumes when it is reopened.
-pub fn fetch_in_background(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
+pub(crate) fn fetch_in_background(
+    disk: &Arc<dyn Disk>,
+    store: &Arc<Store>,
+) -> Result<(), RemoteError> {
     let wanted = origin::read(disk, store.path())?
         .is_some_and(|origin| origin.bucket.fetch_mode() == FetchMode::Background);
     if !wanted || !store.is_writable() {

@@ -37,7 +37,7 @@ pub fn set_interrupt_check(is_interrupted: fn() -> bool) {
 
 /// Returns the disk through which a store that was restored from `bucket` is read. A store that
 /// `follows` the bucket is read-only, and its cached blocks may be evicted.
-pub fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk> {
+pub(crate) fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk> {
     Arc::new(PartialDisk {
         backing: Backing::new(bucket, follows.then(cache_limit_bytes)),
         writable: !follows,
@@ -57,7 +57,7 @@ fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreErro
 }
 
 /// Returns the writable disk for the thread that updates a read replica.
-pub fn disk_to_follow(bucket: &Arc<Bucket>) -> Arc<dyn Disk> {
+pub(crate) fn disk_to_follow(bucket: &Arc<Bucket>) -> Arc<dyn Disk> {
     Arc::new(PartialDisk {
         backing: Backing::new(bucket.clone(), Some(cache_limit_bytes())),
         writable: true,
@@ -66,7 +66,7 @@ pub fn disk_to_follow(bucket: &Arc<Bucket>) -> Arc<dyn Disk> {
 
 /// Returns the disk for a rebase. It never evicts blocks, and cancels downloads once `stopped` is
 /// set.
-pub fn disk_to_rebase(bucket: &Arc<Bucket>, stopped: &Arc<AtomicBool>) -> Arc<dyn Disk> {
+pub(crate) fn disk_to_rebase(bucket: &Arc<Bucket>, stopped: &Arc<AtomicBool>) -> Arc<dyn Disk> {
     let backing = Backing {
         bucket: bucket.clone(),
         max_bytes: None,

@@ -18,7 +18,7 @@ use crate::format::{Encoding, StoredCheckpoint, StoredPack, StoredPiece};
 const REQUEST_BYTES: u64 = 8 << 20;
 
 /// An object, and the part of a local file that has its content.
-pub struct ObjectFile {
+pub(crate) struct ObjectFile {
     pub object: String,
     pub path: PathBuf,
     /// Where the object starts in the file.
@@ -31,17 +31,17 @@ pub struct ObjectFile {
     pub encoding: Encoding,
 }
 
-pub fn manifest_path(store: &Path, version: Version) -> PathBuf {
+pub(crate) fn manifest_path(store: &Path, version: Version) -> PathBuf {
     store.join(format!("catalog/{:016x}.manifest", version.0))
 }
 
-pub fn pack_path(store: &Path, number: u32) -> PathBuf {
+pub(crate) fn pack_path(store: &Path, number: u32) -> PathBuf {
     store.join(format!("chunks/{number:08x}.pack"))
 }
 
 /// Opens or creates a partial pack for each pack that the directory lacks. A pack file with other
 /// contents is removed.
-pub fn prepare_missing(
+pub(crate) fn prepare_missing(
     bucket: &Bucket,
     store: &Path,
     packs: &[StoredPack],
@@ -72,7 +72,7 @@ pub fn prepare_missing(
 
 /// Downloads and verifies the missing `objects`. Also completes `packs`, or without `fetches_all`,
 /// downloads only the blocks that are needed to open them.
-pub fn download(
+pub(crate) fn download(
     bucket: &Bucket,
     objects: &[ObjectFile],
     packs: &[Arc<PartialPack>],
@@ -135,7 +135,7 @@ impl Target for FileTarget {
 }
 
 impl ObjectFile {
-    pub fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
+    pub(crate) fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
         let at = stored.piece.start;
         let length = stored.length();
         let encoding = stored.encoding;
@@ -150,7 +150,7 @@ impl ObjectFile {
         }
     }
 
-    pub fn pack(pack: &StoredPack, path: PathBuf) -> ObjectFile {
+    pub(crate) fn pack(pack: &StoredPack, path: PathBuf) -> ObjectFile {
         let StoredPack {
             length,
             checksum,
@@ -168,7 +168,7 @@ impl ObjectFile {
         }
     }
 
-    pub fn manifest(checkpoint: &StoredCheckpoint, path: PathBuf) -> ObjectFile {
+    pub(crate) fn manifest(checkpoint: &StoredCheckpoint, path: PathBuf) -> ObjectFile {
         let StoredCheckpoint {
             length, checksum, ..
         } = *checkpoint;
@@ -187,7 +187,7 @@ impl ObjectFile {
     /// Fails with `Corrupt` unless the object has the length that the bucket's index claims. Call
     /// this before that length sizes a file or a list of requests. A length that fits into one
     /// request is harmless and is not checked, so that small objects cost no second request.
-    pub fn check_length(
+    pub(crate) fn check_length(
         &self,
         bucket: &Bucket,
         should_continue: ShouldContinue<'_>,
@@ -205,7 +205,7 @@ impl ObjectFile {
     }
 
     /// Returns the requests that copy a range of the content to its position in `file`.
-    pub fn parts(&self, range: Range<u64>, file: Arc<dyn File>) -> Vec<Part> {
+    pub(crate) fn parts(&self, range: Range<u64>, file: Arc<dyn File>) -> Vec<Part> {
         let table = SeekTable::of(self.encoding, self.length);
         let to = Arc::new(FileTarget {
             file,
@@ -226,7 +226,7 @@ impl ObjectFile {
     }
 
     /// Returns true if the file has an intact copy of the object.
-    pub fn is_downloaded(&self, disk: &dyn Disk) -> bool {
+    pub(crate) fn is_downloaded(&self, disk: &dyn Disk) -> bool {
         let Ok(file) = disk.open(&self.path, Open::Read) else {
             return false;
         };

@@ -16,7 +16,7 @@ const RUN_BLOCKS: u64 = 16;
 const DEFAULT_CACHE_MB: u64 = 10_000;
 
 /// Returns the cache limit per bucket, which `MANIAC_CACHE_MB` can override.
-pub fn cache_limit_bytes() -> u64 {
+pub(crate) fn cache_limit_bytes() -> u64 {
     let given = std::env::var("MANIAC_CACHE_MB")
         .ok()
         .and_then(|text| text.trim().parse().ok());
@@ -25,7 +25,7 @@ pub fn cache_limit_bytes() -> u64 {
 
 /// Evicts about an eighth of the cached blocks if they exceed `max_bytes`, and returns true if any
 /// were evicted. The choice is random, so that reads need no bookkeeping.
-pub fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> io::Result<bool> {
+pub(crate) fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> io::Result<bool> {
     let mut packs = Vec::new();
     for path in partial_in(disk, chunks)? {
         match PartialPack::open(disk, &path) {

@@ -26,7 +26,7 @@ const FETCHING: &str = "fetching the rest of the store";
 pub type Progress<'a> = &'a dyn Fn(u64, u64) -> bool;
 
 /// Returns the requests for those of a pack's `blocks` that are missing.
-pub fn missing_parts(
+pub(crate) fn missing_parts(
     pack: &Arc<PartialPack>,
     blocks: Range<u64>,
 ) -> Result<Vec<Part>, RemoteError> {
@@ -38,7 +38,7 @@ pub fn missing_parts(
 
 /// Downloads `parts` and all missing blocks of `packs`, and finishes the packs. Returns the number of
 /// bytes downloaded.
-pub fn complete(
+pub(crate) fn complete(
     bucket: &Bucket,
     what: &'static str,
     parts: Vec<Part>,
@@ -98,7 +98,7 @@ pub fn fetch_rest(store: &Path, progress: Progress<'_>) -> Result<u64, RemoteErr
 }
 
 /// Like [`fetch_rest`], for a caller that holds the `Task::Fetch` lock.
-pub fn fetch_missing(
+pub(crate) fn fetch_missing(
     disk: &Arc<dyn Disk>,
     store: &Path,
     progress: Progress<'_>,

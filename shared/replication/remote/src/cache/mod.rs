@@ -10,19 +10,21 @@
 
 mod background;
 mod disk;
-pub mod download;
+pub(crate) mod download;
 mod evict;
 mod fill;
-pub mod origin;
+pub(crate) mod origin;
 mod pack;
 mod reader;
 #[cfg(test)]
 mod tests;
 
-pub use background::fetch_in_background;
-pub use disk::{disk_to_follow, disk_to_rebase, open_options, restored_disk, set_interrupt_check};
+pub(crate) use background::fetch_in_background;
+pub(crate) use disk::{disk_to_follow, disk_to_rebase, restored_disk};
+pub use disk::{open_options, set_interrupt_check};
 #[cfg(test)]
-pub use fill::fetch_missing;
-pub use fill::{Progress, complete, fetch_rest, missing_parts};
-pub use pack::{PartialPack, data_path, table_path};
-pub use reader::is_interrupted;
+pub(crate) use fill::fetch_missing;
+pub use fill::{Progress, fetch_rest};
+pub(crate) use fill::{complete, missing_parts};
+pub(crate) use pack::{PartialPack, data_path, table_path};
+pub(crate) use reader::is_interrupted;

@@ -29,26 +29,26 @@ fn key(bucket: &Bucket) -> (String, String) {
     (bucket.url().to_owned(), bucket.public_options().to_owned())
 }
 
-pub fn remember(bucket: &Arc<Bucket>) {
+pub(crate) fn remember(bucket: &Arc<Bucket>) {
     BUCKETS.lock().insert(key(bucket), bucket.clone());
     GIVEN_OPTIONS
         .update(|given| drop(given.insert(key(bucket), bucket.given_options().to_owned())));
 }
 
 /// The contents of `ORIGIN`.
-pub struct Origin {
+pub(crate) struct Origin {
     pub bucket: Arc<Bucket>,
     /// True for a read replica, which only its `ReplicaUpdater` may modify.
     pub follows: bool,
 }
 
 /// Writes and syncs a store's `ORIGIN`.
-pub fn write(store: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
+pub(crate) fn write(store: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
     write_file(&store.join(ORIGIN), bucket, follows)
 }
 
 /// Records the bucket from which a store is restored.
-pub fn write_source(store: &Path, bucket: &Bucket) -> Result<(), RemoteError> {
+pub(crate) fn write_source(store: &Path, bucket: &Bucket) -> Result<(), RemoteError> {
     write_file(&store.join(RESTORED), bucket, false)
 }
 
@@ -62,12 +62,12 @@ fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteE
 }
 
 /// Reads a store's `ORIGIN`. Returns `None` if the store is fully downloaded.
-pub fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Origin>, RemoteError> {
+pub(crate) fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Origin>, RemoteError> {
     read_file(disk, &store.join(ORIGIN))
 }
 
 /// Opens the bucket from which a store was restored, if it was.
-pub fn source(store: &Path) -> Result<Option<Arc<Bucket>>, RemoteError> {
+pub(crate) fn source(store: &Path) -> Result<Option<Arc<Bucket>>, RemoteError> {
     Ok(read_file(&files::host_disk(), &store.join(RESTORED))?.map(|origin| origin.bucket))
 }
 

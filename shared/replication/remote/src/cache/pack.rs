@@ -18,16 +18,16 @@ use crate::format::fields::Fields;
 use crate::format::{Encoding, StoredPack};
 
 /// The unit of downloading and eviction, in bytes.
-pub const BLOCK: u64 = 64 << 10;
+pub(crate) const BLOCK: u64 = 64 << 10;
 const MAGIC: [u8; 4] = *b"MPRT";
 /// The size of the table's header: magic, format, pack length, pack checksum and header checksum.
-pub const HEADER: usize = 32;
+pub(crate) const HEADER: usize = 32;
 /// Estimates the size of a pack's chunk index, which has 16 bytes per 64 well-compressed pages.
 const PACK_BYTES_PER_INDEX_BYTE: u64 = 4096;
 
 /// An open partial pack. Writes are not synced: a block counts as present only if its bytes match
 /// its checksum in the table, so a crash at worst causes another download.
-pub struct PartialPack {
+pub(crate) struct PartialPack {
     /// The path that the pack gets once it is complete.
     path: PathBuf,
     data: Box<dyn File>,
@@ -38,11 +38,11 @@ pub struct PartialPack {
     verified: Box<[AtomicU64]>,
 }
 
-pub fn data_path(pack: &Path) -> PathBuf {
+pub(crate) fn data_path(pack: &Path) -> PathBuf {
     pack.with_extension("pack.part")
 }
 
-pub fn table_path(pack: &Path) -> PathBuf {
+pub(crate) fn table_path(pack: &Path) -> PathBuf {
     pack.with_extension("pack.blocks")
 }
 
@@ -51,13 +51,13 @@ fn number_of(pack: &Path) -> Option<u32> {
     u32::from_str_radix(pack.file_stem()?.to_str()?, 16).ok()
 }
 
-pub fn is_pack(path: &Path) -> bool {
+pub(crate) fn is_pack(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == "pack")
 }
 
 /// Returns the final paths of the partial packs in a directory.
-pub fn partial_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn partial_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for name in disk.list(directory)? {
         let path = directory.join(name);
@@ -72,7 +72,11 @@ pub fn partial_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<PathBuf>>
 
 impl PartialPack {
     /// Creates an empty partial pack, or reopens an earlier download of the same pack.
-    pub fn create(disk: &dyn Disk, path: &Path, pack: StoredPack) -> io::Result<PartialPack> {
+    pub(crate) fn create(
+        disk: &dyn Disk,
+        path: &Path,
+        pack: StoredPack,
+    ) -> io::Result<PartialPack> {
         match PartialPack::open(disk, path) {
             Ok(found) if found.is_of(&pack) => return Ok(found),
             _ => (),
@@ -88,7 +92,7 @@ impl PartialPack {
         PartialPack::open(disk, path)
     }
 
-    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<PartialPack> {
+    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> io::Result<PartialPack> {
         // A user without write permission can still read the cached blocks.
         let open = |path: &Path| match disk.open(path, Open::Write) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -125,39 +129,39 @@ impl PartialPack {
     }
 
     /// Returns true if this is a download of `pack`.
-    pub fn is_of(&self, pack: &StoredPack) -> bool {
+    pub(crate) fn is_of(&self, pack: &StoredPack) -> bool {
         self.object() == pack.name() && self.pack.length == pack.length
     }
 
-    pub fn data(&self) -> &dyn File {
+    pub(crate) fn data(&self) -> &dyn File {
         &*self.data
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the name of the pack's object in the bucket.
-    pub fn object(&self) -> String {
+    pub(crate) fn object(&self) -> String {
         self.pack.name()
     }
 
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         self.pack.length
     }
 
-    pub fn blocks(&self) -> u64 {
+    pub(crate) fn blocks(&self) -> u64 {
         self.pack.length.div_ceil(BLOCK)
     }
 
     /// Returns the blocks that overlap a byte range.
-    pub fn blocks_of(&self, bytes: Range<u64>) -> Range<u64> {
+    pub(crate) fn blocks_of(&self, bytes: Range<u64>) -> Range<u64> {
         bytes.start / BLOCK..bytes.end.div_ceil(BLOCK).min(self.blocks())
     }
 
     /// Returns the blocks that every reader needs: the header, and the estimated chunk index at the
     /// end.
-    pub fn ends(&self) -> [Range<u64>; 2] {
+    pub(crate) fn ends(&self) -> [Range<u64>; 2] {
         let names = self.pack.length / PACK_BYTES_PER_INDEX_BYTE + BLOCK;
         let last = self.blocks_of(self.pack.length.saturating_sub(names)..self.pack.length);
         [0..1, last.start.max(1)..last.end]
@@ -167,7 +171,7 @@ impl PartialPack {
         blocks.start * BLOCK..(blocks.end * BLOCK).min(self.pack.length)
     }
 
-    pub fn is_verified(&self, block: u64) -> bool {
+    pub(crate) fn is_verified(&self, block: u64) -> bool {
         self.verified[block as usize / 64].load(Relaxed) >> (block % 64) & 1 == 1
     }
 
@@ -176,14 +180,14 @@ impl PartialPack {
     }
 
     /// Forces blocks to be verified again, because some may have been evicted.
-    pub fn clear_verified(&self) {
+    pub(crate) fn clear_verified(&self) {
         for verified in self.verified.iter() {
             verified.store(0, Relaxed);
         }
     }
 
     /// Frees the disk space of blocks. Concurrent readers may see zeroes.
-    pub fn evict(&self, blocks: Range<u64>) -> io::Result<()> {
+    pub(crate) fn evict(&self, blocks: Range<u64>) -> io::Result<()> {
         let sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
         self.table
             .write_all_at(&sums, HEADER as u64 + 8 * blocks.start)?;
@@ -191,7 +195,7 @@ impl PartialPack {
     }
 
     /// Reads the checksums of blocks from the table. A missing block has 0.
-    pub fn sums(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
+    pub(crate) fn sums(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
         let mut sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
         let start = HEADER as u64 + 8 * blocks.start;
         let mut filled = 0;
@@ -212,14 +216,14 @@ impl PartialPack {
     }
 
     /// Returns true if the table lists all of these blocks. Their bytes are not checked.
-    pub fn are_listed(&self, blocks: Range<u64>) -> bool {
+    pub(crate) fn are_listed(&self, blocks: Range<u64>) -> bool {
         self.sums(blocks)
             .is_ok_and(|sums| sums.iter().all(|sum| *sum != 0))
     }
 
     /// Returns the blocks that are unlisted or do not match their checksums, as can happen after a
     /// crash.
-    pub fn missing(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
+    pub(crate) fn missing(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
         let mut missing = Vec::new();
         let mut buffer = Vec::new();
         for (block, sum) in blocks.clone().zip(self.sums(blocks)?) {
@@ -241,7 +245,7 @@ impl PartialPack {
     }
 
     /// Groups sorted block numbers into requests of at most `max_blocks` adjacent blocks.
-    pub fn parts(self: &Arc<Self>, blocks: &[u64], max_blocks: u64) -> Vec<Part> {
+    pub(crate) fn parts(self: &Arc<Self>, blocks: &[u64], max_blocks: u64) -> Vec<Part> {
         let mut runs: Vec<Range<u64>> = Vec::new();
         for block in blocks.iter().copied() {
             match runs.last_mut() {
@@ -260,7 +264,7 @@ impl PartialPack {
 
     /// Verifies, syncs and renames a fully downloaded pack. If its checksum is wrong, this marks
     /// all blocks as missing and returns false.
-    pub fn finish(&self, disk: &dyn Disk) -> io::Result<bool> {
+    pub(crate) fn finish(&self, disk: &dyn Disk) -> io::Result<bool> {
         if checksum_of(self.pack.length, |at, bytes| {
             self.data.read_exact_at(bytes, at)
         })? != self.pack.checksum

@@ -28,16 +28,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const READING: &str = "reading pages from object storage";
 
 /// The host's check for whether the calling thread's query was cancelled.
-pub static IS_INTERRUPTED: OnceLock<fn() -> bool> = OnceLock::new();
+pub(crate) static IS_INTERRUPTED: OnceLock<fn() -> bool> = OnceLock::new();
 
 /// Returns true if the calling thread's query was cancelled.
-pub fn is_interrupted() -> bool {
+pub(crate) fn is_interrupted() -> bool {
     IS_INTERRUPTED.get().is_some_and(|asked| asked())
 }
 
 /// The bucket that supplies the missing blocks of a store.
 #[derive(Clone)]
-pub struct Backing {
+pub(crate) struct Backing {
     pub bucket: Arc<Bucket>,
     /// The cache limit for all packs of the store. `None` disables eviction.
     pub max_bytes: Option<u64>,
@@ -46,7 +46,7 @@ pub struct Backing {
 }
 
 impl Backing {
-    pub fn new(bucket: Arc<Bucket>, max_bytes: Option<u64>) -> Backing {
+    pub(crate) fn new(bucket: Arc<Bucket>, max_bytes: Option<u64>) -> Backing {
         Backing {
             bucket,
             max_bytes,
@@ -55,7 +55,7 @@ impl Backing {
     }
 }
 
-pub struct Reader {
+pub(crate) struct Reader {
     pack: Arc<PartialPack>,
     backing: Backing,
     /// Serializes downloads, so that two threads do not fetch the same block.
@@ -63,7 +63,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn open(path: &Path, backing: Backing) -> io::Result<Reader> {
+    pub(crate) fn open(path: &Path, backing: Backing) -> io::Result<Reader> {
         let pack = Arc::new(PartialPack::open(backing.bucket.disk(), path)?);
         Ok(Reader {
             pack,
@@ -155,7 +155,7 @@ impl Reader {
 }
 
 /// A partial pack that looks like a complete, read-only file.
-pub struct PartialFile(pub Arc<Reader>);
+pub(crate) struct PartialFile(pub Arc<Reader>);
 
 impl File for PartialFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {

@@ -10,10 +10,10 @@ const SAMPLE_FRAMES: u64 = 16;
 const MIN_SAVING: usize = 8;
 
 /// Reads bytes of a file from an offset on.
-pub type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), RemoteError>;
+pub(crate) type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), RemoteError>;
 
 /// Returns a [`ReadAt`] for bytes in memory.
-pub fn read_from(bytes: &[u8]) -> impl Fn(u64, &mut [u8]) -> Result<(), RemoteError> {
+pub(crate) fn read_from(bytes: &[u8]) -> impl Fn(u64, &mut [u8]) -> Result<(), RemoteError> {
     |at, out| {
         out.copy_from_slice(&bytes[at as usize..][..out.len()]);
         Ok(())
@@ -22,14 +22,14 @@ pub fn read_from(bytes: &[u8]) -> impl Fn(u64, &mut [u8]) -> Result<(), RemoteEr
 
 /// The bytes to upload as one object.
 #[derive(Clone, Copy)]
-pub struct Content<'a> {
+pub(crate) struct Content<'a> {
     pub length: u64,
     pub read: ReadAt<'a>,
     pub encoding: Encoding,
 }
 
 impl<'a> Content<'a> {
-    pub fn plain(length: u64, read: ReadAt<'a>) -> Content<'a> {
+    pub(crate) fn plain(length: u64, read: ReadAt<'a>) -> Content<'a> {
         Content {
             length,
             read,
@@ -39,7 +39,7 @@ impl<'a> Content<'a> {
 
     /// Chooses compression if it pays. The choice depends only on the bytes, so that a resumed upload
     /// looks for the same name.
-    pub fn compressible(length: u64, read: ReadAt<'a>) -> Result<Content<'a>, RemoteError> {
+    pub(crate) fn compressible(length: u64, read: ReadAt<'a>) -> Result<Content<'a>, RemoteError> {
         let plain = Content::plain(length, read);
         let mut sampled = 0;
         let mut compressed = 0;
@@ -60,7 +60,7 @@ impl<'a> Content<'a> {
     }
 
     /// Passes the object to `write` in pieces, each with the number of content bytes that it holds.
-    pub fn encode(
+    pub(crate) fn encode(
         &self,
         mut write: impl FnMut(&[u8], usize) -> Result<(), RemoteError>,
     ) -> Result<(), RemoteError> {

@@ -25,7 +25,7 @@ const MARGIN_MS: i64 = 5 * 60 * 1000;
 
 /// Fills in the settings that no environment variable or option has set. Credentials from different
 /// sources are never mixed.
-pub fn with_profile(builder: AmazonS3Builder) -> AmazonS3Builder {
+pub(crate) fn with_profile(builder: AmazonS3Builder) -> AmazonS3Builder {
     Profile::find().fill(builder)
 }
 

@@ -34,11 +34,11 @@ const SHORTER: &str = "the object is shorter than expected";
 const MISMATCH: &str = "it does not match its checksum";
 
 /// Receives downloaded bytes, with their offset in the object's content.
-pub trait Target: Send + Sync {
+pub(crate) trait Target: Send + Sync {
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
 }
 
-pub struct Part {
+pub(crate) struct Part {
     pub object: String,
     /// A range of the object's content.
     pub range: Range<u64>,
@@ -48,7 +48,7 @@ pub struct Part {
 }
 
 /// Downloads all parts to their targets, and adds the bytes written to `arrived`.
-pub fn fetch(
+pub(crate) fn fetch(
     bucket: &Bucket,
     what: &'static str,
     parts: Vec<Part>,

@@ -23,7 +23,7 @@ fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, In
 
 impl Index {
     /// Fetches an index without its archives, and returns it with its store id.
-    pub fn fetch(
+    pub(crate) fn fetch(
         bucket: &Bucket,
         name: &str,
         should_continue: ShouldContinue<'_>,
@@ -40,7 +40,7 @@ impl Index {
 
     /// Prepends the contents of the archives. Those that the index `before` has are not fetched
     /// again. On error, the index is unchanged.
-    pub fn add_archives(
+    pub(crate) fn add_archives(
         &mut self,
         bucket: &Bucket,
         before: Option<&Index>,
@@ -99,7 +99,7 @@ impl Index {
     }
 
     /// Moves old entries to a new archive, if there are enough of them.
-    pub fn archive_old(
+    pub(crate) fn archive_old(
         &mut self,
         bucket: &Bucket,
         store: u128,
@@ -139,7 +139,7 @@ impl Index {
 
     /// Deducts the given numbers of oldest entries from the archives. Removes and returns the
     /// archives that become empty.
-    pub fn expire(&mut self, mut checkpoints: usize, mut pieces: usize) -> Vec<Archive> {
+    pub(crate) fn expire(&mut self, mut checkpoints: usize, mut pieces: usize) -> Vec<Archive> {
         for archive in &mut self.archives {
             for (has, expired) in [
                 (&mut archive.checkpoints, &mut checkpoints),

@@ -31,7 +31,7 @@ const SECRET: [&str; 6] = ["secret", "token", "password", "sas", "key", "credent
 
 /// Determines when a restore downloads the pages of its checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FetchMode {
+pub(crate) enum FetchMode {
     /// Before the restore returns.
     Now,
     /// On demand, and also in the background while the store is open.
@@ -42,7 +42,7 @@ pub enum FetchMode {
 
 /// A storage client, a prefix and the options that apply to it.
 #[derive(Clone)]
-pub struct RemoteLocation {
+pub(crate) struct RemoteLocation {
     pub client: Arc<Client>,
     pub activity: Arc<Activity>,
     pub prefix: Path,
@@ -62,7 +62,7 @@ pub struct RemoteLocation {
 }
 
 /// A storage client, and the URL and options from which it can be built again.
-pub struct Client {
+pub(crate) struct Client {
     storage: Mutex<Arc<dyn ObjectStore>>,
     url: String,
     pub options: String,
@@ -71,7 +71,7 @@ pub struct Client {
 impl RemoteLocation {
     /// Returns the client. After the server has rejected a request, the credentials are read again
     /// from their files or their program, because they may have been rotated.
-    pub fn storage(&self) -> Arc<dyn ObjectStore> {
+    pub(crate) fn storage(&self) -> Arc<dyn ObjectStore> {
         let Client {
             storage,
             url,
@@ -99,7 +99,7 @@ static MEMORY: Mutex<BTreeMap<String, Arc<object_store::memory::InMemory>>> =
     Mutex::new(BTreeMap::new());
 
 /// Parses a URL and its options, which are a JSON object or empty.
-pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
+pub(crate) fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
     parse_with(text, options, Arc::default())
 }
 

@@ -1,15 +1,15 @@
 //! A blocking client for object storage, and the reading and writing of a bucket's metadata.
 
-pub mod bucket;
-pub mod content;
-pub mod credentials;
-pub mod fetch;
-pub mod folder;
-pub mod index;
-pub mod location;
-pub mod probe;
-pub mod runtime;
-pub mod salvage;
-pub mod seek_table;
-pub mod state;
-pub mod transport;
+pub(crate) mod bucket;
+pub(crate) mod content;
+pub(crate) mod credentials;
+pub(crate) mod fetch;
+pub(crate) mod folder;
+pub(crate) mod index;
+pub(crate) mod location;
+pub(crate) mod probe;
+pub(crate) mod runtime;
+pub(crate) mod salvage;
+pub(crate) mod seek_table;
+pub(crate) mod state;
+pub(crate) mod transport;

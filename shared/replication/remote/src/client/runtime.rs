@@ -18,7 +18,7 @@ const THREADS: usize = 4;
 static RUNTIME: ProcessLocal<Mutex<Option<Arc<Runtime>>>> = ProcessLocal::new(Mutex::default);
 
 /// Selects `ring` for TLS. This must be called before the first client is built.
-pub fn install_tls_provider() {
+pub(crate) fn install_tls_provider() {
     // This fails only if a provider is already installed.
     #[expect(
         deprecated,
@@ -59,7 +59,7 @@ fn runtime() -> std::io::Result<Arc<Runtime>> {
 
 /// Blocks on a future, which is safe even on a thread of the host's own runtime. If the wait is
 /// cancelled, this drops the future and returns `None`.
-pub fn sync_await<T: Send + 'static>(
+pub(crate) fn sync_await<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
     should_continue: &dyn Fn() -> bool,
 ) -> std::io::Result<Option<T>> {

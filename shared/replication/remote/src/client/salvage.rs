@@ -16,14 +16,14 @@ use crate::format::{Encoding, Index, Root, StoredPiece, index_name, is_index};
 /// so that a small object cannot exhaust the memory.
 const MAX_PIECE_BYTES: u64 = 1 << 30;
 
-pub struct Salvaged {
+pub(crate) struct Salvaged {
     pub state: BucketState,
     /// True if the root is intact, and the reconstructed log reaches the end that it records.
     pub has_all: bool,
 }
 
 /// Reconstructs a bucket's state. Returns `None` if no log is left.
-pub fn salvage(
+pub(crate) fn salvage(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<Salvaged>, RemoteError> {

@@ -11,7 +11,7 @@ use crate::format::Encoding;
 use crate::format::seekable::{FRAME_BYTES, decode_table, table_bytes};
 
 /// The seek table of one object, which is downloaded when it is first needed.
-pub struct SeekTable {
+pub(crate) struct SeekTable {
     /// The length of the object's content.
     pub length: u64,
     offsets: Mutex<Option<Vec<u64>>>,
@@ -19,7 +19,7 @@ pub struct SeekTable {
 
 impl SeekTable {
     /// Returns `None` for a plain object.
-    pub fn of(encoding: Encoding, length: u64) -> Option<Arc<SeekTable>> {
+    pub(crate) fn of(encoding: Encoding, length: u64) -> Option<Arc<SeekTable>> {
         (encoding == Encoding::Zstd).then(|| {
             Arc::new(SeekTable {
                 length,
@@ -30,7 +30,7 @@ impl SeekTable {
 
     /// Returns the range of the object that holds a range of its content, or `None` if the table is
     /// corrupt.
-    pub async fn locate(
+    pub(crate) async fn locate(
         &self,
         storage: &dyn ObjectStore,
         path: &Path,
@@ -57,7 +57,7 @@ impl SeekTable {
     }
 
     /// Discards the table. A repair by another build may have compressed the content differently.
-    pub async fn invalidate(&self) {
+    pub(crate) async fn invalidate(&self) {
         *self.offsets.lock().await = None;
     }
 }

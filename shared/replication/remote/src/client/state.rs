@@ -19,14 +19,14 @@ use crate::format::{
 const STILL_REFERENCED: i64 = i64::MAX;
 
 /// A bucket's root and index. `seen` is the version of the root that the next write must replace.
-pub struct BucketState {
+pub(crate) struct BucketState {
     pub root: Root,
     pub index: Index,
     pub seen: ObjectVersion,
 }
 
 /// Reads only the root. Returns `None` if it is missing or unreadable.
-pub fn intact_root(
+pub(crate) fn intact_root(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<Root>, RemoteError> {
@@ -37,7 +37,7 @@ pub fn intact_root(
 
 impl BucketState {
     /// Reads the root and its index. Returns `None` if there is no root.
-    pub fn read(
+    pub(crate) fn read(
         bucket: &Bucket,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Option<BucketState>, RemoteError> {
@@ -46,7 +46,7 @@ impl BucketState {
 
     /// Like `read`, but also returns `None` if the root is unchanged since `before`. Fails with
     /// `Empty` if it has been deleted since then.
-    pub fn read_since(
+    pub(crate) fn read_since(
         bucket: &Bucket,
         before: Option<&BucketState>,
         should_continue: ShouldContinue<'_>,
@@ -97,12 +97,12 @@ impl BucketState {
         }
     }
 
-    pub fn pieces(&self) -> impl DoubleEndedIterator<Item = &StoredPiece> {
+    pub(crate) fn pieces(&self) -> impl DoubleEndedIterator<Item = &StoredPiece> {
         self.index.pieces.iter().chain(&self.root.pieces)
     }
 
     /// Returns the end of the last log object, which excludes the root's inline tail.
-    pub fn end_of_pieces(&self) -> Option<LogPosition> {
+    pub(crate) fn end_of_pieces(&self) -> Option<LogPosition> {
         let last = self.pieces().next_back()?.piece;
         Some(LogPosition {
             version: last.last,
@@ -112,14 +112,14 @@ impl BucketState {
     }
 
     /// Returns all log pieces in order, including the root's inline tail.
-    pub fn log(&self) -> impl Iterator<Item = LogPiece> {
+    pub(crate) fn log(&self) -> impl Iterator<Item = LogPiece> {
         self.pieces()
             .map(|stored| stored.piece)
             .chain(self.root.tail.as_ref().map(|(piece, _)| *piece))
     }
 
     /// Returns true if the bucket has no version, or only a few changes of settings.
-    pub fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         let whole = self
             .root
             .tail
@@ -145,7 +145,7 @@ impl BucketState {
     }
 
     /// Returns true if the log starts after version 1, but the bucket has no checkpoint.
-    pub fn lacks_base(&self) -> bool {
+    pub(crate) fn lacks_base(&self) -> bool {
         self.index.checkpoints.is_empty()
             && self
                 .log()
@@ -154,7 +154,7 @@ impl BucketState {
     }
 
     /// Returns the oldest version that can be restored, if there is any.
-    pub fn oldest_version(&self) -> Option<Version> {
+    pub(crate) fn oldest_version(&self) -> Option<Version> {
         let log_start = self.log().next()?.segment;
         if log_start == Version(1) {
             return Some(log_start);
@@ -163,7 +163,7 @@ impl BucketState {
     }
 
     /// Returns the newest checkpoint, if some of its packs are not the current writer's own.
-    pub fn foreign(&self) -> Option<&StoredCheckpoint> {
+    pub(crate) fn foreign(&self) -> Option<&StoredCheckpoint> {
         self.index
             .checkpoints
             .last()
@@ -172,7 +172,7 @@ impl BucketState {
 
     /// Returns whether the store's log has the same bytes where the bucket's log ends, or `None` if
     /// the store has pruned that position.
-    pub fn is_continued_by(&self, store: &Store) -> Result<Option<bool>, RemoteError> {
+    pub(crate) fn is_continued_by(&self, store: &Store) -> Result<Option<bool>, RemoteError> {
         let end = self.root.end;
         if end.version == Version(0) || end.version > store.refresh()? {
             return Ok(Some(end.version == Version(0)));
@@ -199,7 +199,10 @@ impl BucketState {
     /// Returns the position and time of the bucket's newest version in the store's log, or `None`
     /// if the store has diverged or lacks that version. Commit times are compared, because bytes
     /// and offsets differ between nodes and after a key rotation.
-    pub fn end_in(&self, store: &Arc<Store>) -> Result<Option<(LogPosition, i64)>, RemoteError> {
+    pub(crate) fn end_in(
+        &self,
+        store: &Arc<Store>,
+    ) -> Result<Option<(LogPosition, i64)>, RemoteError> {
         if self.root.end.version == Version(0) {
             return Ok(Some((self.root.end, 0)));
         }
@@ -218,7 +221,7 @@ impl BucketState {
 
     /// Returns true if the store has a different commit time for the bucket's newest version. This
     /// detects diverged histories that end with the same bytes.
-    pub fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
+    pub(crate) fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
         // A piece without an entry has no reliable time.
         let Some(newest) = self
             .log()
@@ -234,7 +237,7 @@ impl BucketState {
     }
 
     /// Identifies the store, writer and key. Within a generation, a file name determines the bytes.
-    pub fn generation(&self) -> String {
+    pub(crate) fn generation(&self) -> String {
         let Root {
             store, writer, key, ..
         } = &self.root;
@@ -246,7 +249,7 @@ impl BucketState {
     }
 
     /// Returns the names of all objects that the root refers to, directly or indirectly.
-    pub fn referenced(&self) -> BTreeSet<String> {
+    pub(crate) fn referenced(&self) -> BTreeSet<String> {
         let checkpoints = &self.index.checkpoints;
         let packs = checkpoints
             .iter()
@@ -261,7 +264,7 @@ impl BucketState {
     }
 
     /// Moves the root's pieces into a new index and uploads it. The caller must publish the root.
-    pub fn write_index(
+    pub(crate) fn write_index(
         &mut self,
         bucket: &Bucket,
         should_continue: ShouldContinue<'_>,
@@ -295,7 +298,7 @@ impl BucketState {
     /// Returns the objects that became garbage at or before `since_ms`. The previous index is
     /// excluded, because it is the fallback if the current one is lost. So are the diverged
     /// histories, which the retention covers.
-    pub fn garbage_since(&self, since_ms: i64) -> Vec<&str> {
+    pub(crate) fn garbage_since(&self, since_ms: i64) -> Vec<&str> {
         let garbage = || {
             self.index
                 .garbage
@@ -316,7 +319,7 @@ impl BucketState {
 
     /// Returns the pieces of the oldest segment after `after`, unless the log ends in that segment.
     /// Archived pieces are ignored, because archives are immutable.
-    pub fn closed_segment_after(&self, after: Version) -> Vec<StoredPiece> {
+    pub(crate) fn closed_segment_after(&self, after: Version) -> Vec<StoredPiece> {
         let unarchived = &self.index.pieces[self.index.archived().1..];
         let later =
             &unarchived[unarchived.partition_point(|stored| stored.piece.segment <= after)..];
@@ -340,7 +343,7 @@ impl BucketState {
 
     /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write the
     /// index.
-    pub fn replace_pieces(&mut self, whole: StoredPiece) {
+    pub(crate) fn replace_pieces(&mut self, whole: StoredPiece) {
         let pieces = &mut self.index.pieces;
         let LogPiece {
             segment,
@@ -363,7 +366,7 @@ impl BucketState {
 
     /// Turns the matching checkpoints and pieces into garbage, along with the packs and archives
     /// that only they use. The predicates must match a prefix of each list.
-    pub fn drop_where(
+    pub(crate) fn drop_where(
         &mut self,
         checkpoint: impl Fn(&StoredCheckpoint) -> bool,
         piece: impl Fn(&StoredPiece) -> bool,

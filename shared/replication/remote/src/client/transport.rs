@@ -22,7 +22,7 @@ use reqwest::StatusCode;
 use crate::error::NOT_IMPLEMENTED;
 
 /// The number of parts of an object that are uploaded at once, and share the link.
-pub const CONCURRENT_PARTS: usize = 4;
+pub(crate) const CONCURRENT_PARTS: usize = 4;
 /// The payload of a link of 1 Mbit/s, with a margin.
 const MIN_BYTES_PER_SECOND: f64 = 100_000.0;
 /// A server may take minutes to assemble the parts of an object.
@@ -36,7 +36,7 @@ fn max_transfer_time(bytes: usize) -> Duration {
 
 /// Tracks whether the requests to one bucket make progress.
 #[derive(Debug, Default)]
-pub struct Activity(Mutex<ActivityState>);
+pub(crate) struct Activity(Mutex<ActivityState>);
 
 #[derive(Debug, Default)]
 struct ActivityState {
@@ -49,20 +49,20 @@ struct ActivityState {
 }
 
 /// Ends an operation or a request when it is dropped.
-pub struct InFlight<'a> {
+pub(crate) struct InFlight<'a> {
     activity: &'a Activity,
     bytes: usize,
 }
 
 impl Activity {
     /// Starts an operation, which may retry several requests.
-    pub fn start_operation(&self) -> InFlight<'_> {
+    pub(crate) fn start_operation(&self) -> InFlight<'_> {
         self.0.lock().last_start = Some(Instant::now());
         self.start(0)
     }
 
     /// Returns true if an operation is in flight, and none has made progress for `timeout`.
-    pub fn is_silent_for(&self, timeout: Duration) -> bool {
+    pub(crate) fn is_silent_for(&self, timeout: Duration) -> bool {
         let state = self.0.lock();
         let timeout = timeout + max_transfer_time(state.uploading_bytes);
         state.operations > 0
@@ -72,7 +72,7 @@ impl Activity {
                 .is_some_and(|last| last.elapsed() > timeout)
     }
 
-    pub fn has_received_within(&self, period: Duration) -> bool {
+    pub(crate) fn has_received_within(&self, period: Duration) -> bool {
         self.0
             .lock()
             .last_progress
@@ -80,7 +80,7 @@ impl Activity {
     }
 
     /// Returns true if the credentials should be read again, because the server has rejected a request.
-    pub fn take_rejection(&self) -> bool {
+    pub(crate) fn take_rejection(&self) -> bool {
         let mut state = self.0.lock();
         let is_due = state.is_rejected
             && state
@@ -118,7 +118,7 @@ impl Drop for InFlight<'_> {
 
 /// Creates clients that treat `object_store`'s option `timeout` as the longest silence.
 #[derive(Debug)]
-pub struct Connector(pub Arc<Activity>);
+pub(crate) struct Connector(pub Arc<Activity>);
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {

@@ -8,11 +8,11 @@ use super::fields::Fields;
 use super::objects::{Encoding, StoredPiece};
 
 /// The only format that this build reads and writes. Lower numbers precede Maniac 0.1.0.
-pub const FORMAT: u32 = 4;
+pub(crate) const FORMAT: u32 = 4;
 
 /// Returns the checksum at the end of a root, index or manifest, which identifies the object. A CRC
 /// over all bytes, including this one, would be the same for every object.
-pub fn own_checksum(bytes: &[u8]) -> u64 {
+pub(crate) fn own_checksum(bytes: &[u8]) -> u64 {
     bytes.last_chunk().map_or(0, |sum| u64::from_le_bytes(*sum))
 }
 
@@ -25,10 +25,10 @@ pub enum DecodeError {
     Corrupt(&'static str),
 }
 
-pub const TRUNCATED: DecodeError = DecodeError::Corrupt("it is truncated");
+pub(crate) const TRUNCATED: DecodeError = DecodeError::Corrupt("it is truncated");
 
 /// Checks the magic, format and checksum. Returns the body.
-pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
+pub(crate) fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
     let mut fields = Fields(bytes);
     if fields.bytes(4) != Some(&magic) {
         return Err(DecodeError::Corrupt("its magic number is wrong"));
@@ -46,7 +46,7 @@ pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
     Ok(Fields(body.get(8..).ok_or(TRUNCATED)?))
 }
 
-pub fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
+pub(crate) fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
     let byte = fields.bytes(1)?[0];
     [Encoding::Plain, Encoding::Zstd]
         .into_iter()
@@ -55,7 +55,7 @@ pub fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
 
 const PIECE: usize = 40;
 
-pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
+pub(crate) fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
     out.put_u64_le(piece.segment.0);
     out.put_u64_le(piece.start);
     out.put_u64_le(piece.end);
@@ -63,7 +63,7 @@ pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
     out.put_u64_le(piece.time_ms as u64);
 }
 
-pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
+pub(crate) fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
     let segment = Version(fields.u64()?);
     let start = fields.u64()?;
     let end = fields.u64()?;
@@ -78,7 +78,7 @@ pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
     })
 }
 
-pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
+pub(crate) fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
     out.put_u32_le(pieces.len() as u32);
     for stored in pieces {
         put_piece(out, &stored.piece);
@@ -88,7 +88,7 @@ pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
     }
 }
 
-pub fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
+pub(crate) fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
     let stored = |fields: &mut Fields<'_>| {
         let piece = piece(fields)?;
         let checksum = fields.u64()?;

@@ -1,10 +1,10 @@
 //! Reads fixed-width fields. Numbers are little-endian.
 
 /// A cursor over untrusted bytes. Its methods return `None` if the input is too short.
-pub struct Fields<'a>(pub &'a [u8]);
+pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {
-    pub fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
+    pub(crate) fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
         let (bytes, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         Some(bytes)
@@ -14,21 +14,21 @@ impl<'a> Fields<'a> {
         self.bytes(N)?.try_into().ok()
     }
 
-    pub fn u32(&mut self) -> Option<u32> {
+    pub(crate) fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub fn u64(&mut self) -> Option<u64> {
+    pub(crate) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
     /// Reads a big-endian id.
-    pub fn id(&mut self) -> Option<u128> {
+    pub(crate) fn id(&mut self) -> Option<u128> {
         self.array().map(u128::from_be_bytes)
     }
 
     /// Reads an item count, and checks that the input has `min_bytes` left for each item.
-    pub fn count(&mut self, min_bytes: usize) -> Option<usize> {
+    pub(crate) fn count(&mut self, min_bytes: usize) -> Option<usize> {
         let count = self.u32()? as usize;
         (count.checked_mul(min_bytes)? <= self.0.len()).then_some(count)
     }

@@ -11,7 +11,7 @@ const INDEX: [u8; 4] = *b"MIDX";
 
 /// The part of a bucket's metadata that changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Index {
+pub(crate) struct Index {
     /// A copy of the root's key file, in case the root is lost.
     pub key: Vec<u8>,
     /// The objects that store the oldest `checkpoints` and `pieces`. The index stores the rest.
@@ -24,7 +24,7 @@ pub struct Index {
 
 impl Index {
     /// Returns the numbers of checkpoints and of pieces that are stored in archives.
-    pub fn archived(&self) -> (usize, usize) {
+    pub(crate) fn archived(&self) -> (usize, usize) {
         let sum = |count: fn(&Archive) -> usize| self.archives.iter().map(count).sum();
         (
             sum(|archive| archive.checkpoints),
@@ -33,7 +33,7 @@ impl Index {
     }
 
     /// Encodes the index without its archived entries.
-    pub fn encode(&self, store: u128) -> Vec<u8> {
+    pub(crate) fn encode(&self, store: u128) -> Vec<u8> {
         let (checkpoints, pieces) = self.archived();
         let mut out = INDEX.to_vec();
         out.put_u32_le(FORMAT);
@@ -73,7 +73,7 @@ impl Index {
     }
 
     /// Decodes the store id and the index, without its archived entries.
-    pub fn decode(bytes: &[u8]) -> Result<(u128, Index), DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(u128, Index), DecodeError> {
         let mut fields = open(bytes, INDEX)?;
         fields
             .id()

@@ -1,18 +1,18 @@
 //! Reads the plaintext fields of a `KEY` file, of which the root has a copy.
 
 /// Returns true if two key files have the same master key and the same number of data keys.
-pub fn has_same_keys(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn has_same_keys(one: &[u8], other: &[u8]) -> bool {
     one.get(..48) == other.get(..48) && data_keys(one) == data_keys(other)
 }
 
 /// Returns the number of data keys in a key file. More than one means that a key rotation is still
 /// re-encrypting files, so that their bytes may change.
-pub fn data_keys(key: &[u8]) -> u16 {
+pub(crate) fn data_keys(key: &[u8]) -> u16 {
     key.get(60..62)
         .map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
 }
 
 /// Returns the id of the master key, or `None` if the store is not encrypted.
-pub fn master_key_id(key: &[u8]) -> Option<u64> {
+pub(crate) fn master_key_id(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(24..32)?.try_into().ok()?))
 }

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-pub const LEASE_NAME: &str = "lease";
+pub(crate) const LEASE_NAME: &str = "lease";
 
 /// The contents of the lease. The default is a lease that nobody holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseRecord {
+pub(crate) struct LeaseRecord {
     /// A random text that identifies the holder's process.
     pub token: String,
     /// The holder's host and store, for messages.
@@ -22,7 +22,7 @@ pub struct LeaseRecord {
 }
 
 impl LeaseRecord {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("it has only strings and integers")
     }
 }

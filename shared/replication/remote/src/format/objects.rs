@@ -6,7 +6,7 @@ use maniac_store::LogPiece;
 
 /// The form in which an object holds its content. Lengths and checksums are those of the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Plain = 0,
     /// Zstandard's seekable format.
     Zstd = 1,
@@ -14,7 +14,7 @@ pub enum Encoding {
 
 impl Encoding {
     /// Returns the text that follows the checksum in an object's name.
-    pub fn suffix(self) -> &'static str {
+    pub(crate) fn suffix(self) -> &'static str {
         match self {
             Encoding::Plain => "",
             Encoding::Zstd => ".zst",
@@ -24,7 +24,7 @@ impl Encoding {
 
 /// A byte range of a log segment, or a whole compressed segment, stored as an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredPiece {
+pub(crate) struct StoredPiece {
     /// The range in the uncompressed segment.
     pub piece: LogPiece,
     pub checksum: u64,
@@ -34,7 +34,7 @@ pub struct StoredPiece {
 }
 
 impl StoredPiece {
-    pub fn uncompressed(piece: LogPiece, checksum: u64) -> StoredPiece {
+    pub(crate) fn uncompressed(piece: LogPiece, checksum: u64) -> StoredPiece {
         StoredPiece {
             piece,
             checksum,
@@ -44,7 +44,7 @@ impl StoredPiece {
     }
 
     /// Describes the file of a compressed segment.
-    pub fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredPiece {
+    pub(crate) fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredPiece {
         let piece = LogPiece {
             segment,
             start: 0,
@@ -61,12 +61,12 @@ impl StoredPiece {
     }
 
     /// Returns the length of the object's content in bytes.
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         self.compressed_bytes
             .unwrap_or(self.piece.end - self.piece.start)
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let LogPiece { segment, start, .. } = self.piece;
         format!(
             "log/{:016x}/{start:016x}-{:016x}{}",
@@ -79,7 +79,7 @@ impl StoredPiece {
 
 /// A pack file, stored as an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredPack {
+pub(crate) struct StoredPack {
     pub number: u32,
     pub length: u64,
     pub checksum: u64,
@@ -89,10 +89,10 @@ pub struct StoredPack {
 }
 
 /// The mark of a pack that the writer's store lacks: another node or a rebase has produced it.
-pub const FOREIGN: u64 = 0;
+pub(crate) const FOREIGN: u64 = 0;
 
 impl StoredPack {
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!(
             "chunks/{:08x}-{:016x}{}.pack",
             self.number,
@@ -104,7 +104,7 @@ impl StoredPack {
 
 /// A checkpoint's manifest object, and the packs that it refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredCheckpoint {
+pub(crate) struct StoredCheckpoint {
     pub version: Version,
     pub time_ms: i64,
     /// The first version of the segment in which the log continues after the checkpoint.
@@ -116,7 +116,7 @@ pub struct StoredCheckpoint {
 }
 
 impl StoredCheckpoint {
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!(
             "catalog/{:016x}-{:016x}.manifest",
             self.version.0, self.checksum
@@ -127,7 +127,7 @@ impl StoredCheckpoint {
 /// An object in index format that lists old checkpoints and pieces, so that each new index need not
 /// repeat them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Archive {
+pub(crate) struct Archive {
     /// The checksum at the end of the object.
     pub checksum: u64,
     /// The numbers of unexpired checkpoints and pieces, which are the last ones in the object.
@@ -136,23 +136,23 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("archive/{:016x}", self.checksum)
     }
 }
 
-pub fn index_name((number, checksum): (u64, u64)) -> String {
+pub(crate) fn index_name((number, checksum): (u64, u64)) -> String {
     format!("index/{number:016x}-{checksum:016x}")
 }
 
-pub fn is_index(name: &str) -> bool {
+pub(crate) fn is_index(name: &str) -> bool {
     name.starts_with("index/")
 }
 
 /// The folder of the diverged histories. Each is a complete prefix of its own.
-pub const DIVERGED_FOLDER: &str = "aside";
+pub(crate) const DIVERGED_FOLDER: &str = "aside";
 
-pub fn is_diverged_history(name: &str) -> bool {
+pub(crate) fn is_diverged_history(name: &str) -> bool {
     name.split('/').next() == Some(DIVERGED_FOLDER)
 }
 
@@ -169,7 +169,7 @@ const OBJECT_PATTERNS: [&str; 8] = [
     "archive/################",
 ];
 
-pub fn is_collectable(name: &str) -> bool {
+pub(crate) fn is_collectable(name: &str) -> bool {
     let fits = |(form, byte): (u8, u8)| {
         if form == b'#' {
             byte.is_ascii_hexdigit()

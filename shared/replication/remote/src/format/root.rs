@@ -12,11 +12,11 @@ use super::objects::StoredPiece;
 use super::seekable::{compress, decompress};
 
 const ROOT: [u8; 4] = *b"MRMT";
-pub const ROOT_NAME: &str = "root";
+pub(crate) const ROOT_NAME: &str = "root";
 
 /// The part of a bucket's metadata that changes with every upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Root {
+pub(crate) struct Root {
     pub store: u128,
     /// The id of the store directory that may write to the bucket.
     pub writer: u128,
@@ -42,7 +42,7 @@ pub struct Root {
 
 impl Root {
     /// Returns the root of an empty bucket.
-    pub fn first(store: u128, writer: u128, key: Vec<u8>) -> Root {
+    pub(crate) fn first(store: u128, writer: u128, key: Vec<u8>) -> Root {
         Root {
             store,
             writer,
@@ -64,7 +64,7 @@ impl Root {
     }
 
     /// Returns `tail_sent` if `piece` starts with the tail, and otherwise 0.
-    pub fn sent_of(&self, piece: &LogPiece) -> u32 {
+    pub(crate) fn sent_of(&self, piece: &LogPiece) -> u32 {
         match &self.tail {
             Some((tail, _)) if (tail.segment, tail.start) == (piece.segment, piece.start) => {
                 self.tail_sent
@@ -74,14 +74,14 @@ impl Root {
     }
 
     /// Replaces the tail, and counts its upload.
-    pub fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
+    pub(crate) fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
         self.tail_sent = tail.as_ref().map_or(0, |(piece, bytes)| {
             self.sent_of(piece) + compress(bytes).len() as u32
         });
         self.tail = tail;
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = ROOT.to_vec();
         out.put_u32_le(FORMAT);
         out.put_u128(self.store);
@@ -113,11 +113,11 @@ impl Root {
     }
 
     /// Returns a number that distinguishes this root from all others.
-    pub fn checksum(&self) -> u64 {
+    pub(crate) fn checksum(&self) -> u64 {
         own_checksum(&self.encode())
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Root, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Root, DecodeError> {
         Root::read(&mut open(bytes, ROOT)?).ok_or(TRUNCATED)
     }
 

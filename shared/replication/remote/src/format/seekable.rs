@@ -11,14 +11,14 @@ use zstd_safe::{CCtx, CParameter};
 
 use super::fields::Fields;
 
-pub const FRAME_BYTES: u64 = 256 << 10;
+pub(crate) const FRAME_BYTES: u64 = 256 << 10;
 /// Uploads share the processor with the application, so speed matters more than size.
 const LEVEL: i32 = 1;
 const SKIPPABLE_MAGIC: u32 = 0x184d_2a5e;
 const SEEKABLE_MAGIC: u32 = 0x8f92_eab1;
 
 /// Returns one frame, which has a checksum.
-pub fn compress(content: &[u8]) -> Vec<u8> {
+pub(crate) fn compress(content: &[u8]) -> Vec<u8> {
     let mut context = CCtx::create();
     let mut frame = Vec::with_capacity(zstd_safe::compress_bound(content.len()));
     for parameter in [
@@ -36,7 +36,7 @@ pub fn compress(content: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the content of one frame, or `None` if the frame is corrupt.
-pub fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
     let mut content = Vec::with_capacity(FRAME_BYTES as usize);
     zstd_safe::decompress(&mut content, frame)
         .ok()
@@ -44,13 +44,13 @@ pub fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the length of the first frame, or `None` if that frame is incomplete or corrupt.
-pub fn frame_length(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn frame_length(bytes: &[u8]) -> Option<usize> {
     zstd_safe::find_frame_compressed_size(bytes).ok()
 }
 
 /// Returns the content of a whole object, or `None` if the object is corrupt or has more than
 /// `max_bytes` of content.
-pub fn decompress_object(mut object: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
+pub(crate) fn decompress_object(mut object: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
     let mut content = Vec::new();
     while !object.starts_with(&SKIPPABLE_MAGIC.to_le_bytes()) {
         content.extend(decompress(object.split_off(..frame_length(object)?)?)?);
@@ -62,12 +62,12 @@ pub fn decompress_object(mut object: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
 }
 
 /// Returns the size of the seek table for `length` bytes of content.
-pub fn table_bytes(length: u64) -> u64 {
+pub(crate) fn table_bytes(length: u64) -> u64 {
     17 + 8 * length.div_ceil(FRAME_BYTES)
 }
 
 /// Encodes the seek table for frames of these `sizes`, which hold `length` bytes of content.
-pub fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
+pub(crate) fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
     let mut out = SKIPPABLE_MAGIC.to_le_bytes().to_vec();
     out.put_u32_le(table_bytes(length) as u32 - 8);
     for (size, start) in sizes.iter().zip((0..length).step_by(FRAME_BYTES as usize)) {
@@ -82,7 +82,7 @@ pub fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
 
 /// Returns the offset of each frame, followed by `start`, the offset of the table. Returns `None`
 /// unless the table describes all bytes before it, and `length` bytes of content.
-pub fn decode_table(table: &[u8], start: u64, length: u64) -> Option<Vec<u64>> {
+pub(crate) fn decode_table(table: &[u8], start: u64, length: u64) -> Option<Vec<u64>> {
     let mut fields = Fields(table.get(8..)?);
     let mut sizes = Vec::new();
     let mut offsets = vec![0];

@@ -87,7 +87,7 @@ pub fn replica_failure(replica: &Store) -> Option<String> {
 }
 
 /// Records that the replica has everything that its bucket had at `polled_ms`.
-pub fn record_current(disk: &dyn Disk, store: &Path, polled_ms: i64) {
+pub(crate) fn record_current(disk: &dyn Disk, store: &Path, polled_ms: i64) {
     let file = disk.open(&polled_path(store), Open::Create);
     if let Err(error) = file.and_then(|file| file.write_all_at(&polled_ms.to_le_bytes(), 0)) {
         tracing::warn!(%error, "cannot record the time of a poll");
@@ -95,7 +95,7 @@ pub fn record_current(disk: &dyn Disk, store: &Path, polled_ms: i64) {
 }
 
 /// Stores or clears the error that `replica_failure` reports.
-pub fn record_failure(disk: &dyn Disk, store: &Path, error: Option<&RemoteError>) {
+pub(crate) fn record_failure(disk: &dyn Disk, store: &Path, error: Option<&RemoteError>) {
     let recorded = match error {
         None => files::remove(disk, &failure_path(store)),
         Some(error) => {

@@ -1,6 +1,6 @@
 //! Creates a local store from a bucket: once, or as a read replica that follows the bucket.
 
-pub mod freshness;
+pub(crate) mod freshness;
 mod plan;
-pub mod replica;
-pub mod staging;
+pub(crate) mod replica;
+pub(crate) mod staging;

@@ -9,7 +9,7 @@ use crate::error::RemoteError;
 use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPiece};
 
 /// The objects that a restore downloads.
-pub struct RestorePlan<'a> {
+pub(crate) struct RestorePlan<'a> {
     pub checkpoint: Option<&'a StoredCheckpoint>,
     /// Later checkpoints, which bulk transactions in the log need.
     pub later: &'a [StoredCheckpoint],
@@ -20,12 +20,12 @@ pub struct RestorePlan<'a> {
 }
 
 impl RestorePlan<'_> {
-    pub fn checkpoints(&self) -> impl Iterator<Item = &StoredCheckpoint> {
+    pub(crate) fn checkpoints(&self) -> impl Iterator<Item = &StoredCheckpoint> {
         self.checkpoint.into_iter().chain(self.later)
     }
 }
 
-pub fn plan_restore<'a>(
+pub(crate) fn plan_restore<'a>(
     url: &str,
     state: &'a BucketState,
     at: Option<&VersionRef>,
@@ -87,7 +87,7 @@ pub fn plan_restore<'a>(
 
 /// Fails with `Corrupt` unless each piece begins its segment or continues the previous piece. The
 /// offsets come from the bucket, and a false one would otherwise make a file of any size.
-pub fn check_offsets(
+pub(crate) fn check_offsets(
     bucket: &Bucket,
     pieces: impl IntoIterator<Item = LogPiece>,
 ) -> Result<(), RemoteError> {

@@ -140,7 +140,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
 }
 
 /// Takes the lock that serializes creating, opening and removing a replica.
-pub fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
+pub(crate) fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
     let path = store.with_extension("lock");
     let locks = disk.locks(&path).map_err(io(&path, "open"))?;
     locks.lock(0).map_err(io(&path, "lock"))?;
@@ -148,7 +148,7 @@ pub fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError
 }
 
 /// Returns the path of a bucket's replica, and creates the cache directory.
-pub fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
+pub(crate) fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
     let disk = bucket.disk();
     // An empty `cache_dir` has no absolute form, so it selects the default.
     let given = std::path::absolute(cache_dir).ok();

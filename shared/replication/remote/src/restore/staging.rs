@@ -31,7 +31,7 @@ use crate::files;
 use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPack};
 
 /// The file in which a read replica stores its `BucketState::generation`.
-pub const GENERATION: &str = "GENERATION";
+pub(crate) const GENERATION: &str = "GENERATION";
 
 /// Restores a store with all its branches, as of `at` or else the newest version, and returns that
 /// version. `target` must be absent or an empty directory. The store appears there atomically, and
@@ -123,7 +123,7 @@ fn version_of_tag(
 }
 
 /// Like [`restore`], for an open bucket and a version or time. `follows` creates a read replica.
-pub fn restore_from(
+pub(crate) fn restore_from(
     bucket: &Arc<Bucket>,
     target: &Path,
     at: Option<&VersionRef>,
@@ -382,7 +382,7 @@ struct Attempt<'a> {
 }
 
 /// Downloads the last checkpoint of `state` lazily, and the log from there to `end`.
-pub fn download_span(
+pub(crate) fn download_span(
     bucket: &Arc<Bucket>,
     state: &BucketState,
     directory: &Path,

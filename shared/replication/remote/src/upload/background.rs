@@ -83,7 +83,7 @@ fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
 }
 
 /// Opens a store's bucket. That of a running upload is preferred, since it may have credentials.
-pub fn bucket_in_use(remote: &Remote) -> Result<Arc<Bucket>, RemoteError> {
+pub(crate) fn bucket_in_use(remote: &Remote) -> Result<Arc<Bucket>, RemoteError> {
     let running = RUNNING
         .lock()
         .iter()
@@ -119,7 +119,7 @@ pub fn connect(
 }
 
 /// Like [`connect`], for an open bucket.
-pub fn connect_bucket(
+pub(crate) fn connect_bucket(
     store: &Arc<Store>,
     bucket: Bucket,
     replaces: bool,
@@ -445,7 +445,7 @@ pub fn verify(
 }
 
 /// Runs a maintenance task while no upload runs, and records the corruption that it reports.
-pub fn with_uploader<T>(
+pub(crate) fn with_uploader<T>(
     store: &Arc<Store>,
     should_continue: ShouldContinue<'_>,
     task: impl FnOnce(&mut Uploader) -> Result<T, RemoteError>,
@@ -493,7 +493,7 @@ pub fn finish(store: &Arc<Store>) -> Result<(), RemoteError> {
 }
 
 /// Like [`finish`], on the given disk.
-pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
+pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
     if store.check_process().is_err() || !has_bucket_duty(store) {
         return Ok(());
     }

@@ -21,7 +21,7 @@ const SAVING: u64 = 8;
 const ATTEMPTS: u32 = 3;
 
 #[derive(Default)]
-pub struct CheckpointSender {
+pub(crate) struct CheckpointSender {
     /// Caches the checksums of local packs by mark, to avoid reading them again.
     sums: BTreeMap<u64, u64>,
     /// Rebases that have failed in a row.
@@ -38,7 +38,7 @@ struct Outgoing {
 
 impl CheckpointSender {
     /// Uploads a checkpoint, and returns its entry for the next index.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         bucket: &Arc<Bucket>,
         store: &Arc<Store>,

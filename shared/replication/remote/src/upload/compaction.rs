@@ -20,7 +20,7 @@ const MIN_MERGED_PIECES: usize = 8;
 
 /// Merges the runs of small pieces that the root lists for the last segment. The caller must write the
 /// index. The root must have been published, so that even an orphan ends where a later piece starts.
-pub fn merge_small_pieces(
+pub(crate) fn merge_small_pieces(
     bucket: &Bucket,
     store: &Store,
     state: &mut BucketState,
@@ -60,14 +60,14 @@ pub fn merge_small_pieces(
 
 /// Visits the segments of a bucket, oldest first, as the store compresses them.
 #[derive(Default)]
-pub struct LogCompactor {
+pub(crate) struct LogCompactor {
     /// The newest segment that has been replaced or skipped.
     visited: Version,
 }
 
 impl LogCompactor {
     /// Returns the pieces of the next segment that can be replaced. This makes no request.
-    pub fn next(
+    pub(crate) fn next(
         &mut self,
         store: &Store,
         state: &BucketState,
@@ -91,7 +91,7 @@ impl LogCompactor {
 
     /// Uploads the compressed segment for the `pieces` that `next` has returned. Returns `None` if the
     /// segment has other bytes, as it has if another node has uploaded the pieces.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         bucket: &Bucket,
         store: &Store,
@@ -116,7 +116,7 @@ impl LogCompactor {
     }
 
     /// Moves on to the segments after this one.
-    pub fn finish(&mut self, segment: Version) {
+    pub(crate) fn finish(&mut self, segment: Version) {
         self.visited = segment;
     }
 }

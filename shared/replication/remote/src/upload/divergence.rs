@@ -102,7 +102,7 @@ pub fn is_writer(
     Ok(root.is_some_and(|root| WriterId(record.writer).is_standalone(root.writer)))
 }
 
-pub fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
+pub(crate) fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
     store.refresh()?;
     Ok(store
         .refs()

@@ -23,7 +23,7 @@ impl Uploader {
     /// Deletes the objects that have been unreferenced for the grace period, or with `dry_run` only
     /// lists them. The caller holds the upload lock. Fails with `Corrupt`, and deletes nothing, if
     /// a referenced object is missing. Without `has_grace`, expired history is deleted at once.
-    pub fn collect(
+    pub(crate) fn collect(
         &self,
         store: &Store,
         dry_run: bool,

@@ -61,7 +61,7 @@ pub struct History {
 }
 
 /// The objects of one history.
-pub struct HistoryFolder {
+pub(crate) struct HistoryFolder {
     pub kind: HistoryKind,
     pub bucket: Bucket,
     is_acknowledged: bool,
@@ -73,7 +73,7 @@ impl HistoryFolder {
     }
 
     /// Makes the history a problem again, because it is about to get commits that nobody has seen.
-    pub fn withdraw_acknowledgement(
+    pub(crate) fn withdraw_acknowledgement(
         &self,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
@@ -170,7 +170,7 @@ pub fn acknowledge_diverged(
 
 /// Counts the diverged histories that are not acknowledged, for the status of the directory
 /// `store`. After a failure, the previous count remains, because uploads do not depend on it.
-pub fn record_diverged(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) {
+pub(crate) fn record_diverged(bucket: &Bucket, store: &Path, should_continue: ShouldContinue<'_>) {
     let record = || -> Result<(), RemoteError> {
         let mut folders = list(bucket, should_continue)?;
         folders.retain(HistoryFolder::is_unresolved);
@@ -182,7 +182,7 @@ pub fn record_diverged(bucket: &Bucket, store: &Path, should_continue: ShouldCon
 }
 
 /// Returns the histories beside the prefix's own.
-pub fn list(
+pub(crate) fn list(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<HistoryFolder>, RemoteError> {
@@ -212,7 +212,7 @@ pub fn list(
 }
 
 /// Returns the URL of each diverged history, even if it is incomplete.
-pub fn folders(
+pub(crate) fn folders(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<String>, RemoteError> {
@@ -229,13 +229,13 @@ pub fn folders(
 }
 
 /// Returns the folder of a history, relative to the prefix.
-pub fn folder_name(kind: HistoryKind, id: u64) -> String {
+pub(crate) fn folder_name(kind: HistoryKind, id: u64) -> String {
     format!("{DIVERGED_FOLDER}/{}-{id:016x}", kind.name())
 }
 
 /// Copies the published history into a folder of this `kind`. The expiry of a replaced history is
 /// scheduled in `state`, which will replace it. A retry copies only the objects that are missing.
-pub fn keep(
+pub(crate) fn keep(
     bucket: &Bucket,
     kind: HistoryKind,
     state: &mut BucketState,
@@ -266,7 +266,7 @@ pub fn keep(
 }
 
 /// Returns the time before which a replaced history has expired, in milliseconds since the epoch.
-pub fn retained_since(store: &Store) -> Result<i64, RemoteError> {
+pub(crate) fn retained_since(store: &Store) -> Result<i64, RemoteError> {
     Ok(store
         .now_ms()
         .saturating_sub_unsigned(match store.retention()? {
@@ -278,7 +278,7 @@ pub fn retained_since(store: &Store) -> Result<i64, RemoteError> {
 
 /// Selects the objects of the replaced histories that were last written before `since_ms`. Roots
 /// come first, so that a history which is partly deleted is not listed.
-pub fn expired(objects: &[ListedObject], since_ms: i64) -> Vec<&ListedObject> {
+pub(crate) fn expired(objects: &[ListedObject], since_ms: i64) -> Vec<&ListedObject> {
     let prefix = format!("{DIVERGED_FOLDER}/{}-", HistoryKind::Replaced.name());
     let replaced = objects.iter().filter_map(|object| {
         let (id, name) = object.name.strip_prefix(&prefix)?.split_once('/')?;
@@ -298,7 +298,7 @@ pub fn expired(objects: &[ListedObject], since_ms: i64) -> Vec<&ListedObject> {
 }
 
 /// Deletes the replaced histories that were last written before `since_ms`.
-pub fn delete_expired(
+pub(crate) fn delete_expired(
     bucket: &Bucket,
     since_ms: i64,
     should_continue: ShouldContinue<'_>,
@@ -310,7 +310,7 @@ pub fn delete_expired(
 }
 
 /// Returns true if the store has every version of the bucket that the retention covers.
-pub fn has_history_of(store: &Store, state: &BucketState) -> Result<bool, RemoteError> {
+pub(crate) fn has_history_of(store: &Store, state: &BucketState) -> Result<bool, RemoteError> {
     let start = store.replication_source().log_start()?.next();
     if state
         .log()

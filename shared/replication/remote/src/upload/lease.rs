@@ -473,7 +473,7 @@ fn has_expired(
 
 /// Fails with `Leased` while a service holds the lease for another store directory. This guards an
 /// explicit call that takes no lease itself, so the server's clock may show that it has expired.
-pub fn check_not_taken(
+pub(crate) fn check_not_taken(
     bucket: &Bucket,
     store: &Path,
     should_continue: ShouldContinue<'_>,
@@ -492,7 +492,7 @@ pub fn check_not_taken(
 
 /// Fails with `PossibleClone` unless the lease is released, or held for the directory `store`. An
 /// expired lease does not suffice, because its holder may only be waiting for the end of an outage.
-pub fn check_released(
+pub(crate) fn check_released(
     bucket: &Bucket,
     store: &Path,
     should_continue: ShouldContinue<'_>,

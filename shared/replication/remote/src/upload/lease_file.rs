@@ -17,13 +17,13 @@ use crate::upload::ownership::LocalLease;
 const LEASE: &str = "LEASE";
 
 /// The locked file of the process that holds the lease. Dropping it unlocks the file.
-pub struct LeaseFile {
+pub(crate) struct LeaseFile {
     lock: Box<dyn Locks>,
 }
 
 impl LeaseFile {
     /// Saves a renewal. The lock of `previous` is kept, unless its file has been replaced.
-    pub fn save(
+    pub(crate) fn save(
         previous: Option<LeaseFile>,
         disk: &dyn Disk,
         store: &Path,
@@ -58,7 +58,7 @@ impl LeaseFile {
 }
 
 /// Returns what the store directory knows about the lease.
-pub fn read(disk: &dyn Disk, store: &Path) -> LocalLease {
+pub(crate) fn read(disk: &dyn Disk, store: &Path) -> LocalLease {
     let is_locked = disk
         .shared_locks(&store.join(LEASE))
         .and_then(|file| file.is_held_elsewhere(0..1))
@@ -72,7 +72,7 @@ pub fn read(disk: &dyn Disk, store: &Path) -> LocalLease {
 }
 
 /// Returns true if the last lease of this store directory had the token.
-pub fn has_token(disk: &dyn Disk, store: &Path, token: &str) -> bool {
+pub(crate) fn has_token(disk: &dyn Disk, store: &Path, token: &str) -> bool {
     saved_renewal(disk, store).is_some_and(|(saved_token, _)| saved_token == token)
 }
 

@@ -10,7 +10,7 @@ use crate::error::{RemoteError, io};
 use crate::files::checksum_of;
 
 /// An open file, which stays readable if it is removed or replaced.
-pub struct LocalFile {
+pub(crate) struct LocalFile {
     file: Box<dyn File>,
     path: PathBuf,
     inode: u64,
@@ -19,7 +19,7 @@ pub struct LocalFile {
 
 impl LocalFile {
     /// Opens a file through the store's disk, which fetches the missing parts of a partial pack.
-    pub fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
+    pub(crate) fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
         let file = store
             .disk()
             .open(&path, Open::Read)
@@ -37,19 +37,19 @@ impl LocalFile {
         })
     }
 
-    pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
+    pub(crate) fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
         self.file
             .read_exact_at(bytes, at)
             .map_err(io(&self.path, "read"))
     }
 
-    pub fn checksum(&self) -> Result<u64, RemoteError> {
+    pub(crate) fn checksum(&self) -> Result<u64, RemoteError> {
         checksum_of(self.length, |at, bytes| self.read(at, bytes))
     }
 
     /// Returns a cheap fingerprint that distinguishes packs with the same number. It is valid for
     /// one `writer`, and is never `FOREIGN`.
-    pub fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
+    pub(crate) fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
         // The trailing CRCs are excluded, since they would cancel out the bytes that they cover.
         let mut header = [0; 56];
         let mut footer = [0; 24];

@@ -11,7 +11,7 @@ use crate::files;
 use crate::format::StoredPiece;
 
 /// The uncompressed bytes of a piece. They stay readable if the segment is removed or replaced.
-pub struct LocalPiece {
+pub(crate) struct LocalPiece {
     segment: Segment,
     start: u64,
     /// A temporary file without a name that holds the piece, if the segment is compressed.
@@ -19,7 +19,7 @@ pub struct LocalPiece {
 }
 
 impl LocalPiece {
-    pub fn new(
+    pub(crate) fn new(
         store: &Store,
         segment: Segment,
         piece: LogPiece,
@@ -36,7 +36,7 @@ impl LocalPiece {
     }
 
     /// Reads bytes at an offset from the start of the piece.
-    pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
+    pub(crate) fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
         match &self.decompressed {
             Some(file) => file
                 .read_exact_at(bytes, at)
@@ -66,7 +66,7 @@ fn decompress(
 }
 
 /// Uploads a piece, whose uncompressed bytes `read` supplies.
-pub fn send_piece(
+pub(crate) fn send_piece(
     bucket: &Bucket,
     store: &Store,
     piece: LogPiece,
@@ -86,7 +86,7 @@ pub fn send_piece(
 }
 
 /// Uploads the file of a compressed segment. Returns `None` if the segment is not compressed.
-pub fn send_compressed(
+pub(crate) fn send_compressed(
     bucket: &Bucket,
     store: &Store,
     segment: &Segment,

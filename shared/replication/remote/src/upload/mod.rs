@@ -1,21 +1,21 @@
 //! Uploads new log entries and checkpoints to object storage, and maintains the bucket.
 
-pub mod background;
-pub mod checkpoint;
+pub(crate) mod background;
+pub(crate) mod checkpoint;
 mod compaction;
-pub mod divergence;
-pub mod garbage;
-pub mod histories;
-pub mod lease;
+pub(crate) mod divergence;
+pub(crate) mod garbage;
+pub(crate) mod histories;
+pub(crate) mod lease;
 mod lease_file;
-pub mod local_file;
+pub(crate) mod local_file;
 mod local_piece;
-pub mod ownership;
+pub(crate) mod ownership;
 #[cfg(test)]
 mod ownership_tests;
 mod plan;
-pub mod rebase;
-pub mod uploader;
-pub mod verify;
+pub(crate) mod rebase;
+pub(crate) mod uploader;
+pub(crate) mod verify;
 mod watcher;
-pub mod writer;
+pub(crate) mod writer;

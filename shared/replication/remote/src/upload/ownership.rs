@@ -21,7 +21,7 @@ use maniac_store::UploadRecord;
 use crate::format::LeaseRecord;
 use crate::upload::writer::WriterId;
 
-pub const RENEWALS_PER_TIMEOUT: u32 = 3;
+pub(crate) const RENEWALS_PER_TIMEOUT: u32 = 3;
 /// The maximum delay of a round that follows a failure, a doubt or a first request for a handover.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// A read may always take this long without counting as an outage, however short the timeout is.
@@ -62,7 +62,7 @@ pub enum RootState {
 
 /// The fields of a root that show who wrote it, and in which order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RootSummary {
+pub(crate) struct RootSummary {
     pub writer: u128,
     pub number: u64,
     pub version: Version,
@@ -70,7 +70,7 @@ pub struct RootSummary {
 
 /// What a store directory knows about the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LocalLease {
+pub(crate) enum LocalLease {
     /// A running process holds the lease for this directory.
     Locked,
     /// A process that has ended saved this renewal, in this boot and on this device.
@@ -81,7 +81,7 @@ pub enum LocalLease {
 
 /// The purpose of a round of requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub(crate) enum Goal {
     /// Takes the lease if it is free.
     Acquire(LocalLease),
     /// Takes the lease if it is free, and otherwise asks its holder for a handover.
@@ -97,7 +97,7 @@ pub enum Goal {
 
 /// A request to the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
+pub(crate) enum Request {
     ReadLease,
     /// Replaces the lease, on the condition that it is still the one that was last read or written.
     WriteLease(LeaseRecord),
@@ -105,7 +105,7 @@ pub enum Request {
 }
 
 /// The outcome of a [`Request`].
-pub enum Reply {
+pub(crate) enum Reply {
     /// A lease that is missing or malformed is the default record.
     Lease(LeaseRecord),
     Written,
@@ -123,7 +123,7 @@ pub enum Reply {
 
 /// A reading of this machine's clocks.
 #[derive(Clone, Copy)]
-pub struct Now {
+pub(crate) struct Now {
     /// The time since any fixed moment, by a monotonic clock.
     pub monotonic: Duration,
     /// Milliseconds since the Unix epoch. They are written to the lease, and decide nothing here.
@@ -140,7 +140,7 @@ enum Role {
 }
 
 /// One process's view of the ownership of one prefix.
-pub struct Ownership {
+pub(crate) struct Ownership {
     token: String,
     /// The host and the store, for messages.
     name: String,
@@ -178,7 +178,7 @@ struct Handover {
 
 impl Ownership {
     /// `token` must be unique to this process. `timeout` is that of the leases that it writes.
-    pub fn new(token: String, name: String, timeout: Duration) -> Ownership {
+    pub(crate) fn new(token: String, name: String, timeout: Duration) -> Ownership {
         Ownership {
             token,
             name,
@@ -198,28 +198,28 @@ impl Ownership {
         }
     }
 
-    pub fn state(&self) -> &LeaseState {
+    pub(crate) fn state(&self) -> &LeaseState {
         &self.state
     }
 
-    pub fn root_state(&self) -> RootState {
+    pub(crate) fn root_state(&self) -> RootState {
         self.root_state
     }
 
     /// Returns true if the lease has vanished or gone back since the last claim. The bucket may then
     /// lack other objects too, although a later upload has left a root that looks right.
-    pub fn has_lost_writes(&self) -> bool {
+    pub(crate) fn has_lost_writes(&self) -> bool {
         self.has_lost_writes
     }
 
     /// Returns the number of this process's renewal, while the lease is known to have one.
-    pub fn renewal_number(&self) -> Option<u64> {
+    pub(crate) fn renewal_number(&self) -> Option<u64> {
         (self.role == Role::Holding).then_some(self.written_number)
     }
 
     /// Returns the time from the start of the last round to the next [`Goal::Renew`], or `None` if
     /// this process is not the owner.
-    pub fn renewal_delay(&self) -> Option<Duration> {
+    pub(crate) fn renewal_delay(&self) -> Option<Duration> {
         let interval = self.timeout / RENEWALS_PER_TIMEOUT;
         match self.role {
             Role::Waiting => None,
@@ -229,7 +229,7 @@ impl Ownership {
     }
 
     /// Begins a round, and returns its first request if it needs one.
-    pub fn begin(&mut self, goal: Goal, now: Now) -> Option<Request> {
+    pub(crate) fn begin(&mut self, goal: Goal, now: Now) -> Option<Request> {
         let request = match (&goal, self.role) {
             (Goal::Acquire(LocalLease::Locked), Role::Waiting) => {
                 self.state = LeaseState::Shared;
@@ -253,7 +253,7 @@ impl Ownership {
     }
 
     /// Takes the reply to the last request, and returns the round's next request if it needs one.
-    pub fn advance(&mut self, reply: Reply, now: Now) -> Option<Request> {
+    pub(crate) fn advance(&mut self, reply: Reply, now: Now) -> Option<Request> {
         let (request, requested_at) = self.pending.take()?;
         let next = match (reply, request) {
             (Reply::Lease(record), _) => {

@@ -6,13 +6,13 @@ use crate::client::state::BucketState;
 use crate::format::StoredPiece;
 
 /// A last piece up to this size is stored in the root, so that a small upload is one request.
-pub const MAX_INLINE_BYTES: u64 = 128 << 10;
+pub(crate) const MAX_INLINE_BYTES: u64 = 128 << 10;
 /// Each root repeats that piece. After this many bytes in all, a request for an object is cheaper.
 const MAX_INLINE_SENT_BYTES: u32 = 24 << 10;
 
 /// The relation of the local log to the log in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum LogChange {
+pub(crate) enum LogChange {
     /// The bucket has a prefix of the local bytes.
     Appended,
     /// The root must be rewritten even without new commits, for example after a key rotation.
@@ -21,7 +21,7 @@ pub enum LogChange {
 
 /// The log pieces that one upload sends, and the end of the bucket's log afterwards.
 #[derive(Debug, PartialEq, Eq)]
-pub struct UploadPlan {
+pub(crate) struct UploadPlan {
     /// The pieces that become objects, in log order.
     pub objects: Vec<LogPiece>,
     /// The last piece, if it is small enough to be stored in the root.
@@ -34,7 +34,7 @@ pub struct UploadPlan {
 impl UploadPlan {
     /// Plans the upload of `pieces`, the local log after the bucket's last log object. Returns
     /// `None` if the bucket is up to date.
-    pub fn new(
+    pub(crate) fn new(
         state: &BucketState,
         mut pieces: Vec<LogPiece>,
         change: LogChange,
@@ -76,7 +76,7 @@ impl UploadPlan {
 
 /// The local checkpoint to upload next.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CheckpointChoice {
+pub(crate) enum CheckpointChoice {
     NotDue,
     /// The bucket's log lacks a base. The oldest checkpoint preserves all retained history.
     Oldest,
@@ -85,7 +85,11 @@ pub enum CheckpointChoice {
 
 /// Chooses a checkpoint if one `is_needed`, or if the log has grown by enough bytes or by
 /// `step_ms` since the last. Checkpoints shorten a restore, and allow older objects to expire.
-pub fn choose_checkpoint(state: &BucketState, step_ms: u64, is_needed: bool) -> CheckpointChoice {
+pub(crate) fn choose_checkpoint(
+    state: &BucketState,
+    step_ms: u64,
+    is_needed: bool,
+) -> CheckpointChoice {
     if state.lacks_base() {
         return CheckpointChoice::Oldest;
     }

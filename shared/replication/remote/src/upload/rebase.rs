@@ -26,7 +26,7 @@ use crate::format::{StoredCheckpoint, StoredPack};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Rebuilds the checkpoint at `version` in the rebase directory, and returns its pack numbers.
-pub fn rebase(
+pub(crate) fn rebase(
     bucket: &Arc<Bucket>,
     store: &Arc<Store>,
     version: Version,

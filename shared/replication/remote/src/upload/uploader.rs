@@ -35,7 +35,7 @@ use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
 /// If the root lists more pieces, they move to the index, since every upload rewrites the root.
 const MAX_ROOT_PIECES: usize = 64;
 /// Unreferenced objects are kept this long, for readers of an earlier root.
-pub const GRACE_MS: i64 = 60 * 60 * 1000;
+pub(crate) const GRACE_MS: i64 = 60 * 60 * 1000;
 
 /// The visibility of the log pieces that were just uploaded.
 #[derive(PartialEq)]
@@ -53,7 +53,7 @@ enum LogVisibility {
 /// Every method that writes requires the store's `Task::Upload` lock. Objects are written before
 /// the root that refers to them, and the root is replaced by compare-and-swap. A failed upload
 /// discards the cached state, so that the next one starts from the published root.
-pub struct Uploader {
+pub(crate) struct Uploader {
     bucket: Arc<Bucket>,
     writer: WriterId,
     checkpoints: CheckpointSender,
@@ -66,7 +66,7 @@ pub struct Uploader {
 }
 
 impl Uploader {
-    pub fn new(bucket: Bucket, writer: u128) -> Uploader {
+    pub(crate) fn new(bucket: Bucket, writer: u128) -> Uploader {
         let bucket = Arc::new(bucket);
         let checkpoints = Default::default();
         let compactor = Default::default();
@@ -81,24 +81,24 @@ impl Uploader {
         }
     }
 
-    pub fn bucket(&self) -> &Arc<Bucket> {
+    pub(crate) fn bucket(&self) -> &Arc<Bucket> {
         &self.bucket
     }
 
     /// Returns the error of the last garbage collection, until a later one is due.
-    pub fn gc_error(&self) -> Option<&RemoteError> {
+    pub(crate) fn gc_error(&self) -> Option<&RemoteError> {
         self.gc_failure.as_ref().map(|(error, _)| error)
     }
 
     /// Records a failed garbage collection, which suspends deletions for the grace period.
-    pub fn record_gc_failure(&mut self, error: RemoteError, now_ms: i64) {
+    pub(crate) fn record_gc_failure(&mut self, error: RemoteError, now_ms: i64) {
         tracing::warn!(%error, "cannot delete garbage from the bucket");
         self.gc_failure = Some((error, now_ms));
     }
 
     /// Becomes the bucket's writer, provided that the store has all of the bucket's commits, and
     /// that no other copy holds the lease. From then on, the store has the id `writer`.
-    pub fn claim(
+    pub(crate) fn claim(
         &mut self,
         store: &Arc<Store>,
         writer: u128,
@@ -131,7 +131,7 @@ impl Uploader {
 
     /// Keeps the bucket's history in a folder of this `kind`, and uploads the store in its place.
     /// With a `root_checksum`, it fails with `ConcurrentUpload` if the bucket has another root.
-    pub fn supersede(
+    pub(crate) fn supersede(
         &mut self,
         store: &Arc<Store>,
         kind: HistoryKind,
@@ -182,7 +182,7 @@ impl Uploader {
 
     /// Reads the state that the store would continue. That of an empty prefix has no writer. Fails
     /// with `AnotherStore` or `Diverged` unless the store has all of the bucket's commits.
-    pub fn read_continuable(
+    pub(crate) fn read_continuable(
         &self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
@@ -245,7 +245,7 @@ impl Uploader {
 
     /// Uploads new commits. Returns the end of the bucket's log and the time of its last commit.
     /// `shipped` is the progress that all processes share, which reveals a stale cached state.
-    pub fn flush(
+    pub(crate) fn flush(
         &mut self,
         store: &Arc<Store>,
         shipped: Version,
@@ -271,7 +271,7 @@ impl Uploader {
 
     /// Uploads the whole store in place of what the bucket has. The old root stays valid until the
     /// upload is complete. The caller holds the lock for uploads.
-    pub fn replace_all(
+    pub(crate) fn replace_all(
         &mut self,
         store: &Arc<Store>,
         mut state: BucketState,
@@ -296,7 +296,7 @@ impl Uploader {
     }
 
     /// Uploads the whole store in place of its own history, of which no copy is kept.
-    pub fn start_generation(
+    pub(crate) fn start_generation(
         &mut self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
@@ -308,7 +308,7 @@ impl Uploader {
     }
 
     /// Uploads the newest checkpoint although it is not due, so that the history before it expires.
-    pub fn expire_now(
+    pub(crate) fn expire_now(
         &mut self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
@@ -324,7 +324,7 @@ impl Uploader {
     }
 
     /// Reads the leader's progress on a follower, and returns it as a position in the local log.
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
@@ -342,7 +342,7 @@ impl Uploader {
 
     /// Returns the checkpoint that this node's next one would be rebased onto, going by the cached
     /// state.
-    pub fn foreign(&self, store: &Store) -> Option<Version> {
+    pub(crate) fn foreign(&self, store: &Store) -> Option<Version> {
         let state = self
             .state
             .as_ref()
@@ -357,21 +357,21 @@ impl Uploader {
     }
 
     /// Returns true if the last observed root was written by another node.
-    pub fn has_seen_another(&self) -> bool {
+    pub(crate) fn has_seen_another(&self) -> bool {
         self.observed
             .as_ref()
             .is_some_and(|state| !self.has_written(state))
     }
 
     /// Returns true if a local checkpoint is due for upload. This makes no request.
-    pub fn has_checkpoint_due(&self, store: &Store) -> bool {
+    pub(crate) fn has_checkpoint_due(&self, store: &Store) -> bool {
         self.state
             .as_ref()
             .is_some_and(|state| due(store, state, false).is_ok_and(|due| due.is_some()))
     }
 
     /// Returns true if `compact` has a segment to replace. This makes no request.
-    pub fn has_compaction_due(&mut self, store: &Store) -> bool {
+    pub(crate) fn has_compaction_due(&mut self, store: &Store) -> bool {
         let state = self
             .state
             .as_ref()
@@ -384,7 +384,7 @@ impl Uploader {
     }
 
     /// Replaces the pieces of one segment with the store's compressed file. `shipped` is as in `flush`.
-    pub fn compact(
+    pub(crate) fn compact(
         &mut self,
         store: &Store,
         shipped: Version,
@@ -557,14 +557,14 @@ impl Uploader {
     }
 
     /// Returns true if a root is this directory's, or that of another node of its cluster.
-    pub fn may_overwrite(&self, store: &Store, root: &Root) -> bool {
+    pub(crate) fn may_overwrite(&self, store: &Store, root: &Root) -> bool {
         root.store == store.id().0
             && (self.writer.matches(root.writer) || (store.is_replica() && is_node(root.writer)))
     }
 
     /// Reads the bucket's state, and fails unless this store may write next. A cluster's leader may
     /// take over from another node.
-    pub fn read_writable(
+    pub(crate) fn read_writable(
         &self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
@@ -609,7 +609,7 @@ impl Uploader {
     }
 
     /// Reads the bucket's state, and fails unless this directory wrote the root.
-    pub fn read_owned(
+    pub(crate) fn read_owned(
         &self,
         should_continue: ShouldContinue<'_>,
     ) -> Result<BucketState, RemoteError> {

@@ -27,7 +27,7 @@ use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 
 /// The interval of the bucket's verification by the wall clock.
-pub const VERIFY_INTERVAL_MS: i64 = 24 * 60 * 60 * 1000;
+pub(crate) const VERIFY_INTERVAL_MS: i64 = 24 * 60 * 60 * 1000;
 /// The delay of the verification that follows a repair.
 const RECHECK_DELAY_MS: i64 = 60 * 1000;
 const VERIFYING: &str = "verifying the bucket";
@@ -56,7 +56,7 @@ pub struct Verification {
 }
 
 /// Probes, verifies and repairs a bucket, and records a success. The caller holds the lock for uploads.
-pub fn verify(
+pub(crate) fn verify(
     uploader: &mut Uploader,
     store: &Arc<Store>,
     depth: Depth,
@@ -86,7 +86,7 @@ pub fn verify(
 }
 
 /// Replaces the warnings in the store's status. The caller holds the lock for uploads.
-pub fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), RemoteError> {
+pub(crate) fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), RemoteError> {
     let progress = store.upload_state().progress()?;
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     if progress.warning != warning {

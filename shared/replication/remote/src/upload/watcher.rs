@@ -11,14 +11,14 @@ use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
 /// The interval at which an idle upload is checked for new commits.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Files are read only in every so many intervals, because that costs far more than the wake-up.
 const INTERVALS_PER_FULL_CHECK: u32 = 5;
 /// The number of uploads whose files are then read, in rotation.
 const FULL_CHECKS: usize = 40;
 
 /// A task that has a thread only while it has work.
-pub trait Watched: Send + Sync {
+pub(crate) trait Watched: Send + Sync {
     /// Returns true if the task has work that cannot wait. This makes no system call.
     fn has_urgent_work(&self) -> bool;
     /// Returns true if the task has any work. This may read local files.
@@ -37,7 +37,7 @@ static PARKED: ProcessLocal<Mutex<Parked>> = ProcessLocal::new(Mutex::default);
 
 /// Hands a task to the watcher. Returns false if the watcher cannot be started, in which case the
 /// task must keep its thread.
-pub fn park(task: Arc<dyn Watched>) -> bool {
+pub(crate) fn park(task: Arc<dyn Watched>) -> bool {
     let mut parked = PARKED.lock();
     if !parked.has_watcher {
         if Os
@@ -53,7 +53,7 @@ pub fn park(task: Arc<dyn Watched>) -> bool {
 }
 
 /// Gives a task a thread if it is parked.
-pub fn wake(task: Arc<dyn Watched>) {
+pub(crate) fn wake(task: Arc<dyn Watched>) {
     let mut parked = PARKED.lock();
     let Some(index) = parked
         .tasks

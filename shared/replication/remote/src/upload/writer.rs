@@ -10,7 +10,7 @@ const NODE: u128 = u32::from_be_bytes(*b"NODE") as u128;
 const GENERATION: u128 = 0xffff << 64;
 
 /// Returns another id of the same standalone writer, which makes replicas discard their files.
-pub fn next_generation(writer: u128) -> u128 {
+pub(crate) fn next_generation(writer: u128) -> u128 {
     writer & !GENERATION | writer.wrapping_add(1 << 64) & GENERATION
 }
 
@@ -20,28 +20,28 @@ fn as_node(writer: u128, since: u64) -> u128 {
     NODE << 96 | u128::from(since as u32) << 64 | u128::from(writer as u64)
 }
 
-pub fn is_node(writer: u128) -> bool {
+pub(crate) fn is_node(writer: u128) -> bool {
     writer >> 96 == NODE
 }
 
 /// The random id of a store directory. Copies of the directory have other ids.
 #[derive(Clone, Copy)]
-pub struct WriterId(pub u128);
+pub(crate) struct WriterId(pub u128);
 
 impl WriterId {
     /// Returns true if a root's `writer` is this directory outside a cluster, in any generation.
-    pub fn is_standalone(self, writer: u128) -> bool {
+    pub(crate) fn is_standalone(self, writer: u128) -> bool {
         (writer ^ self.0) & !GENERATION == 0
     }
 
     /// Returns true if a root's `writer` is this directory, standalone or as a node.
-    pub fn matches(self, writer: u128) -> bool {
+    pub(crate) fn matches(self, writer: u128) -> bool {
         self.is_standalone(writer) || (is_node(writer) && writer as u64 == self.0 as u64)
     }
 
     /// Makes this directory the writer of the next root. A node that takes over marks the packs of
     /// the newest checkpoint as foreign.
-    pub fn sign(self, in_cluster: bool, state: &mut BucketState) {
+    pub(crate) fn sign(self, in_cluster: bool, state: &mut BucketState) {
         if !in_cluster {
             if !self.is_standalone(state.root.writer) {
                 state.root.writer = self.0;

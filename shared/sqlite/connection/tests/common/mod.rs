@@ -11,13 +11,13 @@ use maniac_base::{PageNo, PageSource, Value, write_varint};
 use maniac_changeset::{Item, Reader};
 use maniac_connection::{ConnectionError, Database};
 
-pub const PAGE: usize = 512;
-pub const TABLES: usize = 3;
+pub(crate) const PAGE: usize = 512;
+pub(crate) const TABLES: usize = 3;
 const COUNTER: usize = 24;
 
 /// Rows of one table: the second column by the first.
-pub type Rows = BTreeMap<i64, i64>;
-pub type Tables = [Rows; TABLES];
+pub(crate) type Rows = BTreeMap<i64, i64>;
+pub(crate) type Tables = [Rows; TABLES];
 
 /// A leaf of a table, whose header lies at `header`.
 fn leaf(page: &mut [u8; PAGE], header: usize, cells: &[(i64, Vec<u8>)]) {
@@ -38,7 +38,7 @@ fn leaf(page: &mut [u8; PAGE], header: usize, cells: &[(i64, Vec<u8>)]) {
 }
 
 /// The first page, with its change counter.
-pub fn first_page(counter: u32) -> [u8; PAGE] {
+pub(crate) fn first_page(counter: u32) -> [u8; PAGE] {
     let mut page = [0; PAGE];
     page[..16].copy_from_slice(b"SQLite format 3\0");
     page[16..18].copy_from_slice(&(PAGE as u16).to_be_bytes());
@@ -78,7 +78,7 @@ pub fn first_page(counter: u32) -> [u8; PAGE] {
 }
 
 /// The page of a table.
-pub fn table_page(rows: &Rows) -> [u8; PAGE] {
+pub(crate) fn table_page(rows: &Rows) -> [u8; PAGE] {
     let mut page = [0; PAGE];
     let record = |v: &i64| [&[3, 0, 6][..], &v.to_be_bytes()].concat();
     leaf(
@@ -92,7 +92,7 @@ pub fn table_page(rows: &Rows) -> [u8; PAGE] {
     page
 }
 
-pub fn rows_of(page: &[u8]) -> Rows {
+pub(crate) fn rows_of(page: &[u8]) -> Rows {
     let u16_at = |at: usize| usize::from(u16::from_be_bytes(page[at..at + 2].try_into().unwrap()));
     let row = |n: usize| {
         let cell = u16_at(8 + 2 * n);
@@ -109,7 +109,7 @@ pub fn rows_of(page: &[u8]) -> Rows {
 }
 
 /// What a snapshot holds.
-pub fn tables_of(pages: &dyn PageSource) -> Tables {
+pub(crate) fn tables_of(pages: &dyn PageSource) -> Tables {
     std::array::from_fn(|n| {
         let page = PageNo(2 + n as u32);
         if page.0 > pages.page_count() {
@@ -121,13 +121,13 @@ pub fn tables_of(pages: &dyn PageSource) -> Tables {
 }
 
 /// What a connection reads.
-pub fn read_table(database: &mut Database, table: usize) -> Result<Rows, ConnectionError> {
+pub(crate) fn read_table(database: &mut Database, table: usize) -> Result<Rows, ConnectionError> {
     let mut page = [0; PAGE];
     database.read(&mut page, ((1 + table) * PAGE) as u64)?;
     Ok(rows_of(&page))
 }
 
-pub fn write_table(
+pub(crate) fn write_table(
     database: &mut Database,
     table: usize,
     rows: &Rows,
@@ -136,22 +136,22 @@ pub fn write_table(
 }
 
 /// The change counter, as SQLite reads it.
-pub fn counter(database: &mut Database) -> Result<u32, ConnectionError> {
+pub(crate) fn counter(database: &mut Database) -> Result<u32, ConnectionError> {
     let mut bytes = [0; 4];
     database.read(&mut bytes, COUNTER as u64)?;
     Ok(u32::from_be_bytes(bytes))
 }
 
 /// What SQLite does to page 1 before a commit.
-pub fn count_change(database: &mut Database) -> Result<(), ConnectionError> {
+pub(crate) fn count_change(database: &mut Database) -> Result<(), ConnectionError> {
     let next = counter(database)? + 1;
     database.write(&first_page(next), 0)
 }
 
 /// A changed row: the table, its key, the values before and after.
-pub type Change = (String, i64, Option<i64>, Option<i64>);
+pub(crate) type Change = (String, i64, Option<i64>, Option<i64>);
 
-pub fn difference(before: &Tables, after: &Tables) -> Vec<Change> {
+pub(crate) fn difference(before: &Tables, after: &Tables) -> Vec<Change> {
     let mut changes = Vec::new();
     for (n, (before, after)) in before.iter().zip(after).enumerate() {
         let keys: std::collections::BTreeSet<_> = before.keys().chain(after.keys()).collect();
@@ -167,7 +167,7 @@ pub fn difference(before: &Tables, after: &Tables) -> Vec<Change> {
 }
 
 /// What a changeset says, in the same order.
-pub fn changes_of(changeset: &[u8]) -> Vec<Change> {
+pub(crate) fn changes_of(changeset: &[u8]) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut table = String::new();
     for item in Reader::new(changeset) {

@@ -30,14 +30,18 @@ fn schema_change(table: &Arc<EventTable>, members: String) -> Part {
 
 /// The remaining changes of a step. Rows are read on demand.
 #[derive(Default)]
-pub struct Changes {
+pub(crate) struct Changes {
     ready: VecDeque<Change>,
     parts: VecDeque<Part>,
 }
 
 impl Changes {
     /// Returns the definitions of all tables, and then their rows.
-    pub fn of_snapshot(publication: &mut Publication, state: &State, origin: &Origin) -> Changes {
+    pub(crate) fn of_snapshot(
+        publication: &mut Publication,
+        state: &State,
+        origin: &Origin,
+    ) -> Changes {
         let tables: Vec<_> = state
             .schema
             .tables
@@ -70,7 +74,7 @@ impl Changes {
     }
 
     /// Drops the tables that only the `previous` selection has, and creates those that it lacks.
-    pub fn of_selection(
+    pub(crate) fn of_selection(
         publication: &Publication,
         state: &State,
         previous: &TableSelection,
@@ -102,7 +106,7 @@ impl Changes {
     ///
     /// The rows of a dropped table are deleted, so that its topic has no stale keys. A table that
     /// moves to another topic or to other keys is dropped and created with all its rows.
-    pub fn of_transaction(
+    pub(crate) fn of_transaction(
         publication: &mut Publication,
         before: Option<&State>,
         after: State,
@@ -171,7 +175,7 @@ impl Changes {
     }
 
     /// Returns true if another change follows.
-    pub fn has_next(&mut self, publication: &mut Publication) -> Result<bool, HistoryError> {
+    pub(crate) fn has_next(&mut self, publication: &mut Publication) -> Result<bool, HistoryError> {
         while self.ready.is_empty() {
             let has_more = match self.parts.front_mut() {
                 None => return Ok(false),
@@ -186,7 +190,10 @@ impl Changes {
         Ok(true)
     }
 
-    pub fn next(&mut self, publication: &mut Publication) -> Result<Option<Change>, HistoryError> {
+    pub(crate) fn next(
+        &mut self,
+        publication: &mut Publication,
+    ) -> Result<Option<Change>, HistoryError> {
         self.has_next(publication)?;
         Ok(self.ready.pop_front())
     }

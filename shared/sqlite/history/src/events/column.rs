@@ -12,14 +12,14 @@ use super::times::fit_in_unit;
 
 /// A column that is not generated. Equal columns write each value in the same way.
 #[derive(PartialEq)]
-pub struct EventColumn {
+pub(crate) struct EventColumn {
     /// The name as a JSON string.
     pub name: String,
     pub form: Form,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Form {
+pub(crate) enum Form {
     /// See `push_value`.
     Stored { is_blob: bool },
     /// `holds_numbers` is false if SQLite converts the column's numbers to text.
@@ -32,13 +32,13 @@ pub enum Form {
 
 impl Form {
     /// The form that every value fits.
-    pub const TEXT: Form = Form::Declared {
+    pub(crate) const TEXT: Form = Form::Declared {
         kind: ColumnType::Varchar,
         holds_numbers: true,
         unit: TimeUnit::Auto,
     };
 
-    pub fn of(column: &Column, encoding: Encoding) -> Form {
+    pub(crate) fn of(column: &Column, encoding: Encoding) -> Form {
         let declared = &column.declared_type;
         let holds_numbers = column.affinity != Affinity::Text;
         if encoding.is_typed() {
@@ -62,7 +62,7 @@ impl Form {
     }
 
     /// Returns true if the size of a number decides its unit.
-    pub fn guesses_unit(self) -> bool {
+    pub(crate) fn guesses_unit(self) -> bool {
         matches!(
             self,
             Form::Declared {
@@ -74,7 +74,7 @@ impl Form {
     }
 
     /// Appends a value. Returns false, and appends nothing, if it does not fit.
-    pub fn push(self, out: &mut String, value: &Value<'_>) -> bool {
+    pub(crate) fn push(self, out: &mut String, value: &Value<'_>) -> bool {
         match self {
             Form::Stored { is_blob } => push_value(out, value, is_blob),
             Form::Declared { kind, unit, .. } => {
@@ -86,7 +86,7 @@ impl Form {
     }
 
     /// Returns true for at most one of the values that fit and are written alike.
-    pub fn is_canonical(self, value: &Value<'_>) -> bool {
+    pub(crate) fn is_canonical(self, value: &Value<'_>) -> bool {
         let Form::Declared {
             kind,
             holds_numbers,
@@ -108,7 +108,7 @@ impl Form {
 }
 
 impl EventColumn {
-    pub fn new(column: &Column, encoding: Encoding) -> EventColumn {
+    pub(crate) fn new(column: &Column, encoding: Encoding) -> EventColumn {
         EventColumn {
             name: quoted(&column.name),
             form: Form::of(column, encoding),

@@ -6,12 +6,12 @@
 use maniac_disk::os::ProcessLocal;
 use maniac_types::ColumnType;
 
-pub const STRING: &str = r#""type":"string""#;
-pub const INT64: &str = r#""type":"int64""#;
+pub(crate) const STRING: &str = r#""type":"string""#;
+pub(crate) const INT64: &str = r#""type":"int64""#;
 const BOOLEAN: &str = r#""type":"boolean""#;
 
 /// Returns a message with its schema.
-pub fn wrap(kind: &str, payload: &str) -> String {
+pub(crate) fn wrap(kind: &str, payload: &str) -> String {
     [
         r#"{"schema":{"#,
         kind,
@@ -23,11 +23,11 @@ pub fn wrap(kind: &str, payload: &str) -> String {
 }
 
 /// `name` is a JSON string.
-pub fn field(name: &str, kind: &str, is_optional: bool) -> String {
+pub(crate) fn field(name: &str, kind: &str, is_optional: bool) -> String {
     format!(r#"{{{kind},"optional":{is_optional},"field":{name}}}"#)
 }
 
-pub fn structure(name: &str, fields: &[String]) -> String {
+pub(crate) fn structure(name: &str, fields: &[String]) -> String {
     format!(
         r#""type":"struct","fields":[{}],"name":"{name}""#,
         fields.join(",")
@@ -50,7 +50,7 @@ fn array(item: &str) -> String {
     format!(r#""type":"array","items":{{{item},"optional":false}}"#)
 }
 
-pub fn column(kind: ColumnType) -> String {
+pub(crate) fn column(kind: ColumnType) -> String {
     let logical =
         |base: &str, name: &str| format!(r#""type":"{base}","name":"{name}","version":1"#);
     match kind {
@@ -125,7 +125,7 @@ static METADATA: ProcessLocal<String> = ProcessLocal::new(|| {
 });
 
 /// Returns a data event with its schema, given the types of its rows.
-pub fn wrap_envelope(topic: &str, before: &str, after: &str, payload: &str) -> String {
+pub(crate) fn wrap_envelope(topic: &str, before: &str, after: &str, payload: &str) -> String {
     [
         r#"{"schema":{"type":"struct","fields":[{"#,
         before,
@@ -143,9 +143,9 @@ pub fn wrap_envelope(topic: &str, before: &str, after: &str, payload: &str) -> S
 }
 
 /// The types of a topic's keys and values.
-pub type TopicTypes = ProcessLocal<[String; 2]>;
+pub(crate) type TopicTypes = ProcessLocal<[String; 2]>;
 
-pub static HEARTBEAT: TopicTypes = ProcessLocal::new(|| {
+pub(crate) static HEARTBEAT: TopicTypes = ProcessLocal::new(|| {
     let key = record(
         "io.debezium.connector.common.ServerNameKey",
         &[("serverName", STRING)],
@@ -159,7 +159,7 @@ pub static HEARTBEAT: TopicTypes = ProcessLocal::new(|| {
     ]
 });
 
-pub static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
+pub(crate) static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
     let collections = array(&record(
         "event.collection",
         &[("data_collection", STRING), ("event_count", INT64)],
@@ -185,7 +185,7 @@ pub static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
     ]
 });
 
-pub static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
+pub(crate) static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
     let column = [
         ("name", STRING),
         ("typeName", STRING),

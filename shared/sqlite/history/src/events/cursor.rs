@@ -14,7 +14,7 @@ use super::table::EventTable;
 const NEARBY_CELLS: usize = 4;
 
 /// Remembers its leaf, because a changeset lists its updates in the order of the b-tree.
-pub struct RowCursor<'s> {
+pub(crate) struct RowCursor<'s> {
     pub database: Database<'s>,
     table: Arc<EventTable>,
     layout: RowLayout,
@@ -26,7 +26,7 @@ pub struct RowCursor<'s> {
 
 impl<'s> RowCursor<'s> {
     /// Returns `None` if the database is empty.
-    pub fn open(
+    pub(crate) fn open(
         snapshot: &'s Snapshot,
         table: &Arc<EventTable>,
     ) -> Result<Option<RowCursor<'s>>, FormatError> {
@@ -46,7 +46,7 @@ impl<'s> RowCursor<'s> {
 
     /// Returns the row with the rowid, or else with the key of the row `keyed`. It may miss the row
     /// if the key has a collation of the application's own.
-    pub fn seek(
+    pub(crate) fn seek(
         &mut self,
         schema: &Schema,
         rowid: Option<i64>,

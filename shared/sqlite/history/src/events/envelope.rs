@@ -16,7 +16,7 @@ use super::table::EventTable;
 use crate::HistoryError;
 
 /// One message.
-pub struct Event {
+pub(crate) struct Event {
     /// The version to which the event's transaction or snapshot leads.
     pub version: Version,
     /// Debezium's `r`, `c`, `u`, `d` or `t`, or else `tombstone`, `schema`, `begin`, `end` or
@@ -39,7 +39,7 @@ enum Phase {
 }
 
 /// Yields the events of one transaction or snapshot.
-pub struct Step {
+pub(crate) struct Step {
     version: Version,
     /// Milliseconds since the Unix epoch.
     time_ms: i64,
@@ -65,7 +65,7 @@ pub struct Step {
 
 impl Step {
     /// `time_ms` is the time that the events show.
-    pub fn new(
+    pub(crate) fn new(
         publication: &Publication,
         id: &StepId,
         time_ms: i64,
@@ -101,7 +101,7 @@ impl Step {
     }
 
     /// Returns what the events so far amount to.
-    pub fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         Progress {
             origin: self.origin.clone(),
             events: self.events,
@@ -113,7 +113,10 @@ impl Step {
         !matches!(self.origin, Origin::Version(_) | Origin::Selection { .. })
     }
 
-    pub fn next(&mut self, publication: &mut Publication) -> Result<Option<Event>, HistoryError> {
+    pub(crate) fn next(
+        &mut self,
+        publication: &mut Publication,
+    ) -> Result<Option<Event>, HistoryError> {
         let event = match std::mem::replace(&mut self.phase, Phase::Changes) {
             Phase::Done => {
                 self.phase = Phase::Done;

@@ -5,7 +5,7 @@ use crate::HistoryError;
 /// The form of keys and values. The discriminant is its letter in a position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Format {
+pub(crate) enum Format {
     /// `Payload`, within Kafka Connect's `{schema, payload}`.
     Connect = b'c',
     /// Values have the declared types of their columns.
@@ -19,7 +19,7 @@ pub enum Format {
 /// position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub enum OnMismatch {
+pub(crate) enum OnMismatch {
     #[default]
     Error = b'e',
     Text = b't',
@@ -28,7 +28,7 @@ pub enum OnMismatch {
 
 /// The unit of the integers in columns of dates and times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TimeUnit {
+pub(crate) enum TimeUnit {
     /// The size of each number decides.
     #[default]
     Auto,
@@ -54,14 +54,18 @@ const POLICIES: [(&str, OnMismatch); 3] = [
 ];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Encoding {
+pub(crate) struct Encoding {
     pub format: Format,
     pub on_mismatch: OnMismatch,
     pub time_unit: TimeUnit,
 }
 
 /// Returns the value of an option that has one of several names.
-pub fn choose<T: Copy>(option: &str, text: &str, choices: &[(&str, T)]) -> Result<T, HistoryError> {
+pub(crate) fn choose<T: Copy>(
+    option: &str,
+    text: &str,
+    choices: &[(&str, T)],
+) -> Result<T, HistoryError> {
     choices
         .iter()
         .find(|(name, _)| *name == text)
@@ -78,7 +82,7 @@ pub fn choose<T: Copy>(option: &str, text: &str, choices: &[(&str, T)]) -> Resul
 
 impl Encoding {
     /// Replaces the options that are given. Fails with `BadEventOption` for an unknown value.
-    pub fn with(
+    pub(crate) fn with(
         self,
         format: Option<&str>,
         on_mismatch: Option<&str>,
@@ -94,17 +98,17 @@ impl Encoding {
         })
     }
 
-    pub fn is_typed(self) -> bool {
+    pub(crate) fn is_typed(self) -> bool {
         self.format != Format::Stored
     }
 
     /// Returns true if each row that `earlier` has written is the same message in this encoding.
-    pub fn continues(self, earlier: Encoding) -> bool {
+    pub(crate) fn continues(self, earlier: Encoding) -> bool {
         (self.format, self.time_unit) == (earlier.format, earlier.time_unit)
             && [self.on_mismatch, OnMismatch::Error].contains(&earlier.on_mismatch)
     }
 
-    pub fn letters(self) -> String {
+    pub(crate) fn letters(self) -> String {
         let unit = match self.time_unit {
             TimeUnit::Auto => None,
             TimeUnit::Seconds => Some('s'),
@@ -118,7 +122,7 @@ impl Encoding {
     }
 
     /// Parses the letters at the start of `text`, and returns the rest too.
-    pub fn of_letters(text: &str) -> Option<(Encoding, &str)> {
+    pub(crate) fn of_letters(text: &str) -> Option<(Encoding, &str)> {
         let (letters, rest) = text.split_at_checked(2)?;
         let (_, format) = FORMATS
             .into_iter()

@@ -5,17 +5,17 @@ use base64::engine::general_purpose::STANDARD;
 use maniac_base::Value;
 
 /// Returns a JSON string.
-pub fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("a string is valid JSON")
 }
 
-pub fn push_integer(out: &mut String, number: impl itoa::Integer) {
+pub(crate) fn push_integer(out: &mut String, number: impl itoa::Integer) {
     out.push_str(itoa::Buffer::new().format(number));
 }
 
 /// Appends a value. A bare string is a base64 blob if `is_blob_column`, and text otherwise. A value
 /// that JSON or the column has no form for becomes an object whose one member names its type.
-pub fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bool) {
+pub(crate) fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bool) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Integer(number) => push_integer(out, *number),

@@ -27,8 +27,8 @@ mod tests;
 mod times;
 mod unit_check;
 
-pub use envelope::Event;
-pub use format::Encoding;
-pub use position::Position;
-pub use publication::Publication;
-pub use stream::{Events, ReplaceBy, SnapshotMode, Start};
+pub(crate) use envelope::Event;
+pub(crate) use format::Encoding;
+pub(crate) use position::Position;
+pub(crate) use publication::Publication;
+pub(crate) use stream::{Events, ReplaceBy, SnapshotMode, Start};

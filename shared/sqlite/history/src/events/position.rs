@@ -14,7 +14,7 @@ const PREFIX: &str = "e2:";
 
 /// The state that a step starts from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// The consumer has this version, so the step is a transaction.
     Version(Version),
     /// The consumer has nothing, and gets all tables.
@@ -32,7 +32,7 @@ pub enum Origin {
 
 /// Identifies a step: the events that take a consumer to one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StepId {
+pub(crate) struct StepId {
     /// The checksum of the ids of the store and the branch.
     pub source: u64,
     pub encoding: Encoding,
@@ -45,7 +45,7 @@ pub struct StepId {
 
 /// How much of a step has been delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub origin: Origin,
     pub events: u64,
     /// The checksum of the changes in these events.
@@ -54,7 +54,7 @@ pub struct Progress {
 
 /// The position after an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position {
+pub(crate) struct Position {
     pub step: StepId,
     /// `None` after the step's last event.
     pub progress: Option<Progress>,
@@ -62,7 +62,7 @@ pub struct Position {
 
 impl Position {
     /// Returns true if an argument is to be parsed as a position, and not as a version.
-    pub fn is_meant(text: &str) -> bool {
+    pub(crate) fn is_meant(text: &str) -> bool {
         text.starts_with(PREFIX)
     }
 
@@ -120,7 +120,7 @@ impl FromStr for Position {
 
 impl StepId {
     /// Returns the position after the step's last event.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let letters = self.encoding.letters();
         let selection = self.selection.text();
         format!(
@@ -132,7 +132,7 @@ impl StepId {
 
 impl Progress {
     /// Returns the position, given the text of its step.
-    pub fn text(&self, step: &str) -> String {
+    pub(crate) fn text(&self, step: &str) -> String {
         let mut text = String::with_capacity(step.len() + 40);
         text.extend([step, ":"]);
         match &self.origin {

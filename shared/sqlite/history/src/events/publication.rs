@@ -14,7 +14,7 @@ use super::table::EventTable;
 use crate::HistoryError;
 
 /// The tables of a branch that are published, and the name that prefixes their topics.
-pub struct Publication {
+pub(crate) struct Publication {
     /// Has only ASCII letters, digits, `_` and `-`.
     pub name: String,
     /// The branch's current name.
@@ -74,7 +74,7 @@ fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
 
 impl Publication {
     /// `tables` is a JSON array of names. `url` is that of the source, if `store` is its replica.
-    pub fn new(
+    pub(crate) fn new(
         store: &Arc<Store>,
         branch: BranchId,
         (name, url): (Option<String>, Option<String>),
@@ -109,7 +109,7 @@ impl Publication {
         })
     }
 
-    pub fn step_id(&self, version: Version, time_ms: i64) -> StepId {
+    pub(crate) fn step_id(&self, version: Version, time_ms: i64) -> StepId {
         StepId {
             source: self.source,
             encoding: self.encoding,
@@ -120,27 +120,27 @@ impl Publication {
     }
 
     /// Returns the tables of a step, or `None` if it is from another store or branch.
-    pub fn selection_of(&self, step: &StepId) -> Option<TableSelection> {
+    pub(crate) fn selection_of(&self, step: &StepId) -> Option<TableSelection> {
         (step.source == self.source).then(|| step.selection.clone())
     }
 
-    pub fn requested(&self) -> TableSelection {
+    pub(crate) fn requested(&self) -> TableSelection {
         TableSelection::of(&self.requested)
     }
 
-    pub fn selection(&self) -> &TableSelection {
+    pub(crate) fn selection(&self) -> &TableSelection {
         &self.selection
     }
 
     /// Changes the selection, and returns the previous one.
-    pub fn select(&mut self, selection: TableSelection) -> TableSelection {
+    pub(crate) fn select(&mut self, selection: TableSelection) -> TableSelection {
         self.tables.clear();
         std::mem::replace(&mut self.selection, selection)
     }
 
     /// Fails if a requested table is missing from the schema at `version`, or cannot be published.
     /// The tables that `known` names may have been dropped.
-    pub fn check_selection(
+    pub(crate) fn check_selection(
         &self,
         schema: &Schema,
         version: Version,
@@ -169,13 +169,13 @@ impl Publication {
     }
 
     /// Like `table`, regardless of the selection.
-    pub fn describe(&self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
+    pub(crate) fn describe(&self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
         (table.kind == TableKind::Ordinary)
             .then(|| Arc::new(EventTable::new(&self.name, table, self.encoding)))
     }
 
     /// Returns the form of a table's events, or `None` if the table is not published.
-    pub fn table(&mut self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
+    pub(crate) fn table(&mut self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
         if let Some(known) = self
             .tables
             .get(&table.name)

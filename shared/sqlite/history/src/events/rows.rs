@@ -17,16 +17,16 @@ use crate::pieces::Pieces;
 use crate::schemas::schema_failed;
 
 /// A reader yields after it has written this many bytes of rows.
-pub const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// A change to one table.
-pub struct Change {
+pub(crate) struct Change {
     pub table: Arc<EventTable>,
     pub kind: ChangeKind,
 }
 
 /// The strings are JSON.
-pub enum ChangeKind {
+pub(crate) enum ChangeKind {
     /// The members that `EventTable::defined` or `EventTable::dropped` returns.
     Schema(String),
     /// `op` is Debezium's code: `r`, `c`, `u`, `d`, or `t` for a truncation without rows.
@@ -39,7 +39,7 @@ pub enum ChangeKind {
 }
 
 /// Appends a data change, and returns the size of its rows in bytes.
-pub fn push(
+pub(crate) fn push(
     out: &mut VecDeque<Change>,
     op: &'static str,
     rowid: Option<i64>,
@@ -73,7 +73,7 @@ pub fn push(
 
 /// Reports the rows of a changeset. An update has only the changed columns there, so the others are
 /// read from the snapshot after the transaction.
-pub struct ChangesetRows {
+pub(crate) struct ChangesetRows {
     pieces: Pieces,
     /// The current piece.
     changeset: Vec<u8>,
@@ -100,7 +100,7 @@ struct Section {
 }
 
 impl ChangesetRows {
-    pub fn new(
+    pub(crate) fn new(
         pieces: Pieces,
         snapshot: Arc<Snapshot>,
         schema: Arc<Schema>,
@@ -119,7 +119,7 @@ impl ChangesetRows {
     }
 
     /// Appends some rows. Returns false once the changeset has no more.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         publication: &mut Publication,
         out: &mut VecDeque<Change>,

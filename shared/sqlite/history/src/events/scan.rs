@@ -19,13 +19,13 @@ const CHUNKS_PER_RELEASE: usize = 512;
 
 /// A version of the database.
 #[derive(Clone)]
-pub struct State {
+pub(crate) struct State {
     pub snapshot: Arc<Snapshot>,
     pub schema: Arc<Schema>,
 }
 
 /// Reports each row of a table as read, created or deleted.
-pub struct TableScan {
+pub(crate) struct TableScan {
     state: State,
     table: Arc<EventTable>,
     op: &'static str,
@@ -37,7 +37,7 @@ pub struct TableScan {
 }
 
 impl TableScan {
-    pub fn new(state: &State, table: &Arc<EventTable>, op: &'static str) -> TableScan {
+    pub(crate) fn new(state: &State, table: &Arc<EventTable>, op: &'static str) -> TableScan {
         TableScan {
             state: state.clone(),
             table: table.clone(),
@@ -51,7 +51,7 @@ impl TableScan {
 
     /// Excepts the rows that are also in a table with the same key. A scan that deletes skips
     /// them, and one that creates reports them as updated.
-    pub fn except(self, state: &State, table: &Arc<EventTable>) -> TableScan {
+    pub(crate) fn except(self, state: &State, table: &Arc<EventTable>) -> TableScan {
         TableScan {
             counterpart: Some((state.clone(), table.clone())),
             ..self
@@ -59,7 +59,7 @@ impl TableScan {
     }
 
     /// Appends some rows. Returns false once the table has no more.
-    pub fn read(&mut self, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
+    pub(crate) fn read(&mut self, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
         let snapshot = &*self.state.snapshot;
         let table = &self.table;
         self.chunks += 1;

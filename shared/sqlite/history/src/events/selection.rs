@@ -9,39 +9,39 @@ const DIGITS: usize = 12;
 
 /// The hashes of the selected names. The empty set selects all tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TableSelection(BTreeSet<u64>);
+pub(crate) struct TableSelection(BTreeSet<u64>);
 
 fn hash(name: &str) -> u64 {
     checksum(name.to_ascii_lowercase().as_bytes()) % (1 << (4 * DIGITS))
 }
 
 impl TableSelection {
-    pub fn of(names: &[String]) -> TableSelection {
+    pub(crate) fn of(names: &[String]) -> TableSelection {
         TableSelection(names.iter().map(|name| hash(name)).collect())
     }
 
     /// Selects no table. A consumer has this selection just before a new snapshot.
-    pub fn none() -> TableSelection {
+    pub(crate) fn none() -> TableSelection {
         TableSelection([0].into())
     }
 
     /// Returns true if the table is selected by its name.
-    pub fn names(&self, table: &str) -> bool {
+    pub(crate) fn names(&self, table: &str) -> bool {
         self.0.contains(&hash(table))
     }
 
-    pub fn includes(&self, table: &str) -> bool {
+    pub(crate) fn includes(&self, table: &str) -> bool {
         self.0.is_empty() || self.names(table)
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.0
             .iter()
             .map(|hash| format!("{hash:0DIGITS$x}"))
             .collect()
     }
 
-    pub fn parse(text: &str) -> Option<TableSelection> {
+    pub(crate) fn parse(text: &str) -> Option<TableSelection> {
         let hash = |start| u64::from_str_radix(text.get(start..start + DIGITS)?, 16).ok();
         (0..text.len())
             .step_by(DIGITS)

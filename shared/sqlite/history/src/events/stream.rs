@@ -33,7 +33,7 @@ const TRUNCATE: &str = "The consumer's rows are unknown, so they cannot be delet
 
 /// When a consumer gets a snapshot. The names are those of Debezium's `snapshot.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotMode {
+pub(crate) enum SnapshotMode {
     /// If it has no position.
     Initial,
     /// If it has no position, or the events cannot continue from there.
@@ -45,7 +45,7 @@ pub enum SnapshotMode {
 }
 
 impl SnapshotMode {
-    pub fn parse(text: &str) -> Result<SnapshotMode, HistoryError> {
+    pub(crate) fn parse(text: &str) -> Result<SnapshotMode, HistoryError> {
         use SnapshotMode::{Always, Initial, NoData, WhenNeeded};
         let modes = [
             ("initial", Initial),
@@ -59,7 +59,7 @@ impl SnapshotMode {
 
 /// How a new snapshot removes the rows that the consumer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplaceBy {
+pub(crate) enum ReplaceBy {
     /// A transaction deletes them first. That needs the consumer's version.
     Delete,
     /// Each table gets a `t`, which some consumers refuse or ignore.
@@ -68,7 +68,7 @@ pub enum ReplaceBy {
 
 impl ReplaceBy {
     /// Only the format `stored` truncates by default, because Debezium's consumers do not read it.
-    pub fn parse(text: Option<&str>, encoding: Encoding) -> Result<ReplaceBy, HistoryError> {
+    pub(crate) fn parse(text: Option<&str>, encoding: Encoding) -> Result<ReplaceBy, HistoryError> {
         let text = text.unwrap_or(if encoding.is_typed() {
             "delete"
         } else {
@@ -93,7 +93,7 @@ enum Planned {
 }
 
 /// What a consumer already has.
-pub enum Start {
+pub(crate) enum Start {
     /// Nothing.
     Snapshot,
     /// The tables at a version of the branch.
@@ -103,7 +103,7 @@ pub enum Start {
 }
 
 /// Iterates over change events. It ends after an error.
-pub struct Events {
+pub(crate) struct Events {
     stream: Stream,
     publication: Publication,
     mode: SnapshotMode,
@@ -130,7 +130,7 @@ fn is_pruned(error: &HistoryError) -> bool {
 
 impl Events {
     /// Returns the events after `start`, up to the branch's version `end` or else to its head.
-    pub fn new(
+    pub(crate) fn new(
         stream: &Stream,
         publication: Publication,
         start: Start,

@@ -18,14 +18,14 @@ const STORED_KEY: &str = "_stored_";
 
 /// A row as an event has it.
 #[derive(PartialEq)]
-pub struct Image {
+pub(crate) struct Image {
     pub json: String,
     /// Its type in Kafka Connect, if the format has schemas.
     pub kind: Option<Arc<str>>,
 }
 
 /// A published table. Its rows are slices with a value for each column that is not generated.
-pub struct EventTable {
+pub(crate) struct EventTable {
     pub definition: Arc<Table>,
     pub topic: String,
     /// The name as a JSON string.
@@ -70,7 +70,7 @@ fn unused_name(table: &Table, name: &str) -> String {
 }
 
 impl EventTable {
-    pub fn new(prefix: &str, table: &Arc<Table>, encoding: Encoding) -> EventTable {
+    pub(crate) fn new(prefix: &str, table: &Arc<Table>, encoding: Encoding) -> EventTable {
         let columns: Vec<_> = table
             .changeset_columns()
             .map(|(_, column)| EventColumn::new(column, encoding))
@@ -111,17 +111,17 @@ impl EventTable {
     }
 
     /// Returns the number of values in a row.
-    pub fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.columns.len()
     }
 
     /// Returns true if the row has no key, or NULL in its key, so that its rowid identifies it.
-    pub fn needs_rowid(&self, row: &[Value<'_>]) -> bool {
+    pub(crate) fn needs_rowid(&self, row: &[Value<'_>]) -> bool {
         self.key.is_empty() || self.key.iter().any(|index| row[*index] == Value::Null)
     }
 
     /// Returns the message key. `rowid` is given if it identifies the row.
-    pub fn key_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
+    pub(crate) fn key_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
         let key = if rowid.is_some() { &[][..] } else { &self.key };
         let (mut json, texts) = self.object(rowid, key.iter().copied(), row, 32);
         let is_canonical = texts.is_empty()
@@ -146,7 +146,7 @@ impl EventTable {
     }
 
     /// Returns the key of a truncation. A compacted Kafka topic refuses a message without a key.
-    pub fn empty_key(&self) -> String {
+    pub(crate) fn empty_key(&self) -> String {
         if self.key_kind.is_some() {
             connect::wrap(&self.kind("Key", &[]), "{}")
         } else {
@@ -158,7 +158,11 @@ impl EventTable {
     ///
     /// # Errors
     /// `EventMismatch` if a value does not fit, and the policy is to stop.
-    pub fn image(&self, rowid: Option<i64>, row: &[Value<'_>]) -> Result<Image, HistoryError> {
+    pub(crate) fn image(
+        &self,
+        rowid: Option<i64>,
+        row: &[Value<'_>],
+    ) -> Result<Image, HistoryError> {
         let (json, texts) = self.object(rowid, 0..self.width(), row, 32 * (self.width() + 1));
         if self.encoding.on_mismatch == OnMismatch::Error
             && let Some((_, column)) = texts
@@ -248,12 +252,12 @@ impl EventTable {
 
     /// Returns true if the rows of `old` must be sent again, because they have other members now.
     /// A consumer of stored values converts its rows itself, from the schema event.
-    pub fn reshapes(&self, old: &EventTable) -> bool {
+    pub(crate) fn reshapes(&self, old: &EventTable) -> bool {
         self.encoding.is_typed() && self.columns != old.columns
     }
 
     /// Returns true if this table can update the rows that were written for `old`.
-    pub fn continues(&self, old: &EventTable, pair: &TableMatch) -> bool {
+    pub(crate) fn continues(&self, old: &EventTable, pair: &TableMatch) -> bool {
         let same_encoding = self.encoding.is_typed()
             || self.definition.changeset_columns().all(|(index, column)| {
                 let before = pair.columns[index].map(|before| &old.definition.columns[before]);
@@ -270,7 +274,7 @@ impl EventTable {
     }
 
     /// Returns the members `ddl` and `tableChanges` of the event that drops the table.
-    pub fn dropped(&self) -> String {
+    pub(crate) fn dropped(&self) -> String {
         let ddl = quoted(&format!(
             "DROP TABLE {}",
             quote_identifier(&self.definition.name)
@@ -282,7 +286,7 @@ impl EventTable {
     }
 
     /// Returns the same members for the event that creates the table, or alters it as in `pair`.
-    pub fn defined(&self, pair: Option<&TableMatch>) -> String {
+    pub(crate) fn defined(&self, pair: Option<&TableMatch>) -> String {
         let table = &self.definition;
         let mut columns = Vec::new();
         if self.key.is_empty() {

@@ -11,7 +11,7 @@ use super::format::TimeUnit;
 const MIN_MILLISECONDS: i64 = 86_400_000;
 
 /// Returns the unit that a number's size suggests. Zero is the same time in both units.
-pub fn apparent_unit(value: &Value<'_>) -> Option<TimeUnit> {
+pub(crate) fn apparent_unit(value: &Value<'_>) -> Option<TimeUnit> {
     let number = value.as_integer()?;
     match timestamp_of_number(number as f64) {
         Some(_) => Some(TimeUnit::Seconds),
@@ -20,7 +20,7 @@ pub fn apparent_unit(value: &Value<'_>) -> Option<TimeUnit> {
 }
 
 /// Like `fit`, but reads the integers of dates and times in `unit`.
-pub fn fit_in_unit<'a>(
+pub(crate) fn fit_in_unit<'a>(
     value: &'a Value<'_>,
     kind: ColumnType,
     unit: TimeUnit,

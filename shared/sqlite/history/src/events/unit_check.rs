@@ -16,7 +16,7 @@ const SAMPLE_ROWS: usize = 32;
 /// Checks that the new rows of one table in one step have one unit in each column. The milliseconds
 /// of the months around 1970-01-01 look like seconds, which only their neighbours can reveal.
 #[derive(Default)]
-pub struct UnitCheck {
+pub(crate) struct UnitCheck {
     /// For each of `EventTable::guessed_times`, whether it has had seconds and milliseconds. It is
     /// empty until the first number.
     seen: Vec<[bool; 2]>,
@@ -25,7 +25,7 @@ pub struct UnitCheck {
 impl UnitCheck {
     /// # Errors
     /// `EventTimeUnit` if the row has a number in a column that seems to have both units.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         snapshot: &Snapshot,
         table: &EventTable,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_store::Store;
 
 use super::{Field, Relation, Row, Rows, Type};
-use crate::migration::{Record, State};
+use crate::migration::{MigrationState, Record};
 use crate::{HistoryError, Stream};
 
 /// The declaration of `maniac_migrations`.
@@ -43,7 +43,7 @@ fn row(record: Record) -> Result<Row, HistoryError> {
     // The lag is unknown if a part of the source's log has been pruned.
     let replayed = record
         .migrated()?
-        .filter(|_| record.state < State::Completed)
+        .filter(|_| record.state < MigrationState::Completed)
         .and_then(|work| record.replayed(&work).ok());
     let lag = replayed.and_then(|replayed| {
         Stream::new(&record.store, record.source)

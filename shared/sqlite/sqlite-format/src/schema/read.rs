@@ -27,7 +27,7 @@ pub(super) struct Module {
 
 impl Module {
     /// `sql` is the CREATE VIRTUAL TABLE statement.
-    pub fn new(name: String, sql: &str) -> Module {
+    pub(crate) fn new(name: String, sql: &str) -> Module {
         // A contentless FTS5 table can still keep its UNINDEXED columns in `_content`.
         let has_option = ModuleCall::parse(sql).is_some_and(|call| {
             call.option("content").is_some() && call.option("contentless_unindexed") != Some("1")
@@ -39,7 +39,7 @@ impl Module {
     }
 
     /// Returns the lower-case table name and the module, if the row defines a virtual table.
-    pub fn of(row: &SchemaRow) -> Option<(String, Module)> {
+    pub(crate) fn of(row: &SchemaRow) -> Option<(String, Module)> {
         let module = Module::new(row.module()?, row.sql.as_deref()?);
         Some((row.name.to_ascii_lowercase(), module))
     }
@@ -243,7 +243,7 @@ impl Schema {
     }
 
     /// Returns the root page of the table's primary key index, if it has a separate one.
-    pub fn key_index(&self, table: &Table) -> Option<PageNo> {
+    pub(crate) fn key_index(&self, table: &Table) -> Option<PageNo> {
         let name = format!("sqlite_autoindex_{}_{}", table.name, table.key_index?);
         let found = self
             .rows

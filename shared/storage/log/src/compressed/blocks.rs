@@ -21,13 +21,13 @@ const LEVEL: i32 = 3;
 const CACHED_BLOCKS: NonZeroUsize = NonZeroUsize::new(160).expect("not zero");
 
 /// Encrypts the blocks of one file, and binds them to its header and footer.
-pub struct BlockCipher {
+pub(crate) struct BlockCipher {
     cipher: Cipher,
     context: Vec<u8>,
 }
 
 impl BlockCipher {
-    pub fn new(key: &DataKey, header: &[u8], footer: &Footer) -> BlockCipher {
+    pub(crate) fn new(key: &DataKey, header: &[u8], footer: &Footer) -> BlockCipher {
         let cipher = key.cipher(Purpose::CompressedSegment, &footer.salt);
         BlockCipher {
             cipher,
@@ -40,7 +40,7 @@ impl BlockCipher {
 type WriteAt<'a, E> = &'a dyn Fn(&[u8], u64) -> Result<(), E>;
 
 /// Compresses a stream, and passes each block with its file offset to `write`.
-pub struct BlockWriter<'a, E> {
+pub(crate) struct BlockWriter<'a, E> {
     write: WriteAt<'a, E>,
     cipher: Option<BlockCipher>,
     zstd: CCtx<'static>,
@@ -50,7 +50,7 @@ pub struct BlockWriter<'a, E> {
 }
 
 impl<'a, E> BlockWriter<'a, E> {
-    pub fn new(start: u64, cipher: Option<BlockCipher>, write: WriteAt<'a, E>) -> Self {
+    pub(crate) fn new(start: u64, cipher: Option<BlockCipher>, write: WriteAt<'a, E>) -> Self {
         BlockWriter {
             write,
             cipher,
@@ -61,7 +61,7 @@ impl<'a, E> BlockWriter<'a, E> {
         }
     }
 
-    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), E> {
+    pub(crate) fn push(&mut self, mut bytes: &[u8]) -> Result<(), E> {
         while let Some(fitting) = bytes.split_off(..BLOCK_BYTES as usize - self.buffer.len()) {
             self.buffer.extend_from_slice(fitting);
             self.flush()?;
@@ -95,7 +95,7 @@ impl<'a, E> BlockWriter<'a, E> {
     }
 
     /// Writes the last block, the block table and the footer.
-    pub fn finish(mut self, footer: &Footer) -> Result<(), E> {
+    pub(crate) fn finish(mut self, footer: &Footer) -> Result<(), E> {
         if !self.buffer.is_empty() {
             self.flush()?;
         }
@@ -105,7 +105,7 @@ impl<'a, E> BlockWriter<'a, E> {
 
 /// Recently decompressed blocks, by reader and block number. The segments of a log share one cache.
 #[derive(Default)]
-pub struct BlockCache {
+pub(crate) struct BlockCache {
     blocks: Mutex<Option<CachedBlocks>>,
     readers: AtomicU64,
 }
@@ -113,7 +113,7 @@ pub struct BlockCache {
 type CachedBlocks = LruCache<(u64, usize), Arc<Vec<u8>>>;
 
 /// Reads ranges of the stream in a mapped file.
-pub struct BlockReader {
+pub(crate) struct BlockReader {
     map: Box<dyn Map>,
     blocks: Vec<StoredBlock>,
     content_bytes: u64,
@@ -124,7 +124,7 @@ pub struct BlockReader {
 }
 
 impl BlockReader {
-    pub fn new(
+    pub(crate) fn new(
         map: Box<dyn Map>,
         (footer, blocks): (&Footer, Vec<StoredBlock>),
         cipher: Option<BlockCipher>,
@@ -142,12 +142,12 @@ impl BlockReader {
     }
 
     /// Returns the whole file.
-    pub fn file(&self) -> &[u8] {
+    pub(crate) fn file(&self) -> &[u8] {
         self.map.slice(0, self.map.length())
     }
 
     /// Returns `length` bytes of the stream, which must lie within it.
-    pub fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Defect> {
+    pub(crate) fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Defect> {
         let mut bytes = Vec::new();
         let mut at = offset;
         let end = offset + length;
@@ -162,7 +162,7 @@ impl BlockReader {
     }
 
     /// Verifies every block. An error includes the block's offset in the file.
-    pub fn check(&self) -> Result<(), (u64, Defect)> {
+    pub(crate) fn check(&self) -> Result<(), (u64, Defect)> {
         let check = |n: usize| {
             self.decompress(n)
                 .map(drop)
@@ -172,7 +172,7 @@ impl BlockReader {
     }
 
     /// Frees the cached blocks and the mapped pages.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         if let Some(cached) = &mut *self.cache.blocks.lock() {
             let own: Vec<_> = cached
                 .iter()

@@ -9,7 +9,7 @@ const INVALID: Defect =
     Defect::Corrupt("the entries of a compressed segment do not match its footer");
 
 /// The positions of one entry.
-pub struct EntryPosition {
+pub(crate) struct EntryPosition {
     /// The offset in the segment before compression.
     pub offset: u64,
     /// The offset of its head in the content.
@@ -29,7 +29,7 @@ struct FramePosition {
 }
 
 /// The heads of all entries, and the position of everything else.
-pub struct Directory {
+pub(crate) struct Directory {
     heads: Vec<u8>,
     entries: Vec<EntryPosition>,
     /// In log order.
@@ -38,7 +38,7 @@ pub struct Directory {
 
 impl Directory {
     /// Parses and validates the heads. `start` is the offset of the first entry before compression.
-    pub fn new(
+    pub(crate) fn new(
         heads: Vec<u8>,
         footer: &Footer,
         start: u64,
@@ -91,12 +91,12 @@ impl Directory {
         }
     }
 
-    pub fn entries(&self) -> &[EntryPosition] {
+    pub(crate) fn entries(&self) -> &[EntryPosition] {
         &self.entries
     }
 
     /// Returns the number of the entry that started at `offset` before compression.
-    pub fn find(&self, offset: u64) -> Result<usize, Defect> {
+    pub(crate) fn find(&self, offset: u64) -> Result<usize, Defect> {
         let found = self
             .entries
             .binary_search_by_key(&offset, |entry| entry.offset);
@@ -104,14 +104,14 @@ impl Directory {
     }
 
     /// Returns the header of an entry, and its head.
-    pub fn head(&self, entry: usize) -> (Header, &[u8]) {
+    pub(crate) fn head(&self, entry: usize) -> (Header, &[u8]) {
         let bytes = &self.heads[self.entries[entry].head..];
         let header = Header::of_valid_head(bytes);
         (header, &bytes[..header.head_bytes()])
     }
 
     /// Returns the offset and the length of an entry's frame in the content.
-    pub fn frame(&self, entry: usize, page: PageNo) -> Result<(u64, u64), Defect> {
+    pub(crate) fn frame(&self, entry: usize, page: PageNo) -> Result<(u64, u64), Defect> {
         let end = self
             .entries
             .get(entry + 1)
@@ -125,7 +125,7 @@ impl Directory {
 
 /// Returns the order in which frames are stored: by page, and then in log order. Successive
 /// versions of a page are similar, so they compress well as neighbours.
-pub fn frame_order(pages: impl Iterator<Item = PageNo>) -> Vec<usize> {
+pub(crate) fn frame_order(pages: impl Iterator<Item = PageNo>) -> Vec<usize> {
     let mut order: Vec<(PageNo, u32)> = pages.zip(0..).collect();
     order.sort_unstable();
     order.into_iter().map(|(_, n)| n as usize).collect()

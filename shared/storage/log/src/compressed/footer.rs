@@ -5,7 +5,7 @@ use maniac_base::{LittleEndian, Version, checksum, with_checksum};
 use crate::entry::Defect;
 
 /// The uncompressed size of every block but the last. Reading one page decompresses one block.
-pub const BLOCK_BYTES: u64 = 512 << 10;
+pub(crate) const BLOCK_BYTES: u64 = 512 << 10;
 /// The size of a footer without its checksum.
 const FOOTER: usize = 56;
 /// The size of an item of the block table: stored length (4) and checksum (8).
@@ -31,7 +31,7 @@ pub struct Footer {
 
 /// The location and the checksum of a stored block.
 #[derive(Clone, Copy, Debug)]
-pub struct StoredBlock {
+pub(crate) struct StoredBlock {
     pub offset: u64,
     pub length: u32,
     pub checksum: u64,

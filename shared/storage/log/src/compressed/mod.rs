@@ -9,9 +9,9 @@
 //! has its own. All of them can be computed again, so a compressed segment keeps the offsets of its
 //! entries and can reproduce the original file byte for byte.
 
-pub mod blocks;
-pub mod directory;
-pub mod footer;
+pub(crate) mod blocks;
+pub(crate) mod directory;
+pub(crate) mod footer;
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,7 +25,7 @@ use directory::Directory;
 use footer::Footer;
 
 /// Reads the entries of a compressed segment.
-pub struct CompressedEntries {
+pub(crate) struct CompressedEntries {
     footer: Footer,
     blocks: BlockReader,
     /// The offset of the first entry before compression.
@@ -37,7 +37,7 @@ pub struct CompressedEntries {
 
 impl CompressedEntries {
     /// Reads the footer of a file that is mapped in full and starts with `header`.
-    pub fn open(
+    pub(crate) fn open(
         map: Box<dyn Map>,
         header: &[u8],
         key: Option<&DataKey>,
@@ -56,15 +56,15 @@ impl CompressedEntries {
         })
     }
 
-    pub fn footer(&self) -> &Footer {
+    pub(crate) fn footer(&self) -> &Footer {
         &self.footer
     }
 
-    pub fn blocks(&self) -> &BlockReader {
+    pub(crate) fn blocks(&self) -> &BlockReader {
         &self.blocks
     }
 
-    pub fn directory(&self) -> Result<&Directory, Defect> {
+    pub(crate) fn directory(&self) -> Result<&Directory, Defect> {
         let read = || {
             let heads = self.blocks.read(0, self.footer.head_bytes)?;
             Directory::new(heads, &self.footer, self.start, self.is_encrypted)
@@ -76,7 +76,7 @@ impl CompressedEntries {
     }
 
     /// Returns the entry that started at `offset` before compression.
-    pub fn entry(&self, offset: u64) -> Result<EntryRef<'_>, Defect> {
+    pub(crate) fn entry(&self, offset: u64) -> Result<EntryRef<'_>, Defect> {
         let directory = self.directory()?;
         let number = directory.find(offset)?;
         let (header, head) = directory.head(number);

@@ -8,10 +8,10 @@ use super::layout::{CHECKSUM, Defect};
 use crate::error::LogError;
 
 /// Reads bytes of the entry, from an offset in it.
-pub type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), LogError> + 'a;
+pub(crate) type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), LogError> + 'a;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Checked {
+pub(crate) enum Checked {
     /// All checksums match.
     Valid(Header),
     /// The file ends inside the entry.
@@ -27,7 +27,7 @@ pub enum Checked {
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Verifies an entry that starts `available` bytes before the end of the file.
-pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError> {
+pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError> {
     if available < HEADER as u64 {
         return Ok(Checked::Truncated);
     }

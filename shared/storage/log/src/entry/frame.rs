@@ -121,12 +121,12 @@ impl FrameRef {
 }
 
 /// Returns the size of a frame in bytes, including padding and checksum.
-pub fn frame_bytes(stored: Stored) -> u64 {
+pub(crate) fn frame_bytes(stored: Stored) -> u64 {
     pad8(u64::from(stored.bytes())) + CHECKSUM as u64
 }
 
 /// Verifies a frame's checksum, and returns its stored bytes.
-pub fn check_frame(frame: &[u8], stored: Stored) -> Result<&[u8], Defect> {
+pub(crate) fn check_frame(frame: &[u8], stored: Stored) -> Result<&[u8], Defect> {
     let bytes =
         strip_checksum(frame).ok_or(Defect::Corrupt("a page does not match its checksum"))?;
     Ok(&bytes[..stored.bytes() as usize])

@@ -9,7 +9,7 @@ use super::layout::{CHECKSUM, Defect, MAGIC, Part, pad8};
 use crate::cipher::{ENCRYPTION_HEADER_BYTES, EntryContext};
 
 /// The size of an unencrypted header in bytes.
-pub const HEADER: usize = 96;
+pub(crate) const HEADER: usize = 96;
 /// Flag: the changesets are omitted, and must be derived from the pages.
 const DERIVED: u8 = 1;
 /// Flag: the next entry belongs to the same atomic group.
@@ -27,27 +27,27 @@ const SMALL: u64 = 64 << 10;
 
 /// Offsets of the header's fields.
 mod at {
-    pub const MAGIC: usize = 0;
-    pub const KIND: usize = 4;
-    pub const FLAGS: usize = 5;
-    pub const UNSYNCED: usize = 6;
-    pub const LENGTH: usize = 8;
-    pub const VERSION: usize = 16;
-    pub const TERM: usize = 24;
-    pub const BASE: usize = 32;
-    pub const TIME_MS: usize = 40;
-    pub const BRANCH: usize = 48;
-    pub const PAGE_SIZE: usize = 52;
-    pub const PAGE_COUNT: usize = 56;
-    pub const FRAMES: usize = 60;
-    pub const CHANGESET: usize = 64;
-    pub const SCHEMA: usize = 72;
-    pub const NOTE: usize = 76;
-    pub const FRAME_BYTES: usize = 80;
-    pub const PART_FORMS: usize = 88;
+    pub(crate) const MAGIC: usize = 0;
+    pub(crate) const KIND: usize = 4;
+    pub(crate) const FLAGS: usize = 5;
+    pub(crate) const UNSYNCED: usize = 6;
+    pub(crate) const LENGTH: usize = 8;
+    pub(crate) const VERSION: usize = 16;
+    pub(crate) const TERM: usize = 24;
+    pub(crate) const BASE: usize = 32;
+    pub(crate) const TIME_MS: usize = 40;
+    pub(crate) const BRANCH: usize = 48;
+    pub(crate) const PAGE_SIZE: usize = 52;
+    pub(crate) const PAGE_COUNT: usize = 56;
+    pub(crate) const FRAMES: usize = 60;
+    pub(crate) const CHANGESET: usize = 64;
+    pub(crate) const SCHEMA: usize = 72;
+    pub(crate) const NOTE: usize = 76;
+    pub(crate) const FRAME_BYTES: usize = 80;
+    pub(crate) const PART_FORMS: usize = 88;
     /// The nonce and the tag exist only in encrypted entries.
-    pub const NONCE: usize = 96;
-    pub const TAG: usize = 112;
+    pub(crate) const NONCE: usize = 96;
+    pub(crate) const TAG: usize = 112;
 }
 
 /// The fixed part of an entry.

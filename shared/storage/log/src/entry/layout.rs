@@ -5,8 +5,8 @@ use std::path::Path;
 use crate::error::LogError;
 
 /// `MENT` read as a little-endian integer.
-pub const MAGIC: u32 = u32::from_le_bytes(*b"MENT");
-pub const CHECKSUM: usize = 8;
+pub(crate) const MAGIC: u32 = u32::from_le_bytes(*b"MENT");
+pub(crate) const CHECKSUM: usize = 8;
 
 /// A decoding error that has no file and offset yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,12 +35,12 @@ impl Defect {
 /// The sections of an entry that follow its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
-pub enum Part {
+pub(crate) enum Part {
     Schema,
     Changeset,
     Note,
 }
 
-pub const fn pad8(n: u64) -> u64 {
+pub(crate) const fn pad8(n: u64) -> u64 {
     n.div_ceil(8) * 8
 }

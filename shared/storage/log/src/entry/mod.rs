@@ -25,17 +25,20 @@ use maniac_crypto::{Cipher, NONCE, Nonce};
 
 use crate::cipher::{EntryCipher, EntryContext, Piece};
 
-pub use check::{Checked, check};
-pub use frame::{Form, FrameRef, Stored, check_frame, frame_bytes};
-pub use header::{HEADER, Header};
+pub(crate) use check::{Checked, check};
+pub use frame::{Form, FrameRef, Stored};
+pub(crate) use frame::{check_frame, frame_bytes};
+pub(crate) use header::HEADER;
+pub use header::Header;
 pub use kind::EntryKind;
+pub use layout::Defect;
+pub(crate) use layout::MAGIC;
 use layout::{CHECKSUM, Part};
-pub use layout::{Defect, MAGIC};
 pub use notes::{BranchNote, TagNote, TransactionNote};
-pub use write::BodyWriter;
+pub(crate) use write::BodyWriter;
 
 /// Returns the unverified length of the entry whose header starts at `bytes`.
-pub fn length(bytes: &[u8]) -> Result<u64, Defect> {
+pub(crate) fn length(bytes: &[u8]) -> Result<u64, Defect> {
     Header::decode(&bytes[..HEADER]).map(|header| header.length)
 }
 
@@ -58,7 +61,7 @@ enum Body<'a> {
 }
 
 /// Supplies the verified plaintext of entries whose bodies are stored apart from their heads.
-pub trait EntryBodies: Sync {
+pub(crate) trait EntryBodies: Sync {
     fn frame(&self, entry: usize, page: PageNo) -> Result<Vec<u8>, Defect>;
     /// Returns a range of the entry's concatenated parts.
     fn parts(&self, entry: usize, offset: u64, length: u64) -> Result<Vec<u8>, Defect>;
@@ -351,10 +354,10 @@ impl<'a> EntryRef<'a> {
 }
 
 /// The offset and length of the nonce in an encrypted entry.
-pub const NONCE_AT: (u64, u64) = (HEADER as u64, NONCE as u64);
+pub(crate) const NONCE_AT: (u64, u64) = (HEADER as u64, NONCE as u64);
 
 /// Decrypts a full page into `page`.
-pub fn decrypt_image(
+pub(crate) fn decrypt_image(
     pieces: &EntryCipher<'_>,
     frame: &FrameRef,
     encrypted: &[u8],
@@ -369,7 +372,7 @@ pub fn decrypt_image(
 const ALTERED: Defect = Defect::Corrupt("a page has been altered, or belongs elsewhere");
 
 /// Decrypts a frame whose checksum has been verified.
-pub fn decrypt_frame(
+pub(crate) fn decrypt_frame(
     pieces: &EntryCipher<'_>,
     frame: &FrameRef,
     stored: &[u8],

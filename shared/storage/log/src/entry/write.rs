@@ -13,7 +13,7 @@ const WRITE_BYTES: usize = 64 << 10;
 
 /// Encrypts and checksums an entry in a buffer. A full buffer is passed to `sink`, so a transaction
 /// can be larger than memory.
-pub struct BodyWriter<'a, E> {
+pub(crate) struct BodyWriter<'a, E> {
     sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>,
     buffer: Vec<u8>,
     /// Covers the checksums of all frames except the last, which is added together with the parts.
@@ -23,7 +23,7 @@ pub struct BodyWriter<'a, E> {
 
 impl<'a, E> BodyWriter<'a, E> {
     /// Starts with `head` in the buffer.
-    pub fn new(head: Vec<u8>, sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>) -> Self {
+    pub(crate) fn new(head: Vec<u8>, sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>) -> Self {
         BodyWriter {
             sink,
             last: head.len(),
@@ -33,7 +33,7 @@ impl<'a, E> BodyWriter<'a, E> {
     }
 
     /// Adds a frame, whose stored bytes `put` appends.
-    pub fn page(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), E> {
+    pub(crate) fn page(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), E> {
         if self.last < self.buffer.len() {
             self.sum.with(&self.buffer[self.last..]);
         }
@@ -51,7 +51,7 @@ impl<'a, E> BodyWriter<'a, E> {
     }
 
     /// Appends the two changesets, the note and the body checksum, and flushes the buffer.
-    pub fn finish(
+    pub(crate) fn finish(
         mut self,
         header: &Header,
         parts: [&[u8]; 3],

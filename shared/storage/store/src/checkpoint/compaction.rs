@@ -26,7 +26,7 @@ pub(crate) struct PackUsage {
 }
 
 impl PackUsage {
-    pub fn count(
+    pub(crate) fn count(
         manifest: &Manifest,
         packs: &Packs,
         rewritten: BTreeSet<u32>,
@@ -73,7 +73,7 @@ impl PackUsage {
     }
 
     /// Returns true if less than four fifths of a pack are live, or it must be rewritten.
-    pub fn is_sparse(&self, pack: u32) -> bool {
+    pub(crate) fn is_sparse(&self, pack: u32) -> bool {
         let little = self
             .packs
             .get(&pack)
@@ -82,7 +82,7 @@ impl PackUsage {
     }
 
     /// Returns the number and the live bytes of each sparse pack.
-    pub fn sparse(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+    pub(crate) fn sparse(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
         self.packs
             .iter()
             .filter(|(pack, _)| self.is_sparse(**pack))
@@ -91,13 +91,13 @@ impl PackUsage {
 
     /// Returns true if a pack must be rewritten, or compaction frees more than the few page
     /// lists that it makes obsolete itself.
-    pub fn is_worth_compacting(&self) -> bool {
+    pub(crate) fn is_worth_compacting(&self) -> bool {
         let waste = |(pack, used): (u32, u64)| self.packs[&pack].0.saturating_sub(used);
         !self.rewritten.is_empty() || self.sparse().map(waste).sum::<u64>() > MIN_WASTE_BYTES
     }
 
     /// Returns the live bytes of the packs that are not sparse.
-    pub fn dense_bytes(&self) -> u64 {
+    pub(crate) fn dense_bytes(&self) -> u64 {
         self.packs
             .iter()
             .filter(|(pack, _)| !self.is_sparse(**pack))

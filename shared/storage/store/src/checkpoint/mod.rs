@@ -1,14 +1,14 @@
 //! Writes, compacts, rebases and prunes checkpoints.
 
-pub mod checkpointer;
-pub mod compaction;
-pub mod dictionary;
-pub mod eraser;
-pub mod gc;
-pub mod pack_numbers;
-pub mod pruner;
-pub mod rebase;
-pub mod references;
+pub(crate) mod checkpointer;
+pub(crate) mod compaction;
+pub(crate) mod dictionary;
+pub(crate) mod eraser;
+pub(crate) mod gc;
+pub(crate) mod pack_numbers;
+pub(crate) mod pruner;
+pub(crate) mod rebase;
+pub(crate) mod references;
 mod repack;
 mod trees;
 pub(crate) mod usage;

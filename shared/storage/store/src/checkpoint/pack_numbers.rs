@@ -85,7 +85,7 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    pub fn new(log: &Arc<Log>, last_pack: u32) -> Result<Reservation, StoreError> {
+    pub(crate) fn new(log: &Arc<Log>, last_pack: u32) -> Result<Reservation, StoreError> {
         create_directories(log)?;
         let first = next_pack(log, last_pack)?;
         let lock = LockFile::open(&**log.disk(), log.path())?;

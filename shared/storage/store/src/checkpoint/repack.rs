@@ -31,7 +31,11 @@ pub(crate) struct Repacker<'a> {
 
 impl Repacker<'_> {
     /// Writes the pack `number` if it is needed, and points `manifest` to the new packs.
-    pub fn repack(&mut self, manifest: &mut Manifest, number: u32) -> Result<(), StoreError> {
+    pub(crate) fn repack(
+        &mut self,
+        manifest: &mut Manifest,
+        number: u32,
+    ) -> Result<(), StoreError> {
         let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary)?;
         let index = Index::from_checkpoint(manifest);
         for (tree, root) in manifest.trees_by_age() {

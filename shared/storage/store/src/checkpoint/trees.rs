@@ -31,7 +31,7 @@ pub(crate) struct Update {
 
 impl Update {
     /// Compares every page of `snapshot` with the `similar` trees, of which the first is the base.
-    pub fn of_all_pages(snapshot: &Snapshot, similar: Vec<Root>) -> Update {
+    pub(crate) fn of_all_pages(snapshot: &Snapshot, similar: Vec<Root>) -> Update {
         let base = similar.first().copied().unwrap_or(Root::EMPTY);
         Update {
             base,
@@ -40,7 +40,11 @@ impl Update {
         }
     }
 
-    pub fn write(&self, snapshot: &Snapshot, writer: &mut Writer) -> Result<Root, StoreError> {
+    pub(crate) fn write(
+        &self,
+        snapshot: &Snapshot,
+        writer: &mut Writer,
+    ) -> Result<Root, StoreError> {
         let mut read = |no: PageNo| {
             snapshot
                 .page(no)
@@ -64,13 +68,13 @@ pub(crate) struct StoredTrees {
 }
 
 impl StoredTrees {
-    pub fn new(index: &Index, trees: impl Iterator<Item = Pin>) -> StoredTrees {
+    pub(crate) fn new(index: &Index, trees: impl Iterator<Item = Pin>) -> StoredTrees {
         let mut stored = StoredTrees::default();
         trees.for_each(|tree| stored.insert(index, tree));
         stored
     }
 
-    pub fn insert(&mut self, index: &Index, tree: Pin) {
+    pub(crate) fn insert(&mut self, index: &Index, tree: Pin) {
         if tree.root.pages > 0 {
             self.last = Some(
                 *self
@@ -81,12 +85,12 @@ impl StoredTrees {
         }
     }
 
-    pub fn get(&self, index: &Index, commit: Point) -> Option<Root> {
+    pub(crate) fn get(&self, index: &Index, commit: Point) -> Option<Root> {
         self.trees.get(&index.owner(commit)).map(|tree| tree.root)
     }
 
     /// Returns the trees that are likely to have pages of `point`, the most likely one first.
-    pub fn relatives(&self, index: &Index, point: Point) -> Vec<Pin> {
+    pub(crate) fn relatives(&self, index: &Index, point: Point) -> Vec<Pin> {
         let (branch, at) = index.owner(point);
         let merges = index
             .branch_or_dropped(branch)
@@ -132,7 +136,7 @@ impl StoredTrees {
 
     /// Plans the tree of a snapshot of `epoch`. `origin` is the snapshot's tree in the epoch's
     /// checkpoint, if the new tree may refer to that.
-    pub fn plan(
+    pub(crate) fn plan(
         &self,
         epoch: &Arc<Epoch>,
         snapshot: &Snapshot,

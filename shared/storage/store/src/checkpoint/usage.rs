@@ -28,7 +28,7 @@ pub(crate) struct DiskUsage {
 
 impl DiskUsage {
     /// Measures the log and the packs of `checkpoints`, which are in ascending order.
-    pub fn read(log: &Log, checkpoints: &[Manifest]) -> Result<DiskUsage, StoreError> {
+    pub(crate) fn read(log: &Log, checkpoints: &[Manifest]) -> Result<DiskUsage, StoreError> {
         let length = |path: &Path| match log.disk().stat(path) {
             // The file was pruned concurrently.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -69,20 +69,20 @@ impl DiskUsage {
         })
     }
 
-    pub fn segments(&self) -> &[(Version, u64)] {
+    pub(crate) fn segments(&self) -> &[(Version, u64)] {
         &self.segments
     }
 
-    pub fn database_bytes(&self) -> u64 {
+    pub(crate) fn database_bytes(&self) -> u64 {
         self.database_bytes
     }
 
-    pub fn space(&self) -> Space {
+    pub(crate) fn space(&self) -> Space {
         self.space
     }
 
     /// Returns the size of the segments that start at or after `first`.
-    pub fn log_bytes_from(&self, first: Version) -> u64 {
+    pub(crate) fn log_bytes_from(&self, first: Version) -> u64 {
         self.segments
             .iter()
             .filter(|(segment, _)| *segment >= first)
@@ -90,17 +90,17 @@ impl DiskUsage {
             .sum()
     }
 
-    pub fn old_pack_bytes(&self) -> u64 {
+    pub(crate) fn old_pack_bytes(&self) -> u64 {
         self.old_packs.values().sum()
     }
 
-    pub fn history_bytes(&self) -> u64 {
+    pub(crate) fn history_bytes(&self) -> u64 {
         self.log_bytes_from(Version(0)) + self.old_pack_bytes()
     }
 
     /// Returns the size of the history if the log started with the segment `first`, and if only the
     /// checkpoints `kept` existed.
-    pub fn history_bytes_with<'m>(
+    pub(crate) fn history_bytes_with<'m>(
         &self,
         first: Version,
         kept: impl Iterator<Item = &'m Manifest>,
@@ -114,7 +114,7 @@ impl DiskUsage {
     }
 
     /// Returns the largest history that satisfies the limits.
-    pub fn allowance(&self, limits: SizeLimits) -> u64 {
+    pub(crate) fn allowance(&self, limits: SizeLimits) -> u64 {
         limits.allowance(self.history_bytes(), self.database_bytes, self.space)
     }
 }

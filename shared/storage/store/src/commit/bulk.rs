@@ -43,7 +43,7 @@ fn newest_key(log: &Log) -> Result<Option<u32>, StoreError> {
 impl BulkWrite {
     /// Returns `None` in a cluster, or if the checkpoint lock stays busy. `train` is called if the
     /// store's compression uses a dictionary.
-    pub fn begin(
+    pub(crate) fn begin(
         store: &Arc<Store>,
         page_size: u32,
         timeout: Duration,
@@ -83,7 +83,7 @@ impl BulkWrite {
 
     /// Writes the checkpoint for a transaction on `branch`, whose packs are finished. `buffered` lists
     /// its other pages. Returns `None` if the transaction must go through the log instead.
-    pub fn checkpoint(
+    pub(crate) fn checkpoint(
         &self,
         store: &Arc<Store>,
         branch: BranchId,

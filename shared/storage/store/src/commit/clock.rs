@@ -26,7 +26,7 @@ pub(crate) struct CommitClock {
 }
 
 impl CommitClock {
-    pub fn new(epochs: Arc<EpochSet>) -> CommitClock {
+    pub(crate) fn new(epochs: Arc<EpochSet>) -> CommitClock {
         CommitClock {
             log: epochs.log().clone(),
             epochs,
@@ -36,7 +36,7 @@ impl CommitClock {
 
     /// Returns the time for a commit that follows one at `last_ms`. That is the clock's time,
     /// unless the clock is behind. The caller must not hold the lock of an index.
-    pub fn commit_time(&self, last_ms: i64, is_leader: impl FnOnce() -> bool) -> i64 {
+    pub(crate) fn commit_time(&self, last_ms: i64, is_leader: impl FnOnce() -> bool) -> i64 {
         let now_ms = self.log.disk().now_ms();
         if now_ms >= last_ms.saturating_sub(CLOCK_TOLERANCE_MS)
             || now_ms.abs_diff(self.slow_clock_ms.load(Relaxed)) < CLOCK_TOLERANCE_MS as u64

@@ -64,7 +64,7 @@ pub(crate) struct HolderRecord {
 
 impl HolderRecord {
     /// Records the holder of a lock. If all slots are taken, it replaces another branch's record.
-    pub fn write(log: &Log, branch: BranchId, process: u32) -> HolderRecord {
+    pub(crate) fn write(log: &Log, branch: BranchId, process: u32) -> HolderRecord {
         let slots = log.head().holders();
         let since_ns = log.disk().monotonic_ns().max(1);
         let first = branch.0 as usize % HOLDERS;
@@ -97,7 +97,7 @@ impl HolderRecord {
     }
 
     /// Frees the slot, unless another writer has replaced the record.
-    pub fn erase(self, log: &Log) {
+    pub(crate) fn erase(self, log: &Log) {
         let since = &log.head().holders()[self.slot].since;
         let _ = since.compare_exchange(self.since_ns, 0, SeqCst, SeqCst);
     }

@@ -38,7 +38,7 @@ struct Refusal {
 
 impl LeaseWait {
     /// Continues the series while another local connection has the write lock.
-    pub fn refused_locally(&mut self, now: Duration) {
+    pub(crate) fn refused_locally(&mut self, now: Duration) {
         self.0 = self
             .0
             .take()
@@ -52,7 +52,7 @@ impl LeaseWait {
 
     /// Calls `request` with the last two arguments of `Cluster::lease`, or repeats the last refusal
     /// if there is no time for that.
-    pub fn attempt(
+    pub(crate) fn attempt(
         &mut self,
         attempt: LeaseAttempt,
         now: impl Fn() -> Duration,

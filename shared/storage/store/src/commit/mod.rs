@@ -1,16 +1,16 @@
 //! The commit path: write locks, transactions, conflict checks and appends.
 
-pub mod appender;
-pub mod bulk;
-pub mod clock;
-pub mod cluster_appender;
-pub mod encode;
-pub mod holders;
-pub mod id;
-pub mod lease_wait;
-pub mod pending;
-pub mod request;
+pub(crate) mod appender;
+pub(crate) mod bulk;
+pub(crate) mod clock;
+pub(crate) mod cluster_appender;
+pub(crate) mod encode;
+pub(crate) mod holders;
+pub(crate) mod id;
+pub(crate) mod lease_wait;
+pub(crate) mod pending;
+pub(crate) mod request;
 mod time_slice;
-pub mod transaction;
-pub mod write_lock;
-pub mod write_queue;
+pub(crate) mod transaction;
+pub(crate) mod write_lock;
+pub(crate) mod write_queue;

@@ -25,7 +25,7 @@ pub(crate) struct PendingCommits {
 }
 
 impl PendingCommits {
-    pub fn new(log: Arc<Log>) -> PendingCommits {
+    pub(crate) fn new(log: Arc<Log>) -> PendingCommits {
         PendingCommits {
             log,
             overdue: Mutex::default(),
@@ -41,7 +41,10 @@ impl PendingCommits {
 
     /// Waits until all pending commits are visible or lost. After a timeout, this process does not
     /// wait for the same commits again.
-    pub fn wait(&self, timeout: impl FnOnce() -> Option<Duration>) -> Result<(), StoreError> {
+    pub(crate) fn wait(
+        &self,
+        timeout: impl FnOnce() -> Option<Duration>,
+    ) -> Result<(), StoreError> {
         let Some(pending) = self.newest() else {
             return Ok(());
         };

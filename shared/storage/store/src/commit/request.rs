@@ -53,7 +53,7 @@ pub(crate) fn control_entry(
 }
 
 impl ControlEntry {
-    pub fn into_draft<'a>(self) -> Draft<'a> {
+    pub(crate) fn into_draft<'a>(self) -> Draft<'a> {
         Draft {
             branch: self.branch,
             base: self.base,

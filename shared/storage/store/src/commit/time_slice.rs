@@ -32,13 +32,13 @@ pub(super) struct TimeSlice {
 
 impl TimeSlice {
     /// Records the end of a write transaction.
-    pub fn released(&mut self, now: u64) {
+    pub(crate) fn released(&mut self, now: u64) {
         self.released = Some(now);
         self.transactions = self.transactions.saturating_add(1);
     }
 
     /// Records a request for the lock. Returns true if a pause has ended a slice.
-    pub fn requested(&mut self, now: u64) -> bool {
+    pub(crate) fn requested(&mut self, now: u64) -> bool {
         let Some(released) = self.released.take() else {
             return false;
         };
@@ -52,7 +52,7 @@ impl TimeSlice {
     }
 
     /// Starts a slice if the writer has earned one. Returns false if none is running.
-    pub fn acquired(&mut self, now: u64, queued: u32) -> bool {
+    pub(crate) fn acquired(&mut self, now: u64, queued: u32) -> bool {
         if self.end.is_none() && self.credit >= MIN_CREDIT {
             self.start = now;
             self.transactions = 0;
@@ -61,21 +61,21 @@ impl TimeSlice {
         self.is_running(now)
     }
 
-    pub fn is_running(&self, now: u64) -> bool {
+    pub(crate) fn is_running(&self, now: u64) -> bool {
         self.end.is_some_and(|end| now < end)
     }
 
-    pub fn is_first_transaction(&self) -> bool {
+    pub(crate) fn is_first_transaction(&self) -> bool {
         self.transactions == 0
     }
 
     /// Returns true if the writer should keep the lock during an fsync, because sharing it would take
     /// longer. The first transaction of a slice shows what the next writer would need.
-    pub fn includes_sync(&self, now: u64, sync: Duration) -> bool {
+    pub(crate) fn includes_sync(&self, now: u64, sync: Duration) -> bool {
         self.is_running(now) && sync < Duration::from_nanos(MAX_SYNC_NS.min(now - self.start))
     }
 
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.end = None;
     }
 }

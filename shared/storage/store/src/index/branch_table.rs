@@ -8,7 +8,7 @@ use super::BranchState;
 
 /// Ids are given in order, and never reused. A lower id than the next one that has no state
 /// belongs to a *forgotten* branch, which was dropped before the retention.
-pub struct BranchTable {
+pub(crate) struct BranchTable {
     states: BTreeMap<BranchId, BranchState>,
     next: BranchId,
     /// The live branches by name.
@@ -19,7 +19,10 @@ pub struct BranchTable {
 }
 
 impl BranchTable {
-    pub fn new(states: impl IntoIterator<Item = (BranchId, BranchState)>, next: BranchId) -> Self {
+    pub(crate) fn new(
+        states: impl IntoIterator<Item = (BranchId, BranchState)>,
+        next: BranchId,
+    ) -> Self {
         let states = BTreeMap::from_iter(states);
         let live = || states.iter().filter(|(_, state)| !state.dropped);
         let names = live()
@@ -37,35 +40,35 @@ impl BranchTable {
         }
     }
 
-    pub fn next_id(&self) -> BranchId {
+    pub(crate) fn next_id(&self) -> BranchId {
         self.next
     }
 
     /// Returns the live and the dropped branches, in the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
         self.states.iter().map(|(id, state)| (*id, state))
     }
 
-    pub fn get(&self, id: BranchId) -> Option<&BranchState> {
+    pub(crate) fn get(&self, id: BranchId) -> Option<&BranchState> {
         self.states.get(&id)
     }
 
     /// Returns a branch for a commit. The caller must neither rename nor drop it.
-    pub fn get_mut(&mut self, id: BranchId) -> Option<&mut BranchState> {
+    pub(crate) fn get_mut(&mut self, id: BranchId) -> Option<&mut BranchState> {
         self.states.get_mut(&id)
     }
 
-    pub fn named(&self, name: &str) -> Option<BranchId> {
+    pub(crate) fn named(&self, name: &str) -> Option<BranchId> {
         self.names.get(name).copied()
     }
 
-    pub fn children(&self, id: BranchId) -> impl Iterator<Item = BranchId> {
+    pub(crate) fn children(&self, id: BranchId) -> impl Iterator<Item = BranchId> {
         self.children
             .range((id, BranchId(0))..=(id, BranchId(u32::MAX)))
             .map(|(_, child)| *child)
     }
 
-    pub fn push(&mut self, state: BranchState) {
+    pub(crate) fn push(&mut self, state: BranchState) {
         self.names.insert(state.name.clone(), self.next);
         self.children
             .extend(state.parent.map(|parent| (parent, self.next)));
@@ -74,7 +77,7 @@ impl BranchTable {
     }
 
     /// Renames a branch, or returns false if it is not live.
-    pub fn rename(&mut self, id: BranchId, name: String) -> bool {
+    pub(crate) fn rename(&mut self, id: BranchId, name: String) -> bool {
         let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else {
             return false;
         };
@@ -85,7 +88,7 @@ impl BranchTable {
     }
 
     /// Drops a branch, or returns false if it is not live.
-    pub fn mark_dropped(&mut self, id: BranchId) -> bool {
+    pub(crate) fn mark_dropped(&mut self, id: BranchId) -> bool {
         let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else {
             return false;
         };

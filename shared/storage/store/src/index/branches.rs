@@ -7,9 +7,9 @@ use super::frames::Heads;
 use crate::manifests::manifest::BranchRecord;
 
 /// A branch at a version.
-pub type Point = (BranchId, Version);
+pub(crate) type Point = (BranchId, Version);
 
-pub struct BranchState {
+pub(crate) struct BranchState {
     pub name: String,
     pub parent: Option<BranchId>,
     pub fork: Version,
@@ -99,41 +99,41 @@ impl BranchState {
         }
     }
 
-    pub fn fork_point(&self) -> Option<Point> {
+    pub(crate) fn fork_point(&self) -> Option<Point> {
         Some((self.parent?, self.fork))
     }
 
-    pub fn head(&self) -> Version {
+    pub(crate) fn head(&self) -> Version {
         let before = self.at_checkpoint.as_ref().map_or(self.fork, |at| at.head);
         self.commits.last().copied().unwrap_or(before)
     }
 
     /// Returns the head at the index's checkpoint, if the branch existed then.
-    pub fn checkpoint_head(&self) -> Option<Version> {
+    pub(crate) fn checkpoint_head(&self) -> Option<Version> {
         self.at_checkpoint.as_ref().map(|at| at.head)
     }
 
     /// Returns the page tree at the index's checkpoint, if the branch existed then.
-    pub fn root(&self) -> Option<Root> {
+    pub(crate) fn root(&self) -> Option<Root> {
         self.at_checkpoint.as_ref().map(|at| at.root)
     }
 
-    pub fn commit_count(&self) -> u64 {
+    pub(crate) fn commit_count(&self) -> u64 {
         self.at_checkpoint.as_ref().map_or(0, |at| at.commits) + self.commits.len() as u64
     }
 
     /// Returns the version of each merge commit, with the branch and version that it merged.
-    pub fn merges(&self) -> &[(Version, BranchId, Version)] {
+    pub(crate) fn merges(&self) -> &[(Version, BranchId, Version)] {
         &self.merges
     }
 
     /// Returns the merges at or before `at`.
-    pub fn merges_up_to(&self, at: Version) -> &[(Version, BranchId, Version)] {
+    pub(crate) fn merges_up_to(&self, at: Version) -> &[(Version, BranchId, Version)] {
         &self.merges[..self.merges.partition_point(|(version, ..)| *version <= at)]
     }
 
     /// Returns the number of fast-forwards since the index's checkpoint.
-    pub fn fast_forward_count(&self) -> usize {
+    pub(crate) fn fast_forward_count(&self) -> usize {
         self.fast_forwards.len()
     }
 
@@ -155,7 +155,7 @@ impl BranchState {
     }
 
     /// Returns the branch's first indexed commit after `version`.
-    pub fn commit_after(&self, version: Version) -> Option<Version> {
+    pub(crate) fn commit_after(&self, version: Version) -> Option<Version> {
         self.commits
             .get(self.commits.partition_point(|commit| *commit <= version))
             .copied()

@@ -13,7 +13,7 @@ use crate::refs::{RESERVED_PREFIX, STAGING_BRANCH};
 impl Index {
     /// Removes the records that no merge can need from `draft`, the manifest of this index's last
     /// version. The local history starts at `oldest`.
-    pub fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
+    pub(crate) fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
         let horizon = self.horizon(oldest);
         let is_expired = |id: BranchId| {
             id < oldest.next_branch

@@ -11,7 +11,7 @@ use maniac_log::{FrameRef, Stored};
 const NONE: u32 = u32::MAX;
 
 /// One page in one entry.
-pub struct Frame {
+pub(crate) struct Frame {
     /// The position of the entry in the index.
     pub entry: u32,
     older: u32,
@@ -24,7 +24,7 @@ pub struct Frame {
 
 /// The position of a frame in [`Frames`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FrameId(u32);
+pub(crate) struct FrameId(u32);
 
 impl FrameId {
     fn some(id: u32) -> Option<FrameId> {
@@ -34,28 +34,28 @@ impl FrameId {
 
 /// All frames of an index, in log order.
 #[derive(Default)]
-pub struct Frames(Vec<Frame>);
+pub(crate) struct Frames(Vec<Frame>);
 
 impl Frames {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Returns the memory used, in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.0.capacity() * size_of::<Frame>()
     }
 
-    pub fn has_capacity_for(&self, more: u32) -> bool {
+    pub(crate) fn has_capacity_for(&self, more: u32) -> bool {
         self.0.len() + (more as usize) < NONE as usize
     }
 
-    pub fn get(&self, id: FrameId) -> &Frame {
+    pub(crate) fn get(&self, id: FrameId) -> &Frame {
         &self.0[id.0 as usize]
     }
 
     /// Adds a frame as the new head of the chain that starts at `older`.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         older: Option<FrameId>,
         entry: u32,
@@ -87,12 +87,12 @@ impl Frames {
     }
 
     /// Returns the previous frame of the same page and branch.
-    pub fn older(&self, id: FrameId) -> Option<FrameId> {
+    pub(crate) fn older(&self, id: FrameId) -> Option<FrameId> {
         FrameId::some(self.get(id).older)
     }
 
     /// Returns the newest frame of a chain that belongs to the first `entries` entries.
-    pub fn newest(&self, head: FrameId, entries: u64) -> Option<FrameId> {
+    pub(crate) fn newest(&self, head: FrameId, entries: u64) -> Option<FrameId> {
         let mut id = head.0;
         while id != NONE {
             let frame = &self.0[id as usize];
@@ -110,7 +110,7 @@ impl Frames {
     }
 
     /// Counts the differences since the last full image, including this frame.
-    pub fn differences(&self, id: FrameId) -> usize {
+    pub(crate) fn differences(&self, id: FrameId) -> usize {
         let chain = std::iter::successors(Some(id), |id| self.older(*id));
         chain
             .take_while(|id| !self.get(*id).stored.is_image())
@@ -118,7 +118,7 @@ impl Frames {
     }
 
     /// Returns the first frame after the first `entries` entries.
-    pub fn first_after(&self, entries: u64) -> FrameId {
+    pub(crate) fn first_after(&self, entries: u64) -> FrameId {
         FrameId(
             self.0
                 .partition_point(|frame| u64::from(frame.entry) < entries) as u32,
@@ -128,7 +128,7 @@ impl Frames {
 
 /// The location of a frame in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Location {
+pub(crate) struct Location {
     pub segment: u32,
     /// The byte offset of the entry in the segment.
     pub entry: u64,
@@ -138,7 +138,7 @@ pub struct Location {
 }
 
 impl Location {
-    pub fn frame(&self, page: PageNo) -> FrameRef {
+    pub(crate) fn frame(&self, page: PageNo) -> FrameRef {
         FrameRef {
             page,
             stored: self.stored,
@@ -148,12 +148,12 @@ impl Location {
 }
 
 /// The frames that make up a page, from the newest back to the last full image.
-pub type Pieces = Vec<Location>;
+pub(crate) type Pieces = Vec<Location>;
 
 /// The newest frame of each page, as a table of tables, because a branch may write few of many
 /// pages.
 #[derive(Default)]
-pub struct Heads(Vec<Option<Box<HeadLeaf>>>);
+pub(crate) struct Heads(Vec<Option<Box<HeadLeaf>>>);
 
 /// The newest frames of consecutive pages. `newest` lets a scan skip an unchanged leaf.
 struct HeadLeaf {
@@ -165,13 +165,13 @@ impl Heads {
     const LEAF: usize = 1024;
     const BLOCK: usize = 32;
 
-    pub fn get(&self, page: PageNo) -> Option<FrameId> {
+    pub(crate) fn get(&self, page: PageNo) -> Option<FrameId> {
         let at = page.0 as usize;
         FrameId::some(self.0.get(at / Heads::LEAF)?.as_ref()?.slots[at % Heads::LEAF])
     }
 
     /// Sets the newest frame of a page. Frames must be set in log order.
-    pub fn set(&mut self, page: PageNo, FrameId(frame): FrameId) {
+    pub(crate) fn set(&mut self, page: PageNo, FrameId(frame): FrameId) {
         let at = page.0 as usize;
         if self.0.len() <= at / Heads::LEAF {
             self.0.resize_with(at / Heads::LEAF + 1, || None);
@@ -188,7 +188,7 @@ impl Heads {
     }
 
     /// Returns the pages whose newest frame is `first` or later.
-    pub fn since(&self, FrameId(first): FrameId) -> impl Iterator<Item = PageNo> + '_ {
+    pub(crate) fn since(&self, FrameId(first): FrameId) -> impl Iterator<Item = PageNo> + '_ {
         let leaves = self
             .0
             .iter()
@@ -215,12 +215,12 @@ impl Heads {
     }
 
     /// Returns all pages that have a frame.
-    pub fn pages(&self) -> impl Iterator<Item = PageNo> + '_ {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.since(FrameId(0))
     }
 
     /// Returns the memory used, in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.0.iter().flatten().count() * size_of::<HeadLeaf>() + self.0.capacity() * 8
     }
 }

@@ -26,7 +26,7 @@ impl Node {
 }
 
 /// The fork points, the merges and their sources, and some given points. Parents come first.
-pub struct VersionGraph<'i> {
+pub(crate) struct VersionGraph<'i> {
     index: &'i Index,
     nodes: Vec<Node>,
     positions: FxHashMap<Point, usize>,
@@ -34,7 +34,7 @@ pub struct VersionGraph<'i> {
 
 impl<'i> VersionGraph<'i> {
     /// Builds the graph. Later calls may name only `points`, and the results of other calls.
-    pub fn new(index: &'i Index, points: &BTreeSet<Point>) -> Self {
+    pub(crate) fn new(index: &'i Index, points: &BTreeSet<Point>) -> Self {
         let forks = index
             .branches
             .iter()
@@ -81,7 +81,11 @@ impl<'i> VersionGraph<'i> {
 
     /// Returns points that, together with `tips`, include the merge bases of all pairs of `tips`
     /// and the bases of those bases. The merges in `ignored` count as ordinary commits.
-    pub fn bases(&self, tips: &BTreeSet<Point>, ignored: &BTreeSet<Point>) -> BTreeSet<Point> {
+    pub(crate) fn bases(
+        &self,
+        tips: &BTreeSet<Point>,
+        ignored: &BTreeSet<Point>,
+    ) -> BTreeSet<Point> {
         let mut level = Vec::from_iter(tips.iter().copied());
         let mut bases = BTreeSet::new();
         for _ in 0..=MAX_BASE_DEPTH {
@@ -131,7 +135,7 @@ impl<'i> VersionGraph<'i> {
     }
 
     /// Returns the merges whose two sides include the same `anchors`.
-    pub fn neutral_merges(&self, anchors: &BTreeSet<Point>) -> BTreeSet<Point> {
+    pub(crate) fn neutral_merges(&self, anchors: &BTreeSet<Point>) -> BTreeSet<Point> {
         let mut last_child = vec![None; self.nodes.len()];
         for (n, node) in self.nodes.iter().enumerate() {
             node.parents()

@@ -12,7 +12,7 @@ use super::branches::FastForward;
 
 /// The source of the pages for which the index has no frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// There is none: the branch, or its remaining log, starts at this version.
     Nothing(Version),
     /// A checkpointed database, with its version.
@@ -35,7 +35,7 @@ pub struct MergedBranch {
 }
 
 /// A branch and its ancestors, nearest first, each with the newest version that is included.
-pub type Lineage = SmallVec<[(BranchId, Version); 2]>;
+pub(crate) type Lineage = SmallVec<[(BranchId, Version); 2]>;
 
 /// Returns the newest version of a branch that a lineage includes.
 fn limit(lineage: &Lineage, id: BranchId) -> Option<Version> {
@@ -51,7 +51,7 @@ fn has(lineage: &Lineage, (branch, version): (BranchId, Version)) -> bool {
 }
 
 impl Index {
-    pub fn lineage(&self, branch: BranchId, at: Version) -> Lineage {
+    pub(crate) fn lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let mut lineage = Lineage::from_slice(&[(branch, at)]);
         let mut id = branch;
         let mut limit = at;
@@ -63,7 +63,7 @@ impl Index {
         lineage
     }
 
-    pub fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
+    pub(crate) fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let step = |&(id, limit): &(BranchId, Version)| {
             let state = &self.branches[id];
             match state.fast_forward_at(limit) {
@@ -76,14 +76,18 @@ impl Index {
     }
 
     /// Returns the newest indexed commit up to `at` that has replaced all pages of a branch.
-    pub fn last_fast_forward(&self, branch: BranchId, at: Version) -> Option<Version> {
+    pub(crate) fn last_fast_forward(&self, branch: BranchId, at: Version) -> Option<Version> {
         self.branches[branch]
             .fast_forward_at(at)
             .map(|(version, _)| version)
     }
 
     /// Returns the first commit of a lineage whose merge brought `ancestor` into it.
-    pub fn merge_of(&self, lineage: &Lineage, ancestor: (BranchId, Version)) -> Option<Version> {
+    pub(crate) fn merge_of(
+        &self,
+        lineage: &Lineage,
+        ancestor: (BranchId, Version),
+    ) -> Option<Version> {
         if has(lineage, ancestor) {
             return None;
         }
@@ -97,7 +101,7 @@ impl Index {
 
     /// Returns the branches, even dropped ones, that merges have brought into a lineage and whose
     /// names are `wanted`.
-    pub fn merged_branches(
+    pub(crate) fn merged_branches(
         &self,
         lineage: &Lineage,
         wanted: &dyn Fn(&str) -> bool,
@@ -135,7 +139,7 @@ impl Index {
     }
 
     /// Returns how many steps of a page lineage a lookup must search, and where it continues.
-    pub fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
+    pub(crate) fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
             match self.branches[*branch].fast_forward_at(*limit) {
                 Some((_, FastForward::Merged(..))) => continue,
@@ -166,7 +170,7 @@ impl Index {
     /// Returns the pages whose frames differ between two page lineages, in ascending order. It
     /// examines only the frames written after their shared versions, and ignores pages from before
     /// the index.
-    pub fn differing(&self, a: &Lineage, b: &Lineage) -> Vec<PageNo> {
+    pub(crate) fn differing(&self, a: &Lineage, b: &Lineage) -> Vec<PageNo> {
         let common = a
             .iter()
             .rev()
@@ -214,7 +218,7 @@ impl Index {
     }
 
     /// Returns the newest commit of `branch` as of `at`, which may be an ancestor's.
-    pub fn version_at(&self, branch: BranchId, at: Version) -> Version {
+    pub(crate) fn version_at(&self, branch: BranchId, at: Version) -> Version {
         let state = &self.branches[branch];
         match (state.commit_at(at), &state.at_checkpoint, state.parent) {
             (Some(version), ..) => version,
@@ -226,7 +230,7 @@ impl Index {
     }
 
     /// Returns the newest indexed commit of a lineage or its prefix.
-    pub fn newest_commit(&self, lineage: &[(BranchId, Version)]) -> Option<Version> {
+    pub(crate) fn newest_commit(&self, lineage: &[(BranchId, Version)]) -> Option<Version> {
         lineage
             .iter()
             .find_map(|(branch, limit)| self.branches[*branch].commit_at(*limit))
@@ -234,7 +238,7 @@ impl Index {
 
     /// Returns the versions before the index that forks, tags and merges reference and the
     /// checkpoint lacks.
-    pub fn unpinned_references(&self) -> Vec<Version> {
+    pub(crate) fn unpinned_references(&self) -> Vec<Version> {
         let forks = self
             .branches
             .iter()
@@ -253,7 +257,11 @@ impl Index {
     }
 
     /// Returns the branch and version that a snapshot would have to read from an earlier epoch.
-    pub fn earlier_dependency(&self, branch: BranchId, at: Version) -> Option<(BranchId, Version)> {
+    pub(crate) fn earlier_dependency(
+        &self,
+        branch: BranchId,
+        at: Version,
+    ) -> Option<(BranchId, Version)> {
         let lineage = self.page_lineage(branch, at);
         match self.origin(&lineage) {
             (depth, Origin::Before) => Some(lineage[depth - 1]),
@@ -262,7 +270,7 @@ impl Index {
     }
 
     /// Returns the page count at a branch's head, or `None` if that needs an earlier epoch.
-    pub fn pages_at_head(&self, branch: BranchId) -> Option<u32> {
+    pub(crate) fn pages_at_head(&self, branch: BranchId) -> Option<u32> {
         let head = self.branches[branch].head();
         match (
             self.entry(head),
@@ -276,7 +284,7 @@ impl Index {
     }
 
     /// Returns the pages for which any of these branches has a frame in the index.
-    pub fn touched(&self, lineage: &[(BranchId, Version)]) -> Vec<PageNo> {
+    pub(crate) fn touched(&self, lineage: &[(BranchId, Version)]) -> Vec<PageNo> {
         lineage
             .iter()
             .flat_map(|(branch, _)| self.branches[*branch].heads.pages())

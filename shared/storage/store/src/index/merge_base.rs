@@ -53,7 +53,7 @@ enum Step {
 impl Index {
     /// Returns the merge bases, newest first. There is at least one. There are several if both
     /// sides have merged the same independent branches. `others` stands for a merge of them all.
-    pub fn merge_bases(&self, one: Point, others: &[Point]) -> Vec<Point> {
+    pub(crate) fn merge_bases(&self, one: Point, others: &[Point]) -> Vec<Point> {
         let mark = |point, marks| {
             let (branch, version) = self.owner(point);
             (version, Step::Mark(marks), branch)
@@ -117,12 +117,12 @@ impl Index {
     }
 
     /// Returns true if `point` includes the changes of `ancestor`, by forks or by merges.
-    pub fn includes(&self, point: Point, ancestor: Point) -> bool {
+    pub(crate) fn includes(&self, point: Point, ancestor: Point) -> bool {
         self.merge_bases(point, &[ancestor]) == [self.owner(ancestor)]
     }
 
     /// Returns the newest version of `main` that `point` includes, by forks or by merges.
-    pub fn newest_of_main(&self, point: Point) -> Version {
+    pub(crate) fn newest_of_main(&self, point: Point) -> Version {
         let newest_first = |point| {
             let (branch, version) = self.owner(point);
             (version, branch)
@@ -146,7 +146,7 @@ impl Index {
     }
 
     /// Returns true if `point` includes `other`, or both versions that `other` has merged.
-    pub fn is_up_to_date(&self, point: Point, other: Point) -> bool {
+    pub(crate) fn is_up_to_date(&self, point: Point, other: Point) -> bool {
         let (branch, version) = self.owner(other);
         let merge = self.branches[branch]
             .merges_up_to(version)
@@ -160,7 +160,11 @@ impl Index {
     }
 
     /// Returns the graph of all paths from `ancestor` to `point`.
-    pub fn paths(&self, ancestor: Point, point: Point) -> BTreeMap<(Version, BranchId), Parents> {
+    pub(crate) fn paths(
+        &self,
+        ancestor: Point,
+        point: Point,
+    ) -> BTreeMap<(Version, BranchId), Parents> {
         let node = |point: Point| (point.1, self.owner(point).0);
         let start = node(ancestor);
         let mut pending = BTreeSet::from([node(point)]);
@@ -199,7 +203,7 @@ impl Index {
     }
 
     /// Returns the same version on the branch that committed it.
-    pub fn owner(&self, (mut branch, version): Point) -> Point {
+    pub(crate) fn owner(&self, (mut branch, version): Point) -> Point {
         while let state = &self.branches[branch]
             && let Some(parent) = state.parent.filter(|_| version <= state.fork)
         {
@@ -210,7 +214,7 @@ impl Index {
 
     /// Returns true if a version belongs to a dropped branch whose pages the checkpoint has
     /// discarded.
-    pub fn is_discarded(&self, (branch, version): Point) -> bool {
+    pub(crate) fn is_discarded(&self, (branch, version): Point) -> bool {
         let state = &self.branches[branch];
         state.dropped
             && state.root() == Some(maniac_chunk::Root::EMPTY)
@@ -229,7 +233,7 @@ impl Index {
 
     /// Returns the versions that future merges may need as a base: the fork points, and the merge
     /// bases of all pairs of branches, with those from which several bases are merged.
-    pub fn ancestors(&self) -> Vec<Point> {
+    pub(crate) fn ancestors(&self) -> Vec<Point> {
         let mut ancestors =
             Vec::from_iter(self.branches().filter_map(|(_, state)| state.fork_point()));
         let heads = self

@@ -35,10 +35,11 @@ use branch_table::BranchTable;
 use branches::FastForward;
 use frames::Frames;
 
-pub use branches::{BranchState, Point};
-pub use frames::{FrameId, Location, Pieces};
+pub(crate) use branches::{BranchState, Point};
+pub(crate) use frames::{FrameId, Location, Pieces};
 pub use graph::MAX_BASE_DEPTH;
-pub use lineage::{Lineage, MergedBranch, Origin};
+pub use lineage::MergedBranch;
+pub(crate) use lineage::{Lineage, Origin};
 pub use merge_base::Parents;
 
 /// Returns the decrypted note of an entry.
@@ -50,7 +51,7 @@ fn note<'a>(entry: &EntryRef<'a>) -> Result<Cow<'a, [u8]>, String> {
 }
 
 /// One entry of the log.
-pub struct EntryMeta {
+pub(crate) struct EntryMeta {
     pub branch: BranchId,
     /// The index of the segment in the epoch's log reader.
     pub segment: u32,
@@ -63,7 +64,7 @@ pub struct EntryMeta {
     pub time_ms: i64,
 }
 
-pub struct Index {
+pub(crate) struct Index {
     /// The version before the first entry.
     start: Version,
     /// True if there is a checkpoint at `start`.
@@ -93,7 +94,7 @@ pub struct Index {
 
 impl Index {
     /// Creates an empty index that starts after `start`, without a checkpoint.
-    pub fn new(start: Version, created_ms: i64) -> Index {
+    pub(crate) fn new(start: Version, created_ms: i64) -> Index {
         Index {
             start,
             has_checkpoint: false,
@@ -122,7 +123,7 @@ impl Index {
         }
     }
 
-    pub fn from_checkpoint(manifest: &Manifest) -> Index {
+    pub(crate) fn from_checkpoint(manifest: &Manifest) -> Index {
         Index {
             has_checkpoint: true,
             start_ms: manifest.time_ms,
@@ -155,7 +156,7 @@ impl Index {
     }
 
     /// Begins the manifest of the last version. It has no trees, packs or position in the log yet.
-    pub fn manifest_without_pages(&self, compression: Compression) -> Manifest {
+    pub(crate) fn manifest_without_pages(&self, compression: Compression) -> Manifest {
         Manifest {
             version: self.last(),
             time_ms: self.last_time_ms(),
@@ -177,53 +178,53 @@ impl Index {
     }
 
     /// Returns true if a newer build wrote an entry that a checkpoint by this build would lose.
-    pub fn has_unknown(&self) -> bool {
+    pub(crate) fn has_unknown(&self) -> bool {
         self.has_unknown
     }
 
-    pub fn retention(&self) -> Retention {
+    pub(crate) fn retention(&self) -> Retention {
         self.retention
     }
 
-    pub fn size_limits(&self) -> SizeLimits {
+    pub(crate) fn size_limits(&self) -> SizeLimits {
         self.size_limits
     }
 
-    pub fn compression(&self) -> Option<Compression> {
+    pub(crate) fn compression(&self) -> Option<Compression> {
         self.compression
     }
 
     /// Returns the tags, sorted by name.
-    pub fn tags(&self) -> impl Iterator<Item = &Tag> {
+    pub(crate) fn tags(&self) -> impl Iterator<Item = &Tag> {
         self.tags.values()
     }
 
-    pub fn tag(&self, name: &str) -> Option<&Tag> {
+    pub(crate) fn tag(&self, name: &str) -> Option<&Tag> {
         self.tags.get(name)
     }
 
     /// Returns the live bytes of the checkpoint's packs, as last measured.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
     /// Returns the highest pack number used up to the checkpoint.
-    pub fn last_pack(&self) -> u32 {
+    pub(crate) fn last_pack(&self) -> u32 {
         self.last_pack
     }
 
     /// Returns the number of indexed entries and their size in bytes.
-    pub fn length(&self) -> (u64, u64) {
+    pub(crate) fn length(&self) -> (u64, u64) {
         (self.entries.len() as u64, self.bytes)
     }
 
     /// Returns the number of indexed fast-forwards. Each may add a step to a page lookup.
-    pub fn fast_forward_count(&self) -> usize {
+    pub(crate) fn fast_forward_count(&self) -> usize {
         self.fast_forwards
     }
 
     /// Returns true if a bulk transaction may have replaced pages, which the next checkpoint releases.
-    pub fn has_replaced_tree(&self) -> bool {
+    pub(crate) fn has_replaced_tree(&self) -> bool {
         let is_replaced = |branch: &BranchState| {
             branch.fast_forward_count() > 0 && branch.root().is_some_and(|root| root.pages > 0)
         };
@@ -231,7 +232,7 @@ impl Index {
     }
 
     /// Returns true if the entries span a retention step, which is at least `min_ms`.
-    pub fn spans_step(&self, min_ms: u64) -> bool {
+    pub(crate) fn spans_step(&self, min_ms: u64) -> bool {
         let span = self
             .entries
             .first()
@@ -240,12 +241,12 @@ impl Index {
     }
 
     /// Returns an older version of a branch, if the checkpoint pins it.
-    pub fn pin(&self, branch: BranchId, at: Version) -> Option<(Version, Root)> {
+    pub(crate) fn pin(&self, branch: BranchId, at: Version) -> Option<(Version, Root)> {
         self.pins.get(&(branch, at)).copied()
     }
 
     /// Returns the checkpoint's trees: its pins, and its heads that have pages.
-    pub fn checkpoint_trees(&self) -> impl Iterator<Item = Pin> {
+    pub(crate) fn checkpoint_trees(&self) -> impl Iterator<Item = Pin> {
         let heads = self.branches.iter().filter_map(|(branch, state)| {
             let at = state.checkpoint_head()?;
             let root = state.root()?;
@@ -267,17 +268,17 @@ impl Index {
             .chain(heads)
     }
 
-    pub fn last(&self) -> Version {
+    pub(crate) fn last(&self) -> Version {
         Version(self.start.0 + self.entries.len() as u64)
     }
 
     /// Returns the version before the first entry.
-    pub fn start(&self) -> Version {
+    pub(crate) fn start(&self) -> Version {
         self.start
     }
 
     /// Returns true if the start of the log is missing and no checkpoint replaces it.
-    pub fn lacks_base(&self) -> bool {
+    pub(crate) fn lacks_base(&self) -> bool {
         self.start > Version(0) && !self.has_checkpoint
     }
 
@@ -286,12 +287,12 @@ impl Index {
         version.0.saturating_sub(self.start.0)
     }
 
-    pub fn page_images(&self) -> usize {
+    pub(crate) fn page_images(&self) -> usize {
         self.frames.len()
     }
 
     /// Returns the memory used, in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let branch = |state: &BranchState| state.heads.memory() + state.commits.capacity() * 8;
         self.entries.capacity() * size_of::<EntryMeta>()
             + self.frames.memory()
@@ -302,53 +303,58 @@ impl Index {
                 .sum::<usize>()
     }
 
-    pub fn last_time_ms(&self) -> i64 {
+    pub(crate) fn last_time_ms(&self) -> i64 {
         self.entries
             .last()
             .map_or(self.start_ms, |entry| entry.time_ms)
     }
 
     /// Returns the page size in bytes, or 0 before the first transaction.
-    pub fn page_size(&self) -> u32 {
+    pub(crate) fn page_size(&self) -> u32 {
         self.page_size
     }
 
-    pub fn entry(&self, version: Version) -> Option<&EntryMeta> {
+    pub(crate) fn entry(&self, version: Version) -> Option<&EntryMeta> {
         self.entries
             .get((self.entries_to(version) as usize).checked_sub(1)?)
     }
 
-    pub fn branches(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
+    pub(crate) fn branches(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
         self.branches.iter().filter(|(_, state)| !state.dropped)
     }
 
-    pub fn branches_and_dropped(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
+    pub(crate) fn branches_and_dropped(&self) -> impl Iterator<Item = (BranchId, &BranchState)> {
         self.branches.iter()
     }
 
-    pub fn branch_named(&self, name: &str) -> Option<BranchId> {
+    pub(crate) fn branch_named(&self, name: &str) -> Option<BranchId> {
         self.branches.named(name)
     }
 
     /// Returns true if a branch was dropped so long ago that only its id is left.
-    pub fn is_forgotten(&self, id: BranchId) -> bool {
+    pub(crate) fn is_forgotten(&self, id: BranchId) -> bool {
         id < self.next_branch() && self.branches.get(id).is_none()
     }
 
-    pub fn branch(&self, id: BranchId) -> Option<&BranchState> {
+    pub(crate) fn branch(&self, id: BranchId) -> Option<&BranchState> {
         self.branches.get(id).filter(|state| !state.dropped)
     }
 
-    pub fn branch_or_dropped(&self, id: BranchId) -> Option<&BranchState> {
+    pub(crate) fn branch_or_dropped(&self, id: BranchId) -> Option<&BranchState> {
         self.branches.get(id)
     }
 
-    pub fn next_branch(&self) -> BranchId {
+    pub(crate) fn next_branch(&self) -> BranchId {
         self.branches.next_id()
     }
 
     /// Adds the next entry, or returns the reason why it is invalid.
-    pub fn apply(&mut self, entry: &EntryRef<'_>, segment: u32, offset: u64) -> Result<(), String> {
+    pub(crate) fn apply(
+        &mut self,
+        entry: &EntryRef<'_>,
+        segment: u32,
+        offset: u64,
+    ) -> Result<(), String> {
         let header = &entry.header;
         if header.version != self.last().next() {
             return Err(format!(
@@ -478,7 +484,7 @@ impl Index {
     }
 
     /// Returns true if a branch other than `beside` has this name.
-    pub fn is_taken(&self, name: &str, beside: BranchId) -> bool {
+    pub(crate) fn is_taken(&self, name: &str, beside: BranchId) -> bool {
         self.branch_named(name).is_some_and(|id| id != beside)
     }
 
@@ -593,12 +599,12 @@ impl Index {
     }
 
     /// Returns the commit time of the checkpoint's version, if there is a checkpoint.
-    pub fn checkpoint_ms(&self) -> Option<i64> {
+    pub(crate) fn checkpoint_ms(&self) -> Option<i64> {
         self.has_checkpoint.then_some(self.start_ms)
     }
 
     /// Returns the newest frame of a page in a page lineage or its prefix, if the index has one.
-    pub fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
+    pub(crate) fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
         lineage.iter().find_map(|(branch, at)| {
             let state = &self.branches[*branch];
             let frame = self
@@ -616,11 +622,11 @@ impl Index {
     }
 
     /// Returns the newest frame of a page on the branch itself.
-    pub fn find_own(&self, branch: BranchId, page: PageNo) -> Option<FrameId> {
+    pub(crate) fn find_own(&self, branch: BranchId, page: PageNo) -> Option<FrameId> {
         self.branches[branch].heads.get(page)
     }
 
-    pub fn location(&self, id: FrameId) -> Location {
+    pub(crate) fn location(&self, id: FrameId) -> Location {
         let frame = self.frames.get(id);
         let entry = &self.entries[frame.entry as usize];
         Location {
@@ -632,18 +638,18 @@ impl Index {
     }
 
     /// Returns the previous frame of the same page and branch.
-    pub fn older(&self, id: FrameId) -> Option<FrameId> {
+    pub(crate) fn older(&self, id: FrameId) -> Option<FrameId> {
         self.frames.older(id)
     }
 
     /// Counts the differences since the last full image, including this frame.
-    pub fn differences(&self, id: FrameId) -> usize {
+    pub(crate) fn differences(&self, id: FrameId) -> usize {
         self.frames.differences(id)
     }
 
     /// Returns the frames that make up a page, newest first. If the last one is a difference, it
     /// applies to the page from before the index.
-    pub fn pieces(&self, id: FrameId) -> Pieces {
+    pub(crate) fn pieces(&self, id: FrameId) -> Pieces {
         let mut pieces = Pieces::new();
         let mut next = Some(id);
         while let Some(id) = next {

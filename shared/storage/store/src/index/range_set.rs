@@ -4,18 +4,18 @@ use smallvec::SmallVec;
 
 /// Half-open ranges in ascending order, no two of which touch.
 #[derive(Clone, Default, PartialEq)]
-pub struct RangeSet(SmallVec<[(usize, usize); 2]>);
+pub(crate) struct RangeSet(SmallVec<[(usize, usize); 2]>);
 
 impl RangeSet {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.iter().map(|(start, end)| end - start).sum()
     }
 
-    pub fn insert(&mut self, number: usize) {
+    pub(crate) fn insert(&mut self, number: usize) {
         self.add_ranges(&[(number, number + 1)]);
     }
 
-    pub fn extend(&mut self, other: &RangeSet) {
+    pub(crate) fn extend(&mut self, other: &RangeSet) {
         self.add_ranges(&other.0);
     }
 

@@ -10,7 +10,7 @@ use maniac_log::Log;
 use crate::error::StoreError;
 use crate::files::remove_file;
 
-pub fn directory(store: &Path) -> PathBuf {
+pub(crate) fn directory(store: &Path) -> PathBuf {
     store.join("catalog")
 }
 
@@ -23,21 +23,21 @@ fn path_in(dir: &Path, version: Version) -> PathBuf {
     dir.join(format!("{:016x}.manifest", version.0))
 }
 
-pub fn path_of(store: &Path, version: Version) -> PathBuf {
+pub(crate) fn path_of(store: &Path, version: Version) -> PathBuf {
     path_in(&directory(store), version)
 }
 
-pub fn path_of_copy(store: &Path, version: Version) -> PathBuf {
+pub(crate) fn path_of_copy(store: &Path, version: Version) -> PathBuf {
     path_in(&copies(store), version)
 }
 
 /// Returns the path of a manifest relative to the store's directory.
-pub fn file_of(version: Version) -> PathBuf {
+pub(crate) fn file_of(version: Version) -> PathBuf {
     path_in(Path::new("catalog"), version)
 }
 
 /// Lists the checkpoint versions in ascending order, from the copies if the catalog is empty.
-pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
+pub(crate) fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     let there = list_originals(disk, store)?;
     if there.is_empty() {
         list_copies(disk, store)
@@ -47,22 +47,22 @@ pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
 }
 
 /// Returns [`list`] for an open store.
-pub fn versions(log: &Log) -> Result<Vec<Version>, StoreError> {
+pub(crate) fn versions(log: &Log) -> Result<Vec<Version>, StoreError> {
     list(&**log.disk(), log.path())
 }
 
 /// Lists the versions in the catalog, in ascending order.
-pub fn list_originals(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
+pub(crate) fn list_originals(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     list_in(disk, &directory(store))
 }
 
 /// Lists the versions of the manifest copies, in ascending order.
-pub fn list_copies(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
+pub(crate) fn list_copies(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     list_in(disk, &copies(store))
 }
 
 /// Lists a directory, and treats a missing one as empty.
-pub fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, StoreError> {
+pub(crate) fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, StoreError> {
     match disk.list(dir) {
         Err(error)
             if matches!(
@@ -91,23 +91,23 @@ fn list_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Version>, StoreError> {
 
 /// Removes a manifest and its copy, if they exist. The copy goes first, because after a crash the
 /// manifest would be restored from it, possibly without the later checkpoints that its log needs.
-pub fn remove(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
+pub(crate) fn remove(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
     remove_file(disk, &path_of_copy(store, version))?;
     remove_file(disk, &path_of(store, version))
 }
 
 /// Writes the copy of a manifest.
-pub fn copy(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
+pub(crate) fn copy(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
     copy_from(disk, &directory(store), &copies(store), version)
 }
 
 /// Restores a manifest from its copy. The caller must sync the catalog directory.
-pub fn restore(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
+pub(crate) fn restore(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
     copy_from(disk, &copies(store), &directory(store), version)
 }
 
 /// Copies a manifest between the catalogs of two directories. The caller must sync the target.
-pub fn copy_between(
+pub(crate) fn copy_between(
     disk: &dyn Disk,
     from: &Path,
     to: &Path,
@@ -120,12 +120,17 @@ fn copy_from(disk: &dyn Disk, from: &Path, to: &Path, version: Version) -> Resul
     put(disk, to, version, &bytes_of(disk, &path_in(from, version))?)
 }
 
-pub fn bytes_of(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StoreError> {
+pub(crate) fn bytes_of(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StoreError> {
     read_whole(disk, path, u64::MAX).map_err(StoreError::io(path, "read"))
 }
 
 /// Writes a manifest file under a temporary name, syncs it and renames it.
-pub fn put(disk: &dyn Disk, dir: &Path, version: Version, bytes: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn put(
+    disk: &dyn Disk,
+    dir: &Path,
+    version: Version,
+    bytes: &[u8],
+) -> Result<(), StoreError> {
     let path = path_in(dir, version);
     let written = replace_whole(disk, &path, |file| {
         file.write_all_at(bytes, 0).and_then(|()| file.sync_all())

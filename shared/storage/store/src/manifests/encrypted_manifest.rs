@@ -23,16 +23,16 @@ const HEADER: usize = 56;
 const SALT: usize = 16;
 
 mod at {
-    pub const FORMAT: usize = 4;
-    pub const STORE: usize = 8;
-    pub const VERSION: usize = 24;
-    pub const SALT: usize = 32;
-    pub const KEY: usize = 48;
+    pub(crate) const FORMAT: usize = 4;
+    pub(crate) const STORE: usize = 8;
+    pub(crate) const VERSION: usize = 24;
+    pub(crate) const SALT: usize = 32;
+    pub(crate) const KEY: usize = 48;
 }
 
 /// Encrypts a manifest. `salt` must be unique: it gives the file its own key, so the nonce is
 /// fixed.
-pub fn encrypt(
+pub(crate) fn encrypt(
     plain: &[u8],
     packs: &[Salt],
     version: Version,
@@ -61,7 +61,7 @@ pub fn encrypt(
 }
 
 /// Returns the data key number of a manifest file, or `None` if it cannot be read.
-pub fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
+pub(crate) fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
     let mut header = [0; HEADER];
     disk.open(path, Open::Read)
         .and_then(|file| file.read_exact_at(&mut header, 0))
@@ -70,7 +70,7 @@ pub fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
 }
 
 /// Returns the plaintext manifest and the salts of its packs.
-pub fn decrypt(
+pub(crate) fn decrypt(
     bytes: &[u8],
     id: StoreId,
     version: Version,
@@ -104,7 +104,7 @@ fn pack_directory(store: &Path) -> PathBuf {
 }
 
 /// Reads the salts of the given packs.
-pub fn salts(disk: &dyn Disk, store: &Path, packs: &[u32]) -> Result<Vec<Salt>, StoreError> {
+pub(crate) fn salts(disk: &dyn Disk, store: &Path, packs: &[u32]) -> Result<Vec<Salt>, StoreError> {
     let dir = pack_directory(store);
     let salt = |number: &u32| {
         let missing = || {
@@ -123,7 +123,7 @@ pub fn salts(disk: &dyn Disk, store: &Path, packs: &[u32]) -> Result<Vec<Salt>, 
 
 /// Checks that no pack was replaced by another with the same number. A missing pack is reported
 /// later, when it is opened.
-pub fn check_packs(
+pub(crate) fn check_packs(
     disk: &dyn Disk,
     store: &Path,
     packs: &[u32],

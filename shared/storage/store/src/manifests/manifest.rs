@@ -41,7 +41,7 @@ const DROPPED: u8 = 1;
 const HAS_PARENT: u8 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     /// The newest version in the checkpoint.
     pub version: Version,
     /// That version's time.
@@ -72,7 +72,7 @@ pub struct Manifest {
 
 /// The page tree of a branch at a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pin {
+pub(crate) struct Pin {
     pub branch: BranchId,
     /// The referenced version. `version` is the branch's newest commit as of it.
     pub at: Version,
@@ -82,7 +82,7 @@ pub struct Pin {
 
 /// A branch at a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BranchRecord {
+pub(crate) struct BranchRecord {
     pub name: String,
     pub parent: Option<BranchId>,
     pub fork: Version,
@@ -98,7 +98,7 @@ pub struct BranchRecord {
 }
 
 /// Reads and writes the manifests in a store's directory, or in a copy of it.
-pub struct ManifestFiles<'a> {
+pub(crate) struct ManifestFiles<'a> {
     pub disk: &'a dyn Disk,
     pub store: &'a Path,
     pub id: StoreId,
@@ -107,7 +107,7 @@ pub struct ManifestFiles<'a> {
 }
 
 impl ManifestFiles<'_> {
-    pub fn of(log: &Log) -> ManifestFiles<'_> {
+    pub(crate) fn of(log: &Log) -> ManifestFiles<'_> {
         ManifestFiles {
             disk: &**log.disk(),
             store: log.path(),
@@ -117,11 +117,11 @@ impl ManifestFiles<'_> {
     }
 
     /// Reads a manifest from the catalog.
-    pub fn read_original(&self, version: Version) -> Result<Manifest, StoreError> {
+    pub(crate) fn read_original(&self, version: Version) -> Result<Manifest, StoreError> {
         self.read(&catalog::path_of(self.store, version), version)
     }
 
-    pub fn read_copy(&self, version: Version) -> Result<Manifest, StoreError> {
+    pub(crate) fn read_copy(&self, version: Version) -> Result<Manifest, StoreError> {
         self.read(&catalog::path_of_copy(self.store, version), version)
     }
 
@@ -155,7 +155,7 @@ impl ManifestFiles<'_> {
     }
 
     /// Writes a manifest atomically and durably. Its packs must be durable already.
-    pub fn write(&self, manifest: &Manifest) -> Result<(), StoreError> {
+    pub(crate) fn write(&self, manifest: &Manifest) -> Result<(), StoreError> {
         let ManifestFiles {
             disk,
             store,
@@ -178,7 +178,7 @@ impl ManifestFiles<'_> {
 
 impl Manifest {
     /// Reads the manifest of a version, and falls back to its copy.
-    pub fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
+    pub(crate) fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
         let files = ManifestFiles::of(log);
         match files.read_original(version) {
             Err(error) if error.kind() != Kind::NewerFormat => files
@@ -190,7 +190,7 @@ impl Manifest {
     }
 
     /// Reads the manifests of all checkpoints, oldest first.
-    pub fn read_all(log: &Log) -> Result<Vec<Manifest>, StoreError> {
+    pub(crate) fn read_all(log: &Log) -> Result<Vec<Manifest>, StoreError> {
         catalog::versions(log)?
             .into_iter()
             .map(|version| Manifest::read(log, version))
@@ -219,7 +219,7 @@ impl Manifest {
     }
 
     /// Returns the page trees of all branches and pins, and the bulk tree.
-    pub fn roots(&self) -> impl Iterator<Item = &Root> {
+    pub(crate) fn roots(&self) -> impl Iterator<Item = &Root> {
         self.branches
             .values()
             .map(|branch| &branch.root)
@@ -227,7 +227,7 @@ impl Manifest {
             .chain(&self.bulk_root)
     }
 
-    pub fn roots_mut(&mut self) -> impl Iterator<Item = &mut Root> {
+    pub(crate) fn roots_mut(&mut self) -> impl Iterator<Item = &mut Root> {
         let branches = self.branches.values_mut().map(|branch| &mut branch.root);
         branches
             .chain(self.pins.iter_mut().map(|pin| &mut pin.root))
@@ -235,7 +235,7 @@ impl Manifest {
     }
 
     /// Returns the trees of all branches and pins, in the order of `roots`.
-    pub fn trees(&self) -> impl Iterator<Item = Pin> {
+    pub(crate) fn trees(&self) -> impl Iterator<Item = Pin> {
         let heads = self.branches.iter().map(|(id, branch)| Pin {
             branch: *id,
             at: self.version,
@@ -246,7 +246,7 @@ impl Manifest {
     }
 
     /// Returns the trees that have pages, oldest first, each with its root to replace.
-    pub fn trees_by_age(&mut self) -> Vec<(Pin, &mut Root)> {
+    pub(crate) fn trees_by_age(&mut self) -> Vec<(Pin, &mut Root)> {
         let trees = Vec::from_iter(self.trees())
             .into_iter()
             .zip(self.roots_mut());
@@ -454,7 +454,7 @@ impl Manifest {
 }
 
 /// Returns a set of the store's packs, without opening any.
-pub fn packs_of(log: &Log, page_size: u32, numbers: impl IntoIterator<Item = u32>) -> Packs {
+pub(crate) fn packs_of(log: &Log, page_size: u32, numbers: impl IntoIterator<Item = u32>) -> Packs {
     Packs::new(
         log.disk().clone(),
         log.path().join("chunks"),

@@ -1,6 +1,6 @@
 //! Encodes, stores and repairs the manifests of checkpoints.
 
-pub mod catalog;
-pub mod encrypted_manifest;
-pub mod manifest;
-pub mod repair;
+pub(crate) mod catalog;
+pub(crate) mod encrypted_manifest;
+pub(crate) mod manifest;
+pub(crate) mod repair;

@@ -188,7 +188,7 @@ impl CheckpointImage {
 }
 
 /// Receives a piece of the pack with the given number, or of the manifest for `None`.
-pub type PieceSink<'a> = dyn FnMut(Option<u32>, &[u8]) -> Result<(), StoreError> + 'a;
+pub(crate) type PieceSink<'a> = dyn FnMut(Option<u32>, &[u8]) -> Result<(), StoreError> + 'a;
 
 /// A checkpoint that is being received from another machine.
 pub struct IncomingCheckpoint {

@@ -1,6 +1,6 @@
 //! The store's side of replication to buckets and cluster nodes.
 
-pub mod install;
-pub mod partial;
-pub mod source;
-pub mod target;
+pub(crate) mod install;
+pub(crate) mod partial;
+pub(crate) mod source;
+pub(crate) mod target;

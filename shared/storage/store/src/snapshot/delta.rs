@@ -19,7 +19,7 @@ const INITIAL_CAPACITY: usize = 512;
 
 /// The result of comparing two images of a page.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Comparison {
+pub(crate) enum Comparison {
     Same,
     /// The difference that leads from one to the other.
     Difference(Vec<u8>),
@@ -28,7 +28,7 @@ pub enum Comparison {
 }
 
 /// Compares two pages of one size; a difference may take up to `limit` bytes.
-pub fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
+pub(crate) fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
     let mut out = Vec::new();
     let mut at = 0;
     while let Some(start) = next_difference(before, now, at) {
@@ -91,7 +91,7 @@ fn equal_steps<const STEP: usize>(before: &[u8], now: &[u8], from: usize) -> usi
 }
 
 /// Returns the byte range from the first run of a difference to the end of its last.
-pub fn reach(difference: &[u8]) -> Option<Range<usize>> {
+pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
     let mut reach: Option<Range<usize>> = None;
     let mut rest = difference;
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
@@ -104,7 +104,7 @@ pub fn reach(difference: &[u8]) -> Option<Range<usize>> {
 }
 
 /// Applies a difference to a page in place.
-pub fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
+pub(crate) fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
     let mut rest = difference;
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
         let start = usize::from(u16::from_le_bytes([head[0], head[1]]));

@@ -1,9 +1,9 @@
 //! Takes and compares snapshots.
 
 mod ancestry;
-pub mod delta;
+pub(crate) mod delta;
 mod draft;
-pub mod overlay;
+pub(crate) mod overlay;
 mod pages;
 
 use std::collections::BTreeMap;

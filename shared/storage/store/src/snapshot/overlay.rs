@@ -22,14 +22,14 @@ pub(crate) struct TailOverlay {
 
 impl TailOverlay {
     /// Returns the entries that wrote a page, with the locations of their frames, newest first.
-    pub fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, Location)> {
+    pub(crate) fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, Location)> {
         self.entries
             .iter()
             .rev()
             .filter_map(move |entry| Some((&**entry, entry.find(page)?)))
     }
 
-    pub fn pages(&self) -> impl Iterator<Item = PageNo> + '_ {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.entries
             .iter()
             .flat_map(|entry| &entry.pages)

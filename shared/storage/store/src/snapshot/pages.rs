@@ -82,7 +82,7 @@ impl<'a> From<Cow<'a, [u8]>> for StoredPage<'a> {
 
 impl StoredPage<'_> {
     /// Returns the bytes, or `None` for a hole.
-    pub fn bytes(&self) -> Option<&[u8]> {
+    pub(crate) fn bytes(&self) -> Option<&[u8]> {
         match self {
             StoredPage::Mapped(page) => Some(page),
             StoredPage::Assembled(page) => Some(page),

@@ -13,7 +13,7 @@ use maniac_store::{
 };
 
 /// Returns every `MANIAC_STRIDE`th point of a sweep, or one in nine. `MANIAC_SEED` shifts them.
-pub fn strided<T>(points: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+pub(crate) fn strided<T>(points: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
     let number = |name, default| {
         std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
     };
@@ -23,7 +23,7 @@ pub fn strided<T>(points: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
         .step_by(stride)
 }
 
-pub fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
+pub(crate) fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
     Store::open(
         path,
         OpenOptions {
@@ -33,12 +33,12 @@ pub fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
     )
 }
 
-pub fn open(dir: &tempfile::TempDir) -> Arc<Store> {
+pub(crate) fn open(dir: &tempfile::TempDir) -> Arc<Store> {
     open_at(&dir.path().join("s.maniac")).unwrap()
 }
 
 /// Commits pages of 512 bytes, each filled with one byte, on the branch's head.
-pub fn commit(
+pub(crate) fn commit(
     store: &Arc<Store>,
     branch: BranchId,
     pages: &[(u32, u8)],
@@ -47,7 +47,7 @@ pub fn commit(
     commit_on(store.snapshot(branch, head)?, pages, Durability::Full)
 }
 
-pub fn commit_on(
+pub(crate) fn commit_on(
     base: Snapshot,
     pages: &[(u32, u8)],
     durability: Durability,
@@ -77,7 +77,7 @@ pub fn commit_on(
 }
 
 /// The fill of each page.
-pub fn fills(snapshot: &Snapshot) -> Result<Vec<u8>, String> {
+pub(crate) fn fills(snapshot: &Snapshot) -> Result<Vec<u8>, String> {
     let page = |no| {
         snapshot
             .page(PageNo(no))
@@ -87,12 +87,12 @@ pub fn fills(snapshot: &Snapshot) -> Result<Vec<u8>, String> {
     (1..=snapshot.page_count()).map(page).collect()
 }
 
-pub fn at(store: &Arc<Store>, branch: BranchId, version: u64) -> Vec<u8> {
+pub(crate) fn at(store: &Arc<Store>, branch: BranchId, version: u64) -> Vec<u8> {
     fills(&store.snapshot(branch, Version(version)).unwrap()).unwrap()
 }
 
 /// Copies a closed store, without its `HEAD` unless asked for.
-pub fn copy(from: &Path, to: &Path, with_head: bool) -> PathBuf {
+pub(crate) fn copy(from: &Path, to: &Path, with_head: bool) -> PathBuf {
     std::fs::create_dir_all(to.join("log")).unwrap();
     for file in std::fs::read_dir(from.join("log")).unwrap() {
         let file = file.unwrap();
@@ -105,7 +105,7 @@ pub fn copy(from: &Path, to: &Path, with_head: bool) -> PathBuf {
 }
 
 /// The newest segment's file.
-pub fn last_segment(store: &Path) -> PathBuf {
+pub(crate) fn last_segment(store: &Path) -> PathBuf {
     std::fs::read_dir(store.join("log"))
         .unwrap()
         .map(|file| file.unwrap().path())
@@ -114,7 +114,7 @@ pub fn last_segment(store: &Path) -> PathBuf {
 }
 
 /// Polls until a condition holds. The limit only keeps a failing test from hanging.
-pub fn eventually(what: &str, mut has_come: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut has_come: impl FnMut() -> bool) {
     for _ in 0..12_000 {
         if has_come() {
             return;
@@ -125,7 +125,7 @@ pub fn eventually(what: &str, mut has_come: impl FnMut() -> bool) {
 }
 
 /// Closes a store, which a checkpoint in the background may still have open.
-pub fn close(store: Arc<Store>) {
+pub(crate) fn close(store: Arc<Store>) {
     let weak = Arc::downgrade(&store);
     drop(store);
     eventually("the store's end", || weak.strong_count() == 0);

@@ -12,7 +12,7 @@ use crate::planner::KeyCollision;
 
 impl<'m> Resolver<'m> {
     /// Moves such children to the row that a rule identifies with their parent, or else detaches them.
-    pub fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
+    pub(crate) fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
         let mut lost_rows = Vec::new();
         let mut lost_keys = HashSet::new();
         for KeyCollision { our_table, key, .. } in collisions {
@@ -82,7 +82,11 @@ impl<'m> Resolver<'m> {
     }
 
     /// Returns true if a row of the losing side refers to one of these rows of that side.
-    pub fn refers_to_any(&self, row: &Row<'m>, parents: &HashSet<RowKey<'m>>) -> Result<bool> {
+    pub(crate) fn refers_to_any(
+        &self,
+        row: &Row<'m>,
+        parents: &HashSet<RowKey<'m>>,
+    ) -> Result<bool> {
         for key in self
             .model
             .keys_from(row.relation)

@@ -34,7 +34,7 @@ use crate::planner::MergePlan;
 use crate::spool::Spool;
 
 /// A merge whose changes have been applied, as far as the constraints of their tables allow.
-pub struct Integrity<'m> {
+pub(crate) struct Integrity<'m> {
     pub db: &'m Connection,
     pub plan: &'m MergePlan,
     /// Our side and their side.
@@ -46,7 +46,7 @@ pub struct Integrity<'m> {
 
 impl Integrity<'_> {
     /// Resolves the violations that `changes` have caused. `Abort` only lists them.
-    pub fn restore(
+    pub(crate) fn restore(
         &self,
         changes: &Spool,
         rejected: &Rejected,

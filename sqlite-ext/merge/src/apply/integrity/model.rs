@@ -19,14 +19,14 @@ const UNIQUE_TERMS: &str = "SELECT (SELECT sql FROM main.sqlite_schema WHERE typ
      WHERE i.\"unique\" AND x.key ORDER BY i.origin != 'pk', i.name, x.seqno";
 
 /// The ordinary tables and the foreign keys between them.
-pub struct Model {
+pub(crate) struct Model {
     /// By lower-case name.
     relations: BTreeMap<String, Relation>,
     pub references: Vec<Reference>,
 }
 
 /// A table with its constraints.
-pub struct Relation {
+pub(crate) struct Relation {
     pub table: Arc<Table>,
     /// The name of the rowid, if the table has one that is not a column.
     pub rowid: Option<&'static str>,
@@ -37,7 +37,7 @@ pub struct Relation {
 }
 
 #[derive(Default)]
-pub struct UniqueKey {
+pub(crate) struct UniqueKey {
     /// The SQL of each indexed column or expression, with its collation.
     pub terms: Vec<String>,
     /// The condition of a partial index.
@@ -49,7 +49,7 @@ pub struct UniqueKey {
 }
 
 /// A foreign key.
-pub struct Reference {
+pub(crate) struct Reference {
     /// The index in [`Model::references`].
     pub id: usize,
     pub child: String,
@@ -66,7 +66,7 @@ pub struct Reference {
 
 impl Model {
     /// Leaves out the foreign keys whose parent table or parent columns do not exist.
-    pub fn read(db: &Connection, schema: &Schema, rules: &Rules) -> Result<Model> {
+    pub(crate) fn read(db: &Connection, schema: &Schema, rules: &Rules) -> Result<Model> {
         let mut model = Model {
             relations: BTreeMap::new(),
             references: Vec::new(),
@@ -126,22 +126,22 @@ impl Model {
         })
     }
 
-    pub fn relation(&self, name: &str) -> Option<&Relation> {
+    pub(crate) fn relation(&self, name: &str) -> Option<&Relation> {
         self.relations.get(&name.to_ascii_lowercase())
     }
 
     /// Returns the child table and the parent table of a foreign key.
-    pub fn ends(&self, key: &Reference) -> [&Relation; 2] {
+    pub(crate) fn ends(&self, key: &Reference) -> [&Relation; 2] {
         [&key.child, &key.parent].map(|name| &self.relations[&name.to_ascii_lowercase()])
     }
 
-    pub fn keys_from(&self, child: &Relation) -> impl Iterator<Item = &Reference> {
+    pub(crate) fn keys_from(&self, child: &Relation) -> impl Iterator<Item = &Reference> {
         self.references
             .iter()
             .filter(|key| key.child == child.table.name)
     }
 
-    pub fn keys_to(&self, parent: &Relation) -> impl Iterator<Item = &Reference> {
+    pub(crate) fn keys_to(&self, parent: &Relation) -> impl Iterator<Item = &Reference> {
         self.references
             .iter()
             .filter(|key| key.parent == parent.table.name)
@@ -228,26 +228,26 @@ impl Relation {
     }
 
     /// Returns the table's name for SQL.
-    pub fn quoted(&self) -> String {
+    pub(crate) fn quoted(&self) -> String {
         format!("main.{}", quote_identifier(&self.table.name))
     }
 
     /// Returns a column's name for SQL.
-    pub fn column(&self, n: usize) -> String {
+    pub(crate) fn column(&self, n: usize) -> String {
         quote_identifier(&self.table.columns[n].name)
     }
 
-    pub fn is_generated(&self, n: usize) -> bool {
+    pub(crate) fn is_generated(&self, n: usize) -> bool {
         self.table.columns[n].generated != Generated::No
     }
 
     /// Returns the columns that are not generated.
-    pub fn writable(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn writable(&self) -> impl Iterator<Item = usize> {
         (0..self.table.columns.len()).filter(|&n| !self.is_generated(n))
     }
 
     /// Divides columns into groups, so that no constraint has columns of two groups.
-    pub fn independent_groups(&self, columns: Vec<usize>) -> Vec<Vec<usize>> {
+    pub(crate) fn independent_groups(&self, columns: Vec<usize>) -> Vec<Vec<usize>> {
         let mut groups = Vec::from_iter(columns.into_iter().map(|n| vec![n]));
         for constraint in &self.constrained {
             let joined =

@@ -26,7 +26,7 @@ struct Case<'m> {
 
 impl<'m> Resolver<'m> {
     /// Lists the new orphans as unresolved conflicts.
-    pub fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
+    pub(crate) fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
         for orphan in orphans {
             let is_tolerated = orphan.key.is_rule && self.is_orphan_on(Side::Theirs, orphan)?;
             if is_tolerated || self.is_orphan_on(Side::Ours, orphan)? {
@@ -62,7 +62,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Resolves all orphans but those that a side has too. `lists_theirs` reports their side's.
-    pub fn resolve_orphans(&mut self, lists_theirs: bool) -> Result<()> {
+    pub(crate) fn resolve_orphans(&mut self, lists_theirs: bool) -> Result<()> {
         let mut tolerated = HashSet::new();
         while !self.conflicts.iter().any(Conflict::is_unresolved) {
             self.propagate()?;
@@ -319,7 +319,7 @@ impl<'m> Resolver<'m> {
 
     /// Withdraws a reference of the losing side. The row gets the one that it has on the winning
     /// side. A row that is missing there is reset if its foreign key says so, and else deleted.
-    pub fn detach(&mut self, orphan: &Orphan<'m>, event: &str) -> Result<()> {
+    pub(crate) fn detach(&mut self, orphan: &Orphan<'m>, event: &str) -> Result<()> {
         let Orphan { key, row } = orphan;
         let kept = match self.version(self.winner, row)? {
             Some(_) if !self.visit(row) => return Ok(()),

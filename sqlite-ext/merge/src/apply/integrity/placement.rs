@@ -18,11 +18,11 @@ use crate::rules::Rule;
 use crate::spool::each;
 
 /// Changes of references that are made together, because their parents may have exchanged keys.
-pub type Edits<'m> = BTreeMap<RowKey<'m>, Replacement<'m>>;
+pub(crate) type Edits<'m> = BTreeMap<RowKey<'m>, Replacement<'m>>;
 
 impl<'m> Resolver<'m> {
     /// Applies as much of the rejected changes as the constraints allow.
-    pub fn place_rejected(&mut self, rejected: &Rejected) -> crate::error::Result<()> {
+    pub(crate) fn place_rejected(&mut self, rejected: &Rejected) -> crate::error::Result<()> {
         for (spool, keeps_rowid) in [(&rejected.changes, true), (&rejected.appended, false)] {
             let bytes = spool.select(&mut |_, _| true)?;
             let mut changes = Vec::new();
@@ -204,12 +204,12 @@ impl<'m> Resolver<'m> {
     }
 
     /// Notes that a row must not be restored. A rowid would not identify it any longer.
-    pub fn discard(&mut self, row: &Row<'m>) {
+    pub(crate) fn discard(&mut self, row: &Row<'m>) {
         self.discarded.extend(row.primary_key().map(|_| row.key()));
     }
 
     /// Inserts a row of the winning side. The rows that have its unique keys are placed again.
-    pub fn impose(&mut self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
+    pub(crate) fn impose(&mut self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
         if !self.visit(row) {
             return Ok(None);
         }
@@ -247,7 +247,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Updates a row, or takes it out of its table if a constraint rejects that.
-    pub fn replace(&mut self, Replacement { from, to }: Replacement<'m>) -> Result<()> {
+    pub(crate) fn replace(&mut self, Replacement { from, to }: Replacement<'m>) -> Result<()> {
         match self.update(&from, &to)? {
             Ok(to) => self.replaced.push(Replacement { from, to }),
             Err(_) => {
@@ -259,7 +259,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Places all rows, and lets the children of replaced rows follow them, to any depth.
-    pub fn propagate(&mut self) -> Result<()> {
+    pub(crate) fn propagate(&mut self) -> Result<()> {
         while !self.unplaced.is_empty() || !self.replaced.is_empty() {
             self.place_all()?;
             let mut edits = Edits::new();
@@ -285,7 +285,11 @@ impl<'m> Resolver<'m> {
     }
 
     /// Returns the children of a row that has lost its key, without those of the key's new owner.
-    pub fn children_of_lost(&self, key: &Reference, parent: &Row<'m>) -> Result<Vec<Row<'m>>> {
+    pub(crate) fn children_of_lost(
+        &self,
+        key: &Reference,
+        parent: &Row<'m>,
+    ) -> Result<Vec<Row<'m>>> {
         let values = parent.pick(&key.to);
         let mut children = Vec::new();
         let is_vacant = self
@@ -301,7 +305,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Adds the change of a reference to `edits`. Returns false if that could go on forever.
-    pub fn redirect(
+    pub(crate) fn redirect(
         &mut self,
         edits: &mut Edits<'m>,
         key: &Reference,

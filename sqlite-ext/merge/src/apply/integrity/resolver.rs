@@ -17,13 +17,13 @@ use crate::planner::MergePlan;
 const MAX_VISITS: usize = 100;
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Side {
+pub(crate) enum Side {
     Ours,
     Theirs,
 }
 
 impl Side {
-    pub fn other(self) -> Side {
+    pub(crate) fn other(self) -> Side {
         if self == Side::Ours {
             Side::Theirs
         } else {
@@ -33,12 +33,12 @@ impl Side {
 }
 
 /// A row as its children know it, and the row that takes its place.
-pub struct Replacement<'m> {
+pub(crate) struct Replacement<'m> {
     pub from: Row<'m>,
     pub to: Row<'m>,
 }
 
-pub struct Resolver<'m> {
+pub(crate) struct Resolver<'m> {
     pub model: &'m Model,
     pub plan: &'m MergePlan,
     pub merged: State<'m>,
@@ -69,7 +69,7 @@ pub struct Resolver<'m> {
 }
 
 impl<'m> Resolver<'m> {
-    pub fn new(
+    pub(crate) fn new(
         model: &'m Model,
         plan: &'m MergePlan,
         merged: State<'m>,
@@ -108,12 +108,12 @@ impl<'m> Resolver<'m> {
         })
     }
 
-    pub fn side(&self, side: Side) -> &State<'m> {
+    pub(crate) fn side(&self, side: Side) -> &State<'m> {
         &self.sides[side as usize]
     }
 
     /// Returns true if a row's key, or else its rowid, means the same row on both sides.
-    pub fn has_common_key(&self, row: &Row<'m>) -> Result<bool> {
+    pub(crate) fn has_common_key(&self, row: &Row<'m>) -> Result<bool> {
         if row.primary_key().is_some() {
             return Ok(true);
         } else if self.appended.contains(&row.key())
@@ -128,7 +128,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Returns a merged row as a side has it.
-    pub fn version(&self, side: Side, row: &Row<'m>) -> Result<Option<Row<'m>>> {
+    pub(crate) fn version(&self, side: Side, row: &Row<'m>) -> Result<Option<Row<'m>>> {
         let found = self.side(side).get(row)?;
         if found
             .as_ref()
@@ -147,14 +147,14 @@ impl<'m> Resolver<'m> {
     }
 
     /// Returns true if a side has the row, with the same values in a foreign key.
-    pub fn has_reference(&self, side: Side, key: &Reference, row: &Row<'m>) -> Result<bool> {
+    pub(crate) fn has_reference(&self, side: Side, key: &Reference, row: &Row<'m>) -> Result<bool> {
         Ok(self
             .version(side, row)?
             .is_some_and(|version| version.pick(&key.from) == row.pick(&key.from)))
     }
 
     /// Returns false, and makes the merge fail, if the resolution keeps returning to one row.
-    pub fn visit(&mut self, row: &Row<'m>) -> bool {
+    pub(crate) fn visit(&mut self, row: &Row<'m>) -> bool {
         let visits = self
             .visits
             .entry((&row.relation.table.name, row.json().into_bytes()))
@@ -167,7 +167,7 @@ impl<'m> Resolver<'m> {
         is_allowed
     }
 
-    pub fn refuse(&mut self, row: &Row<'m>, cause: &str) {
+    pub(crate) fn refuse(&mut self, row: &Row<'m>, cause: &str) {
         let table = &row.relation.table.name;
         let key = row.key_json();
         let reason = format!(
@@ -178,7 +178,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Lists the row of `loser`, and the row that the merge has in its place.
-    pub fn report(
+    pub(crate) fn report(
         &mut self,
         kind: Kind,
         loser: Side,
@@ -231,19 +231,19 @@ impl<'m> Resolver<'m> {
         }
     }
 
-    pub fn delete(&mut self, row: &Row<'m>) -> Result<()> {
+    pub(crate) fn delete(&mut self, row: &Row<'m>) -> Result<()> {
         self.note(Some(row), None);
         self.merged.delete(row)
     }
 
-    pub fn insert(&mut self, row: &Row<'m>) -> Attempt<Row<'m>> {
+    pub(crate) fn insert(&mut self, row: &Row<'m>) -> Attempt<Row<'m>> {
         Ok(self
             .merged
             .insert(row)?
             .inspect(|row| self.note(None, Some(row))))
     }
 
-    pub fn update(&mut self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
+    pub(crate) fn update(&mut self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
         Ok(self
             .merged
             .update(old, new)?
@@ -251,7 +251,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Adds the conflicts and the changed rows to the result of the merge.
-    pub fn finish(mut self, applied: &mut Applied) -> Result<()> {
+    pub(crate) fn finish(mut self, applied: &mut Applied) -> Result<()> {
         for (row, existed) in self.written.values() {
             let before = self.side(Side::Ours).get(row)?;
             let changes = |now: Option<&Row<'m>>| {

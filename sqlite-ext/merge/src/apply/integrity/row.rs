@@ -7,12 +7,12 @@ use maniac_sqlite_host::encoded;
 
 use super::model::Relation;
 
-pub type Values = Vec<Value<'static>>;
+pub(crate) type Values = Vec<Value<'static>>;
 /// The name of a row's table, and its encoded key.
-pub type RowKey<'m> = (&'m str, Vec<u8>);
+pub(crate) type RowKey<'m> = (&'m str, Vec<u8>);
 
 #[derive(Clone)]
-pub struct Row<'m> {
+pub(crate) struct Row<'m> {
     pub relation: &'m Relation,
     /// The rowid, if it is known and is not a column.
     pub rowid: Option<i64>,
@@ -22,7 +22,7 @@ pub struct Row<'m> {
 
 impl<'m> Row<'m> {
     /// Returns a row of NULLs.
-    pub fn new(relation: &'m Relation) -> Row<'m> {
+    pub(crate) fn new(relation: &'m Relation) -> Row<'m> {
         Row {
             relation,
             rowid: None,
@@ -31,7 +31,7 @@ impl<'m> Row<'m> {
     }
 
     /// Returns the row with the defined values of a changeset's record.
-    pub fn overlaid(mut self, record: Record<'_>) -> Row<'m> {
+    pub(crate) fn overlaid(mut self, record: Record<'_>) -> Row<'m> {
         let mut values = record.values();
         if record.fields().count() > self.relation.writable().count() {
             self.rowid = values
@@ -51,7 +51,7 @@ impl<'m> Row<'m> {
         self
     }
 
-    pub fn with(&self, columns: &[usize], values: Values) -> Row<'m> {
+    pub(crate) fn with(&self, columns: &[usize], values: Values) -> Row<'m> {
         let mut row = self.clone();
         for (&n, value) in columns.iter().zip(values) {
             row.values[n] = value;
@@ -59,22 +59,22 @@ impl<'m> Row<'m> {
         row
     }
 
-    pub fn pick(&self, columns: &[usize]) -> Values {
+    pub(crate) fn pick(&self, columns: &[usize]) -> Values {
         columns.iter().map(|&n| self.values[n].clone()).collect()
     }
 
     /// Returns the values of a key's columns, unless one is NULL.
-    pub fn complete(&self, columns: &[usize]) -> Option<Values> {
+    pub(crate) fn complete(&self, columns: &[usize]) -> Option<Values> {
         Some(self.pick(columns)).filter(|values| !values.iter().any(Value::is_null))
     }
 
     /// Returns the primary key's values, or `None` if only its rowid identifies the row.
-    pub fn primary_key(&self) -> Option<Values> {
+    pub(crate) fn primary_key(&self) -> Option<Values> {
         let columns = Vec::from_iter(self.relation.table.key.iter().map(|part| part.column));
         self.complete(&columns).filter(|values| !values.is_empty())
     }
 
-    pub fn key(&self) -> RowKey<'m> {
+    pub(crate) fn key(&self) -> RowKey<'m> {
         let by_rowid = || vec![Value::Null, self.rowid.map_or(Value::Null, Value::Integer)];
         (
             &self.relation.table.name,
@@ -83,18 +83,18 @@ impl<'m> Row<'m> {
     }
 
     /// Returns the writable columns in which two rows differ.
-    pub fn differences(&self, other: &Row<'_>) -> Vec<usize> {
+    pub(crate) fn differences(&self, other: &Row<'_>) -> Vec<usize> {
         self.relation
             .writable()
             .filter(|&n| self.values[n] != other.values[n])
             .collect()
     }
 
-    pub fn json(&self) -> String {
+    pub(crate) fn json(&self) -> String {
         self.json_of(self.relation.writable())
     }
 
-    pub fn key_json(&self) -> String {
+    pub(crate) fn key_json(&self) -> String {
         match self.primary_key() {
             Some(_) => self.json_of(
                 self.relation

@@ -15,9 +15,9 @@ use crate::planner::{Renumbered, new_id};
 use crate::rules::Rules;
 
 /// The result of a write. The inner error is the message of a constraint that has rejected it.
-pub type Attempt<T> = Result<std::result::Result<T, String>>;
+pub(crate) type Attempt<T> = Result<std::result::Result<T, String>>;
 
-pub struct State<'c> {
+pub(crate) struct State<'c> {
     statements: RefCell<Statements<'c>>,
     /// The lower-case names of a side's tables.
     tables: Option<HashSet<String>>,
@@ -30,7 +30,7 @@ pub struct State<'c> {
 }
 
 impl<'c> State<'c> {
-    pub fn new(db: &'c Connection) -> State<'c> {
+    pub(crate) fn new(db: &'c Connection) -> State<'c> {
         State {
             statements: Statements::new(db).into(),
             tables: None,
@@ -41,7 +41,7 @@ impl<'c> State<'c> {
     }
 
     /// Shows a side as it would be with the new ids of `renumbered`.
-    pub fn of_side(
+    pub(crate) fn of_side(
         db: &'c Connection,
         model: &Model,
         renumbered: &[Renumbered],
@@ -80,7 +80,7 @@ impl<'c> State<'c> {
     }
 
     /// Hides a side's local tables, whose rows take no part in the merge.
-    pub fn without_local_tables(mut self, rules: &Rules) -> State<'c> {
+    pub(crate) fn without_local_tables(mut self, rules: &Rules) -> State<'c> {
         for tables in self.tables.iter_mut() {
             tables.retain(|table| !rules.is_local(table));
         }
@@ -182,14 +182,14 @@ impl<'c> State<'c> {
     }
 
     /// Returns the row that has the key of `row`.
-    pub fn get<'m>(&self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
+    pub(crate) fn get<'m>(&self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
         let (condition, values) = self.address(row);
         let found = self.select(row.relation, &condition, values)?.pop();
         Ok(found.filter(|found| found.primary_key().is_some() == row.primary_key().is_some()))
     }
 
     /// Returns the rows that have these values, by the affinities and collations of the columns.
-    pub fn find<'m>(
+    pub(crate) fn find<'m>(
         &self,
         relation: &'m Relation,
         columns: &[usize],
@@ -213,7 +213,7 @@ impl<'c> State<'c> {
         )
     }
 
-    pub fn parent<'m>(
+    pub(crate) fn parent<'m>(
         &self,
         model: &'m Model,
         key: &Reference,
@@ -225,12 +225,17 @@ impl<'c> State<'c> {
         Ok(self.find(model.ends(key)[1], &key.to, &values)?.pop())
     }
 
-    pub fn is_orphan(&self, model: &Model, key: &Reference, child: &Row<'_>) -> Result<bool> {
+    pub(crate) fn is_orphan(
+        &self,
+        model: &Model,
+        key: &Reference,
+        child: &Row<'_>,
+    ) -> Result<bool> {
         Ok(child.complete(&key.from).is_some() && self.parent(model, key, child)?.is_none())
     }
 
     /// Returns the rows that refer to a parent's values, by the parent's affinities and collations.
-    pub fn children<'m>(
+    pub(crate) fn children<'m>(
         &self,
         model: &'m Model,
         key: &Reference,
@@ -254,7 +259,7 @@ impl<'c> State<'c> {
     }
 
     /// Returns all rows that violate a foreign key, in one pass over their table.
-    pub fn orphans<'m>(&self, model: &'m Model, key: &Reference) -> Result<Vec<Row<'m>>> {
+    pub(crate) fn orphans<'m>(&self, model: &'m Model, key: &Reference) -> Result<Vec<Row<'m>>> {
         let [child, parent] = model.ends(key);
         let tests = key.from.iter().zip(&key.to).map(|(&from, &to)| {
             let from = format!("{}.{}", child.quoted(), child.column(from));
@@ -277,12 +282,12 @@ impl<'c> State<'c> {
     }
 
     /// Returns the rows that have a unique key of `row`.
-    pub fn duplicates<'m>(&self, row: &Row<'m>) -> Result<Vec<Row<'m>>> {
+    pub(crate) fn duplicates<'m>(&self, row: &Row<'m>) -> Result<Vec<Row<'m>>> {
         self.by_keys(row, row.relation.unique_keys.iter())
     }
 
     /// Returns the row that is identical to `row` by a unique key after the first `skipped`.
-    pub fn identical<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Option<Row<'m>>> {
+    pub(crate) fn identical<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Option<Row<'m>>> {
         let keys = row
             .relation
             .unique_keys
@@ -334,7 +339,7 @@ impl<'c> State<'c> {
     }
 
     /// Returns the defaults of columns.
-    pub fn defaults(&self, relation: &Relation, columns: &[usize]) -> Result<Values> {
+    pub(crate) fn defaults(&self, relation: &Relation, columns: &[usize]) -> Result<Values> {
         let evaluate = |column: &Column| match (&column.default, &column.default_sql) {
             (None, Some(sql)) => {
                 let db = self.statements.borrow().db;
@@ -350,11 +355,11 @@ impl<'c> State<'c> {
             .collect()
     }
 
-    pub fn execute(&self, sql: &str) -> Result<()> {
+    pub(crate) fn execute(&self, sql: &str) -> Result<()> {
         self.statements.borrow().db.execute_batch(sql)
     }
 
-    pub fn delete(&self, row: &Row<'_>) -> Result<()> {
+    pub(crate) fn delete(&self, row: &Row<'_>) -> Result<()> {
         let mut rowids = self.deleted_rowids.borrow_mut();
         let last = rowids.entry(row.relation.table.name.clone()).or_default();
         *last = row.rowid.unwrap_or(0).max(*last);
@@ -369,7 +374,7 @@ impl<'c> State<'c> {
     }
 
     /// Inserts a row, under its rowid if that is free, and returns it as it is stored.
-    pub fn insert<'m>(&self, row: &Row<'m>) -> Attempt<Row<'m>> {
+    pub(crate) fn insert<'m>(&self, row: &Row<'m>) -> Attempt<Row<'m>> {
         let relation = row.relation;
         let table = row.relation.quoted();
         let (mut names, mut values): (Vec<_>, Values) = relation
@@ -402,7 +407,7 @@ impl<'c> State<'c> {
     }
 
     /// Sets the columns in which `new` differs from `old`, and returns the row as it is stored.
-    pub fn update<'m>(&self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
+    pub(crate) fn update<'m>(&self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
         let relation = old.relation;
         let columns = old.differences(new);
         let (condition, key) = self.address(old);

@@ -16,7 +16,7 @@ const MAX_VALUES: usize = 20_000;
 
 /// A row that refers to no row by one of its foreign keys.
 #[derive(Clone)]
-pub struct Orphan<'m> {
+pub(crate) struct Orphan<'m> {
     pub key: &'m Reference,
     pub row: Row<'m>,
 }
@@ -37,7 +37,7 @@ struct Changed {
 
 /// The values to check, by the id of their foreign key.
 #[derive(Default)]
-pub struct Suspects(BTreeMap<usize, Changed>);
+pub(crate) struct Suspects(BTreeMap<usize, Changed>);
 
 impl Suspects {
     fn add(&mut self, key: &Reference, end: End, values: Option<Values>) {
@@ -51,17 +51,22 @@ impl Suspects {
     }
 
     /// Notes that all rows of a table may have changed.
-    pub fn add_table(&mut self, model: &Model, relation: &Relation) {
+    pub(crate) fn add_table(&mut self, model: &Model, relation: &Relation) {
         ends(model, relation)
             .for_each(|(key, ..)| self.0.entry(key.id).or_default().needs_scan = true);
     }
 
-    pub fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
+    pub(crate) fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
         self.add(key, End::Child, row.complete(&key.from));
     }
 
     /// Notes an insert, an update or a deletion.
-    pub fn add_write(&mut self, model: &Model, old: Option<&Row<'_>>, new: Option<&Row<'_>>) {
+    pub(crate) fn add_write(
+        &mut self,
+        model: &Model,
+        old: Option<&Row<'_>>,
+        new: Option<&Row<'_>>,
+    ) {
         let Some(row) = old.or(new) else { return };
         for (key, end, columns) in ends(model, row.relation) {
             let [old, new] = [old, new].map(|row| row.and_then(|row| row.complete(columns)));
@@ -72,7 +77,7 @@ impl Suspects {
     }
 
     /// Notes the changes that have been applied to `merged`.
-    pub fn add_changes(
+    pub(crate) fn add_changes(
         &mut self,
         model: &Model,
         merged: &State<'_>,
@@ -129,7 +134,7 @@ impl Suspects {
     }
 
     /// Checks and forgets the values. The result may include rows that were orphans before.
-    pub fn take_orphans<'m>(
+    pub(crate) fn take_orphans<'m>(
         &mut self,
         model: &'m Model,
         merged: &State<'_>,

@@ -1,7 +1,7 @@
 //! Runs the first stage of a merge, which reads the changes of both sides.
 
-pub mod scan;
-pub mod settings;
+pub(crate) mod scan;
+pub(crate) mod settings;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// Stage 1: the changes of both sides since the base.
-pub struct Diff<'s> {
+pub(crate) struct Diff<'s> {
     /// The base, our side and their side.
     pub snapshots: [&'s Snapshot; 3],
     pub schemas: Schemas,
@@ -31,7 +31,7 @@ pub struct Diff<'s> {
 
 impl<'s> Diff<'s> {
     /// Returns `None` if their side has no changes.
-    pub fn read(
+    pub(crate) fn read(
         snapshots @ [base, ours, theirs]: [&'s Snapshot; 3],
         changes: fn(&Snapshot, &Snapshot) -> Result<(Spool, bool)>,
     ) -> Result<Option<Diff<'s>>> {
@@ -58,7 +58,7 @@ impl<'s> Diff<'s> {
         }))
     }
 
-    pub fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
+    pub(crate) fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
         let rules = rules.clone();
         let by_hidden_rowid = self.theirs.sibling();
         MergePlan {
@@ -72,7 +72,7 @@ impl<'s> Diff<'s> {
 }
 
 /// The schemas of the ancestor and of both sides.
-pub struct Schemas {
+pub(crate) struct Schemas {
     pub base: Arc<Schema>,
     pub ours: Arc<Schema>,
     pub theirs: Arc<Schema>,

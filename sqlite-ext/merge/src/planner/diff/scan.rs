@@ -20,7 +20,11 @@ const PAGES_PER_ENTRY: usize = 64;
 const MIN_ENTRIES: usize = 16;
 
 /// Counts the rows of a table, but no more than `limit`.
-pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64, HistoryError> {
+pub(crate) fn count_rows(
+    snapshot: &Snapshot,
+    table: &Table,
+    limit: u64,
+) -> Result<u64, HistoryError> {
     let count = || -> Result<u64, FormatError> {
         let Some(db) = Database::open(snapshot)? else {
             return Ok(0);
@@ -39,7 +43,7 @@ pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64,
 }
 
 /// Returns the row changes between two snapshots, and true if their schemas differ.
-pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
+pub(crate) fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
     let (schema, mut pieces) = difference_in_pieces(from, to)?;
     let mut spool = Spool::new(to.store());
     pieces.try_for_each(|piece| spool.extend(&piece?))?;
@@ -48,7 +52,7 @@ pub fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeErr
 
 /// Like [`changes`], but combines a few small transactions of one branch from the log. A comparison
 /// would read all interior pages of their tables.
-pub fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
+pub(crate) fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
     let net = match from.version() <= to.version() {
         _ if to.is_draft() => None,
         true => logged(from, to),
@@ -89,7 +93,7 @@ fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
 }
 
 /// Appends the changes of one table. Without an old table, they insert all rows.
-pub fn append_table(
+pub(crate) fn append_table(
     from: &Snapshot,
     to: &Snapshot,
     pair: &TableMatch,
@@ -104,7 +108,7 @@ pub fn append_table(
 }
 
 /// Appends an insert for each row of a table.
-pub fn append_all_rows(
+pub(crate) fn append_all_rows(
     snapshot: &Snapshot,
     table: &Arc<Table>,
     out: &mut Spool,

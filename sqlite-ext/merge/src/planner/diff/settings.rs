@@ -7,14 +7,14 @@ use maniac_store::Snapshot;
 use crate::conflict::{Conflict, Kind};
 use crate::planner::plan::MergePlan;
 
-pub struct Sides {
+pub(crate) struct Sides {
     pub base: Settings,
     pub ours: Settings,
     pub theirs: Settings,
 }
 
 impl Sides {
-    pub fn read(
+    pub(crate) fn read(
         base: &Snapshot,
         ours: &Snapshot,
         theirs: &Snapshot,
@@ -27,12 +27,12 @@ impl Sides {
     }
 
     /// Returns true if their side has changed a counter or a header field.
-    pub fn changed_there(&self) -> bool {
+    pub(crate) fn changed_there(&self) -> bool {
         self.base != self.theirs
     }
 
     /// Returns the largest counter that a table of this name has on any side.
-    pub fn max_counter(&self, table: &str) -> Option<i64> {
+    pub(crate) fn max_counter(&self, table: &str) -> Option<i64> {
         [&self.base, &self.ours, &self.theirs]
             .into_iter()
             .filter_map(|side| side.sequences.get(table))
@@ -41,7 +41,7 @@ impl Sides {
     }
 
     /// Merges the header fields. Different changes of the same field conflict.
-    pub fn numbers(&self, plan: &mut MergePlan) {
+    pub(crate) fn numbers(&self, plan: &mut MergePlan) {
         for (&name, &theirs) in &self.theirs.header {
             let number_of =
                 |settings: &Settings| settings.header.get(name).copied().unwrap_or_default();

@@ -21,7 +21,7 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// A snapshot and its schema.
-pub type State<'s> = (&'s Snapshot, &'s Arc<Schema>);
+pub(crate) type State<'s> = (&'s Snapshot, &'s Arc<Schema>);
 
 /// Tables by their names, each with the ancestor's table and columns.
 type Traced = HashMap<String, (Arc<Table>, Vec<Option<usize>>)>;
@@ -31,7 +31,7 @@ const MAX_MERGES: usize = 64;
 
 /// Pairs the tables of a side with the ancestor's. If tracing corrects a pair, that table's part of
 /// `changeset` is derived again.
-pub fn descent(
+pub(crate) fn descent(
     base: State<'_>,
     side: State<'_>,
     renames: &[Rename],
@@ -187,7 +187,7 @@ fn trace(
 }
 
 /// Returns the state that the branch of `lineage` had at a version of the store.
-pub fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapshot, StoreError> {
+pub(crate) fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapshot, StoreError> {
     let store = lineage.store();
     let branch = lineage.branch();
     store.snapshot(

@@ -10,7 +10,7 @@ use maniac_diff::TableMatch;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
 /// One table as it is in the ancestor and on both sides. It may be absent from any of them.
-pub struct Lineage {
+pub(crate) struct Lineage {
     pub base: Option<Arc<Table>>,
     pub ours: Option<SideTable>,
     pub theirs: Option<SideTable>,
@@ -18,7 +18,7 @@ pub struct Lineage {
 
 /// The table on one side.
 #[derive(Clone)]
-pub struct SideTable {
+pub(crate) struct SideTable {
     pub table: Arc<Table>,
     /// The ancestor's index of each column. `None` if the table is new, or has replaced the
     /// ancestor's table of that name, for example with a different key.
@@ -26,22 +26,22 @@ pub struct SideTable {
 }
 
 impl Lineage {
-    pub fn ours(&self) -> Option<&SideTable> {
+    pub(crate) fn ours(&self) -> Option<&SideTable> {
         self.ours.as_ref()
     }
 
-    pub fn theirs(&self) -> Option<&SideTable> {
+    pub(crate) fn theirs(&self) -> Option<&SideTable> {
         self.theirs.as_ref()
     }
 
     /// Returns the table on our side for index 0, and on their side for 1.
-    pub fn side(&self, side: usize) -> Option<&SideTable> {
+    pub(crate) fn side(&self, side: usize) -> Option<&SideTable> {
         [self.ours(), self.theirs()][side]
     }
 
     /// Returns the ancestor's name for the table, or else the new table's, so that both directions
     /// of a merge report the same name.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.base
             .iter()
             .chain(self.tables())
@@ -50,7 +50,7 @@ impl Lineage {
     }
 
     /// Returns the existing definitions: ours, theirs, and then the ancestor's.
-    pub fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         let sides = [&self.ours, &self.theirs]
             .into_iter()
             .flatten()
@@ -63,22 +63,22 @@ impl Lineage {
     }
 
     /// Returns true if any of the definitions is a virtual table.
-    pub fn is_virtual(&self) -> bool {
+    pub(crate) fn is_virtual(&self) -> bool {
         self.tables()
             .any(|table| matches!(table.kind, TableKind::Virtual { .. }))
     }
 
     /// Returns the name in lower case, as `owner` returns it for this table's shadow tables.
-    pub fn lowercase_name(&self) -> Option<String> {
+    pub(crate) fn lowercase_name(&self) -> Option<String> {
         self.any().map(|table| table.name.to_ascii_lowercase())
     }
 
-    pub fn is_shadow(&self) -> bool {
+    pub(crate) fn is_shadow(&self) -> bool {
         self.owner().is_some()
     }
 
     /// Returns the lower-case name of the virtual table, if this is a shadow table.
-    pub fn owner(&self) -> Option<String> {
+    pub(crate) fn owner(&self) -> Option<String> {
         match &self.any()?.kind {
             TableKind::Shadow { of } => Some(of.to_ascii_lowercase()),
             _ => None,
@@ -141,7 +141,11 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
 }
 
 /// Returns the lineages of all tables except SQLite's own: first the ancestor's, then the new ones.
-pub fn lineages(base: &Schema, ours: Vec<TableMatch>, theirs: Vec<TableMatch>) -> Vec<Lineage> {
+pub(crate) fn lineages(
+    base: &Schema,
+    ours: Vec<TableMatch>,
+    theirs: Vec<TableMatch>,
+) -> Vec<Lineage> {
     let mut ours = side(base, ours);
     let mut theirs = side(base, theirs);
     let mut lineages = Vec::new();

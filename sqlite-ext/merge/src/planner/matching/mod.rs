@@ -1,5 +1,5 @@
 //! Runs the second stage of a merge, which pairs the tables and columns of both sides.
 
-pub mod descent;
-pub mod lineages;
-pub mod renames;
+pub(crate) mod descent;
+pub(crate) mod lineages;
+pub(crate) mod renames;

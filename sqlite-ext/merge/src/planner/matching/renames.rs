@@ -24,7 +24,7 @@ const SAMPLE_ROWS: usize = 10_000;
 
 /// A rename that the caller of a merge asserts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rename {
+pub(crate) struct Rename {
     /// `table` or `table.column`, as in the ancestor.
     pub from: String,
     /// The new name of the table or of the column.
@@ -33,7 +33,7 @@ pub struct Rename {
 
 impl Rename {
     /// Returns true if this is the rename of the pair's table.
-    pub fn is_of_table(&self, pair: &TableMatch) -> bool {
+    pub(crate) fn is_of_table(&self, pair: &TableMatch) -> bool {
         let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
             return false;
         };
@@ -41,7 +41,7 @@ impl Rename {
     }
 
     /// Returns the old and the new index of the column, if this renames one in the pair's table.
-    pub fn column_in(&self, pair: &TableMatch) -> Option<(usize, usize)> {
+    pub(crate) fn column_in(&self, pair: &TableMatch) -> Option<(usize, usize)> {
         let old = pair.old.as_ref()?;
         let new = pair.new.as_ref()?;
         let from = old.columns.iter().position(|column| {
@@ -56,7 +56,7 @@ impl Rename {
 
 /// Returns true if the table or one of its columns appears to have been renamed, dropped or
 /// reordered.
-pub fn is_guessed(pair: &TableMatch) -> bool {
+pub(crate) fn is_guessed(pair: &TableMatch) -> bool {
     let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
         return false;
     };
@@ -74,7 +74,7 @@ pub fn is_guessed(pair: &TableMatch) -> bool {
 ///
 /// Fails if the data contradicts a column's name, unless `renames` has a column of the table.
 /// An undo passes `None`, because misplaced values may be the very mistake.
-pub fn prove(
+pub(crate) fn prove(
     before: &Snapshot,
     after: &Snapshot,
     pair: &TableMatch,
@@ -190,7 +190,7 @@ fn is_one_statement(before: &Snapshot, after: &Snapshot) -> bool {
 }
 
 /// Returns the counter that every schema change increments, unless the database is empty.
-pub fn schema_cookie(snapshot: &Snapshot) -> Option<u32> {
+pub(crate) fn schema_cookie(snapshot: &Snapshot) -> Option<u32> {
     let page = snapshot.page(PageNo(1)).ok()?;
     Some(u32::from_be_bytes(
         *page.get(SCHEMA_COOKIE..)?.first_chunk()?,

@@ -1,15 +1,15 @@
 //! The three-way merge of rows, in the column layout of the merged tables.
 
-pub mod moves;
-pub mod renumbering;
-pub mod reused_keys;
-pub mod ruled_tables;
-pub mod searches;
+pub(crate) mod moves;
+pub(crate) mod renumbering;
+pub(crate) mod reused_keys;
+pub(crate) mod ruled_tables;
+pub(crate) mod searches;
 mod sequences;
-pub mod shape;
-pub mod shared_updates;
-pub mod values;
-pub mod virtual_tables;
+pub(crate) mod shape;
+pub(crate) mod shared_updates;
+pub(crate) mod values;
+pub(crate) mod virtual_tables;
 
 use std::collections::{HashMap, HashSet};
 
@@ -35,7 +35,7 @@ use crate::rules::Rules;
 use crate::spool::{Spool, each};
 use crate::virtual_tables::replaced::Replacements;
 
-pub struct Sides<'m> {
+pub(crate) struct Sides<'m> {
     pub schemas: &'m Schemas,
     pub lineages: &'m [Lineage],
     pub decisions: &'m [Decision],
@@ -91,7 +91,7 @@ fn collision(
 }
 
 /// Adds the row changes and the row conflicts to a plan.
-pub struct Rows<'m> {
+pub(crate) struct Rows<'m> {
     sides: &'m Sides<'m>,
     shapes: HashMap<Part, Shape>,
     /// The rules of the tables in which both sides have changed a row.
@@ -144,7 +144,7 @@ impl MergedRows {
 }
 
 impl<'m> Rows<'m> {
-    pub fn new(sides: &'m Sides<'m>) -> Rows<'m> {
+    pub(crate) fn new(sides: &'m Sides<'m>) -> Rows<'m> {
         let mut rows = Rows {
             sides,
             shapes: HashMap::new(),
@@ -247,7 +247,7 @@ impl<'m> Rows<'m> {
             .filter_map(report)
     }
 
-    pub fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
+    pub(crate) fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
         let contended = self.contended()?;
         let mut ours = Keyed::new();
         each(&contended, |header, change| {

@@ -36,13 +36,13 @@ use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::{Spool, each};
 
 /// Identifies a set of rows: the index of a lineage, and true for the rows with NULL in their key.
-pub type Part = (usize, bool);
+pub(crate) type Part = (usize, bool);
 
 /// Maps the ancestor's rowids to the current ones.
 type Moved = HashMap<i64, i64>;
 
 /// The rowid changes (moves) of both sides, and each side's changes without those moves.
-pub struct Moves {
+pub(crate) struct Moves {
     pub base_to_ours: Spool,
     pub base_to_theirs: Spool,
     /// Has an entry for each table in which at least one side has moved rows.
@@ -56,13 +56,13 @@ pub struct Moves {
 
 /// The side whose rows a changeset will be applied to.
 #[derive(Clone, Copy)]
-pub enum AppliedTo {
+pub(crate) enum AppliedTo {
     Ours,
     Theirs,
 }
 
 /// One side of the merge.
-pub struct Side<'m> {
+pub(crate) struct Side<'m> {
     pub snapshot: &'m Snapshot,
     pub changeset: Spool,
     pub present: fn(&Lineage) -> Option<&SideTable>,
@@ -70,7 +70,7 @@ pub struct Side<'m> {
 }
 
 /// The full-text tables of one side whose documents are identified only by their rowids.
-pub struct Documents {
+pub(crate) struct Documents {
     /// The shadow table that stores the documents, by the index of the lineage.
     pub content: HashMap<usize, Arc<Table>>,
     /// True if the side has received the ancestor through a merge.
@@ -94,7 +94,11 @@ struct Edits {
 }
 
 /// Takes the moves out of both sides' changes.
-pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<Moves, MergeError> {
+pub(crate) fn extract(
+    lineages: &[Lineage],
+    here: Side<'_>,
+    there: Side<'_>,
+) -> Result<Moves, MergeError> {
     let mut moved_here = HashMap::new();
     let mut moved_there = HashMap::new();
     let mut free = HashMap::new();
@@ -168,7 +172,7 @@ pub fn extract(lineages: &[Lineage], here: Side<'_>, there: Side<'_>) -> Result<
 
 impl Moves {
     /// Returns true if either side has moved rows of a lineage.
-    pub fn has(&self, lineage: usize) -> bool {
+    pub(crate) fn has(&self, lineage: usize) -> bool {
         [false, true]
             .into_iter()
             .any(|null_key| self.ours.contains_key(&(lineage, null_key)))
@@ -176,7 +180,7 @@ impl Moves {
 
     /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
     /// its table names to parts. With `reinserts`, inserted rows get unused rowids.
-    pub fn renumbered(
+    pub(crate) fn renumbered(
         &self,
         changeset: Spool,
         of: AppliedTo,

@@ -28,14 +28,14 @@ use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::triggers::feeds;
 
 impl Constraints {
-    pub fn renumbers(&self, lineage: &Lineage) -> bool {
+    pub(crate) fn renumbers(&self, lineage: &Lineage) -> bool {
         lineage
             .lowercase_name()
             .is_some_and(|name| self.renumbered.contains(&name))
     }
 
     /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
-    pub fn keeps_equal_rows(&self, lineage: &Lineage) -> bool {
+    pub(crate) fn keeps_equal_rows(&self, lineage: &Lineage) -> bool {
         let is_inherited = [&lineage.ours, &lineage.theirs]
             .iter()
             .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()));
@@ -50,7 +50,7 @@ impl Constraints {
     }
 
     /// Returns a column, and all columns that refer to it through any number of foreign keys.
-    pub fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
+    pub(crate) fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
         let mut columns = vec![column];
         let mut next = 0;
         while let Some(parent) = columns.get(next).cloned() {
@@ -70,7 +70,7 @@ type Ids = BTreeMap<i64, i64>;
 
 /// The new ids of the values in certain columns.
 #[derive(Default)]
-pub struct Renumbering {
+pub(crate) struct Renumbering {
     /// By lower-case table name.
     columns: HashMap<String, Vec<(Position, Ids)>>,
 }
@@ -83,7 +83,7 @@ enum Position {
 }
 
 /// The result of [`Renumbering::rewrite`].
-pub struct Rewritten {
+pub(crate) struct Rewritten {
     /// The changeset as it would be if the new ids had been used from the start.
     pub changes: Spool,
     /// The changeset from the result of the original to the result of `changes`.
@@ -111,7 +111,7 @@ impl Renumbering {
         (out != record.bytes()).then_some(out)
     }
 
-    pub fn rewrite(&self, changeset: &Spool) -> Result<Rewritten> {
+    pub(crate) fn rewrite(&self, changeset: &Spool) -> Result<Rewritten> {
         let mut correction = changeset.sibling();
         let changes = changeset.rewritten(&mut |changes, header, change| {
             let Some((written, bytes)) = change
@@ -174,7 +174,7 @@ impl Renumbering {
 }
 
 /// Returns the new value of a reference, in the storage class that its column has given it.
-pub fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
+pub(crate) fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
     match value {
         Value::Integer(id) => ids.get(id).map(|new| Value::Integer(*new)),
         Value::Real(id) if id.fract() == 0.0 => {
@@ -187,7 +187,7 @@ pub fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
     }
 }
 
-pub struct Inputs<'i> {
+pub(crate) struct Inputs<'i> {
     pub constraints: &'i Constraints,
     pub same_rows: &'i SameRows,
     pub lineages: &'i [Lineage],
@@ -211,7 +211,7 @@ struct Collisions<'i> {
 
 impl Inputs<'_> {
     /// Chooses the new ids, and adds them to the plan.
-    pub fn plan(&self, plan: &mut MergePlan) -> Result<Renumbering> {
+    pub(crate) fn plan(&self, plan: &mut MergePlan) -> Result<Renumbering> {
         let ours = Self::inserts_like(self.base_to_ours, self.base_to_theirs)?;
         let theirs = Self::inserts_like(self.base_to_theirs, self.base_to_ours)?;
         let mut tables = Vec::new();
@@ -389,7 +389,7 @@ impl Inputs<'_> {
 }
 
 /// Adds the remedy to the conflicts of rows that both sides have inserted under one id.
-pub fn explain_collisions(
+pub(crate) fn explain_collisions(
     lineages: &[Lineage],
     constraints: Option<&Constraints>,
     plan: &mut MergePlan,

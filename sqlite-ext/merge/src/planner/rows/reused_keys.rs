@@ -14,9 +14,9 @@ use crate::error::Result;
 use crate::rules::Rules;
 
 /// A table's name, and the encoded key of a row.
-pub type RowId = (String, Vec<u8>);
+pub(crate) type RowId = (String, Vec<u8>);
 
-pub struct ReusedKeys {
+pub(crate) struct ReusedKeys {
     /// For each table, its references to automatic ids: the field counted from the last, and the parent.
     references: HashMap<String, Vec<(usize, String)>>,
     /// The checksum of each deleted row, and the version that has put another row in its place.
@@ -24,7 +24,7 @@ pub struct ReusedKeys {
 }
 
 impl ReusedKeys {
-    pub fn new(snapshot: &Snapshot, schema: &Schema, rules: &Rules) -> Result<ReusedKeys> {
+    pub(crate) fn new(snapshot: &Snapshot, schema: &Schema, rules: &Rules) -> Result<ReusedKeys> {
         let mut keys = ReusedKeys {
             references: HashMap::new(),
             deleted: HashMap::new(),
@@ -67,7 +67,7 @@ impl ReusedKeys {
     }
 
     /// Adds the undeclared columns that are named like references. They can only cause conflicts.
-    pub fn guess_references(&mut self, schema: &Schema) {
+    pub(crate) fn guess_references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
             let known = self.references.entry(table.name.clone()).or_default();
             let from_end = table.changeset_columns().count() - field;
@@ -80,12 +80,12 @@ impl ReusedKeys {
         }
     }
 
-    pub fn has_references(&self, table: &str) -> bool {
+    pub(crate) fn has_references(&self, table: &str) -> bool {
         self.references.contains_key(table)
     }
 
     /// Returns the rows to which a change writes a reference.
-    pub fn parents(
+    pub(crate) fn parents(
         &self,
         header: &TableHeader<'_>,
         change: &Change<'_>,
@@ -114,7 +114,7 @@ impl ReusedKeys {
 
     /// Returns a checksum of an inserted row without its id and its references to ids. Only the columns
     /// that `table` has count, and `names` are those of the change.
-    pub fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
+    pub(crate) fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
         let references = self.references.get(&table.name);
         let count = table.changeset_columns().count();
         let own = table
@@ -142,7 +142,7 @@ impl ReusedKeys {
     }
 
     /// Records a change. A row that comes back with the same values, as by a revert, is the same row.
-    pub fn add(&mut self, row: &RowId, change: &Change<'_>, version: Version) {
+    pub(crate) fn add(&mut self, row: &RowId, change: &Change<'_>, version: Version) {
         let sum = checksum(change.keyed().bytes());
         match (change.op, self.deleted.get_mut(row)) {
             (Op::Delete, None) => drop(self.deleted.insert(row.clone(), (sum, None))),
@@ -154,7 +154,7 @@ impl ReusedKeys {
     }
 
     /// Records that an id means another row in `version`, unless the log has shown that already.
-    pub fn reassign(&mut self, table: &str, id: i64, version: Version) {
+    pub(crate) fn reassign(&mut self, table: &str, id: i64, version: Version) {
         let mut key = Vec::new();
         push_value(&mut key, &Value::Integer(id));
         let (_, reused) = self.deleted.entry((table.to_owned(), key)).or_default();
@@ -162,11 +162,11 @@ impl ReusedKeys {
     }
 
     /// Returns the version since which the key belongs to another row.
-    pub fn reused_by(&self, row: &RowId) -> Option<Version> {
+    pub(crate) fn reused_by(&self, row: &RowId) -> Option<Version> {
         self.deleted.get(row)?.1
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.deleted.values().all(|(_, reused)| reused.is_none())
     }
 }

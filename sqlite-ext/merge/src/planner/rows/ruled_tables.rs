@@ -17,7 +17,7 @@ use crate::spool::Spool;
 
 /// The local tables of a merge, by their lower-case names.
 #[derive(Default)]
-pub struct LocalTables {
+pub(crate) struct LocalTables {
     names: HashSet<String>,
     /// Those in which we have rows. They count as changed, so that no decision discards the rows.
     pub filled: HashSet<String>,
@@ -26,7 +26,7 @@ pub struct LocalTables {
 impl LocalTables {
     /// Removes their changes of local tables. If a table is no longer local, both sides' rows count
     /// as new, because the base's rows were never common to them.
-    pub fn separate(
+    pub(crate) fn separate(
         rules: &Rules,
         lineages: &[Lineage],
         [base, ours, theirs]: [&Snapshot; 3],
@@ -70,7 +70,12 @@ impl LocalTables {
     }
 
     /// Ensures that no local table is refilled with their rows.
-    pub fn protect(&self, lineages: &[Lineage], decisions: &mut [Decision], plan: &mut MergePlan) {
+    pub(crate) fn protect(
+        &self,
+        lineages: &[Lineage],
+        decisions: &mut [Decision],
+        plan: &mut MergePlan,
+    ) {
         for (lineage, decision) in lineages.iter().zip(decisions) {
             let Some(name) = lineage
                 .lowercase_name()
@@ -101,7 +106,7 @@ fn remove(changes: &mut Spool, tables: &HashSet<String>) -> Result<()> {
 
 /// Fails if one of our rules does not fit the merged tables. A rule that only they have is a
 /// conflict instead, because it cannot be removed here before the merge.
-pub fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Result<()> {
+pub(crate) fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Result<()> {
     if plan.schema_conflicts.iter().any(Conflict::is_unresolved) {
         return Ok(());
     }

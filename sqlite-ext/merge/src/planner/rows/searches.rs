@@ -29,7 +29,7 @@ use crate::virtual_tables::search::triggers::{Insert, canonical, inserts};
 /// Before this version, SQLite disables TEMP triggers together with the others.
 const TEMP_TRIGGERS_SINCE: i32 = 3_035_000;
 
-pub struct SearchInputs<'i> {
+pub(crate) struct SearchInputs<'i> {
     pub schemas: &'i Schemas,
     /// The base, our side and their side.
     pub snapshots: [&'i Snapshot; 3],
@@ -43,7 +43,7 @@ pub struct SearchInputs<'i> {
 }
 
 #[derive(Default)]
-pub struct Searches {
+pub(crate) struct Searches {
     indexes: Vec<SearchIndex>,
     /// Each index that has text of a table without a known link to its rows, with that table.
     unlinked: Vec<(String, String)>,
@@ -113,7 +113,7 @@ fn key_name(table: &Table, column: &str) -> String {
 }
 
 impl SearchInputs<'_> {
-    pub fn find(&self) -> Result<Searches> {
+    pub(crate) fn find(&self) -> Result<Searches> {
         let schemas = [
             &*self.schemas.base,
             &*self.schemas.ours,
@@ -467,14 +467,14 @@ impl Definition<'_> {
 }
 
 impl Searches {
-    pub fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.indexes
             .iter()
             .any(|index| index.name.eq_ignore_ascii_case(name))
     }
 
     /// Adds the indexes to a plan whose rows have been renumbered.
-    pub fn add_to(mut self, plan: &mut MergePlan) {
+    pub(crate) fn add_to(mut self, plan: &mut MergePlan) {
         self.indexes.retain(|index| {
             !plan
                 .index_triggers

@@ -11,7 +11,12 @@ use crate::planner::schema::tables::Decision;
 impl Sides {
     /// Merges the counters. If both sides changed one, the larger value wins, so that no key is
     /// reused.
-    pub fn counters(&self, lineages: &[Lineage], decisions: &[Decision], plan: &mut MergePlan) {
+    pub(crate) fn counters(
+        &self,
+        lineages: &[Lineage],
+        decisions: &[Decision],
+        plan: &mut MergePlan,
+    ) {
         for (lineage, decision) in lineages.iter().zip(decisions) {
             let Some(merged) = decision
                 .merged

@@ -13,7 +13,7 @@ use crate::spool::Spool;
 
 /// The changeset layout of a merged table, with the source field of each column on both sides.
 #[derive(Clone)]
-pub struct Shape {
+pub(crate) struct Shape {
     table: Arc<Table>,
     null_key: bool,
     /// The table's name in a changeset header.
@@ -31,7 +31,12 @@ pub struct Shape {
 }
 
 impl Shape {
-    pub fn new(merged: &MergedTable, lineage: &Lineage, null_key: bool, rules: &Rules) -> Shape {
+    pub(crate) fn new(
+        merged: &MergedTable,
+        lineage: &Lineage,
+        null_key: bool,
+        rules: &Rules,
+    ) -> Shape {
         let table = &merged.table;
         let by_rowid = null_key || table.key_form() == KeyForm::Rowid;
         let mut key: Vec<u8> = Vec::new();
@@ -92,7 +97,7 @@ impl Shape {
     }
 
     /// Returns the layout for a merge in the other direction.
-    pub fn swapped(&self) -> Shape {
+    pub(crate) fn swapped(&self) -> Shape {
         Shape {
             ours: self.theirs.clone(),
             theirs: self.ours.clone(),
@@ -101,7 +106,7 @@ impl Shape {
         }
     }
 
-    pub fn header(&self) -> TableHeader<'_> {
+    pub(crate) fn header(&self) -> TableHeader<'_> {
         TableHeader {
             name: &self.name,
             key: &self.key,
@@ -109,7 +114,11 @@ impl Shape {
     }
 
     /// Converts a side's record. Columns that the side lacks are undefined.
-    pub fn fields<'c>(&self, sources: &[Option<usize>], record: Record<'c>) -> Vec<Field<'c>> {
+    pub(crate) fn fields<'c>(
+        &self,
+        sources: &[Option<usize>],
+        record: Record<'c>,
+    ) -> Vec<Field<'c>> {
         let fields: Vec<Field<'c>> = record.fields().collect();
         sources
             .iter()
@@ -121,7 +130,7 @@ impl Shape {
     }
 
     /// Converts a side's record. Columns that the side lacks get their defaults.
-    pub fn whole<'c>(
+    pub(crate) fn whole<'c>(
         &'c self,
         sources: &[Option<usize>],
         record: Record<'c>,
@@ -142,14 +151,14 @@ impl Shape {
         fields
     }
 
-    pub fn key_of(&self, sources: &[Option<usize>], change: &Change<'_>) -> Vec<u8> {
+    pub(crate) fn key_of(&self, sources: &[Option<usize>], change: &Change<'_>) -> Vec<u8> {
         let table = (!self.null_key).then_some(&*self.table);
         normalized_key(&self.header(), &self.fields(sources, change.keyed()), table)
     }
 
     /// Returns the lower-case names of the columns that a side has updated in one row, with all
     /// generated ones. Returns `None` if the side has inserted or deleted the row.
-    pub fn updated(
+    pub(crate) fn updated(
         &self,
         side: &[Option<usize>],
         changes: &[(TableHeader<'_>, Change<'_>)],
@@ -172,7 +181,7 @@ impl Shape {
 
     /// Returns a side's row before and after its changes, or `None` if they concern several rows.
     /// Unchanged columns are undefined in `new`, and may be undefined in `old`.
-    pub fn step<'c>(
+    pub(crate) fn step<'c>(
         &'c self,
         side: &[Option<usize>],
         changes: &[(TableHeader<'c>, Change<'c>)],
@@ -205,7 +214,7 @@ impl Shape {
     }
 }
 
-pub struct Step<'c> {
+pub(crate) struct Step<'c> {
     pub old: Option<Vec<Field<'c>>>,
     pub new: Option<Vec<Field<'c>>>,
 }
@@ -214,10 +223,10 @@ pub struct Step<'c> {
 const NULL_VALUE: u8 = 5;
 
 /// Writes changes in the layout of a merged table.
-pub struct ChangeWriter(pub Spool);
+pub(crate) struct ChangeWriter(pub Spool);
 
 impl ChangeWriter {
-    pub fn whole(&mut self, shape: &Shape, op: Op, fields: &[Field<'_>]) {
+    pub(crate) fn whole(&mut self, shape: &Shape, op: Op, fields: &[Field<'_>]) {
         let bytes = bytes(fields);
         let row = Some(Record::parse(&bytes, shape.key.len()).expect("a field for each column"));
         let (old, new) = if op == Op::Insert {
@@ -237,7 +246,7 @@ impl ChangeWriter {
     }
 
     /// Writes an UPDATE of the columns that are defined in both rows and differ, if any.
-    pub fn update(&mut self, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) {
+    pub(crate) fn update(&mut self, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) {
         let (old, new) = update(&shape.header(), old, new);
         let (Ok(old), Ok(new)) = (
             Record::parse(&old, shape.key.len()),
@@ -260,7 +269,7 @@ impl ChangeWriter {
 
     /// Writes the change from `old` to `new`: an UPDATE, or a DELETE and an INSERT if the key's
     /// bytes differ. Returns the operation and the old record of the first change.
-    pub fn write_difference(
+    pub(crate) fn write_difference(
         &mut self,
         shape: &Shape,
         old: &[Field<'_>],
@@ -277,7 +286,7 @@ impl ChangeWriter {
     }
 }
 
-pub fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
+pub(crate) fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
     fields
         .iter()
         .flat_map(|field| field.bytes())
@@ -308,7 +317,12 @@ fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Ve
 }
 
 /// Writes a side's change in the merged layout.
-pub fn take(shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut ChangeWriter) {
+pub(crate) fn take(
+    shape: &Shape,
+    side: &[Option<usize>],
+    change: &Change<'_>,
+    out: &mut ChangeWriter,
+) {
     let is_same_layout = (0..change.keyed().fields().count())
         .map(Some)
         .eq(side.iter().copied());

@@ -48,7 +48,7 @@ fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
 
 /// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
 /// takes away their new parent.
-pub fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
+pub(crate) fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
     let [(here, ours, our_schema), (there, theirs, their_schema)] = sides;
     let tables = sides.map(updated_tables);
     if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
@@ -135,7 +135,7 @@ fn of_side(
 
 /// Returns a conflict for each of the `shared` ids that has passed to another row, as a unique name
 /// shows. One transaction that deletes and inserts leaves no other trace of that.
-pub fn exchanged_ids(
+pub(crate) fn exchanged_ids(
     [base, ours, theirs]: [&Snapshot; 3],
     shared: &[IdsByTable; 2],
 ) -> Result<Vec<Conflict>> {

@@ -32,7 +32,7 @@ enum Method {
 }
 
 /// The rules for the fields of a merged table.
-pub struct ValueRules<'t> {
+pub(crate) struct ValueRules<'t> {
     table: &'t Table,
     /// `None` for the rowid, and for a column that only one side has.
     fields: Vec<Option<(&'t Column, Method)>>,
@@ -40,7 +40,7 @@ pub struct ValueRules<'t> {
 
 /// The result for one row.
 #[derive(Default)]
-pub struct MergedValues {
+pub(crate) struct MergedValues {
     /// The record if our side wins the conflicting columns.
     ours: Vec<u8>,
     /// The record if their side does.
@@ -58,7 +58,7 @@ pub struct MergedValues {
 
 impl MergedValues {
     /// Returns the row under the policies 'ours' and 'theirs'.
-    pub fn rows(&self) -> [Vec<Field<'_>>; 2] {
+    pub(crate) fn rows(&self) -> [Vec<Field<'_>>; 2] {
         [&self.ours, &self.theirs].map(|row| {
             Record::parse(row, self.width)
                 .expect("a field for each column")
@@ -69,7 +69,7 @@ impl MergedValues {
 }
 
 /// What the rules of all tables depend on.
-pub struct Context<'c> {
+pub(crate) struct Context<'c> {
     pub rules: &'c Rules,
     pub counters: &'c Counters,
     /// See `MergeOptions::may_repeat`.
@@ -77,7 +77,7 @@ pub struct Context<'c> {
 }
 
 impl<'t> ValueRules<'t> {
-    pub fn new(
+    pub(crate) fn new(
         merged: &'t MergedTable,
         lineage: &Lineage,
         by_rowid: bool,
@@ -139,7 +139,7 @@ impl<'t> ValueRules<'t> {
 
     /// Merges two inserts of one key, or returns `None` if they may be unrelated rows. That is so
     /// if SQLite may have chosen the key, and a value would be lost.
-    pub fn merge_inserts(
+    pub(crate) fn merge_inserts(
         &self,
         shape: &Shape,
         ours: &[Field<'_>],
@@ -158,7 +158,7 @@ impl<'t> ValueRules<'t> {
 
     /// Merges two updates, whose unchanged fields are undefined. Without `base`, merges two
     /// inserts.
-    pub fn merge(
+    pub(crate) fn merge(
         &self,
         shape: &Shape,
         base: Option<&[Field<'_>]>,
@@ -283,7 +283,7 @@ fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'
 }
 
 /// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
-pub fn winner(
+pub(crate) fn winner(
     rule: &Rule,
     [ours, theirs]: [&Value<'_>; 2],
     collation: &Collation,

@@ -45,7 +45,7 @@ const RENUMBERED: &str =
 
 /// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
 /// lineage and decision are rewritten to have the columns of those rows.
-pub struct Merge<'m> {
+pub(crate) struct Merge<'m> {
     pub schemas: &'m mut Schemas,
     pub base: &'m Snapshot,
     pub ours: &'m Snapshot,
@@ -86,7 +86,7 @@ impl<'t> Versions<'t> {
 
 impl Merge<'_> {
     /// Decides how to merge each virtual table. The schema must already have been planned.
-    pub fn run(mut self) -> Result<Replacements> {
+    pub(crate) fn run(mut self) -> Result<Replacements> {
         let base = virtual_tables(&self.schemas.base);
         let ours = virtual_tables(&self.schemas.ours);
         let theirs = virtual_tables(&self.schemas.theirs);

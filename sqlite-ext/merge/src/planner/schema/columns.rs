@@ -14,14 +14,14 @@ use crate::planner::matching::lineages::SideTable;
 
 /// A merged table definition, with the index of each of its columns on both sides.
 #[derive(Clone, Debug)]
-pub struct MergedTable {
+pub(crate) struct MergedTable {
     pub table: Arc<Table>,
     pub from_ours: Vec<Option<usize>>,
     pub from_theirs: Vec<Option<usize>>,
 }
 
 /// Merges two definitions of a table. The error describes the conflict.
-pub fn merge(
+pub(crate) fn merge(
     base: &Table,
     ours: &SideTable,
     theirs: &SideTable,
@@ -70,7 +70,7 @@ fn read(table: &Table) -> Result<TableText<'_>, String> {
 /// Returns true if the ancestor's rows can be copied into `other` without new checks or
 /// conversions: only names have changed, columns were added or dropped, or table constraints were
 /// dropped.
-pub fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
+pub(crate) fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
     let (Some(before), Some(after)) = (
         TableText::read(&base.sql),
         TableText::read(&other.table.sql),

@@ -10,7 +10,7 @@ use crate::planner::plan::MergePlan;
 
 /// Returns true if the tables that both sides have are equal in their names, definitions and unique
 /// indexes, and if no foreign key loses its parent table.
-pub fn has_equal_constraints(
+pub(crate) fn has_equal_constraints(
     Schemas { ours, theirs, .. }: &Schemas,
     lineages: &[Lineage],
     plan: &MergePlan,

@@ -19,7 +19,7 @@ use crate::schema_version::Stamp;
 
 /// One branch's side of a table.
 #[derive(Clone, Copy)]
-pub struct Side<'m> {
+pub(crate) struct Side<'m> {
     pub snapshot: &'m Snapshot,
     pub schema: &'m Schema,
     pub table: &'m SideTable,
@@ -27,7 +27,7 @@ pub struct Side<'m> {
 }
 
 /// A table in the ancestor.
-pub struct Ancestor<'m> {
+pub(crate) struct Ancestor<'m> {
     pub snapshot: &'m Snapshot,
     pub schema: &'m Schema,
     pub table: &'m Table,
@@ -36,7 +36,7 @@ pub struct Ancestor<'m> {
 
 impl Ancestor<'_> {
     /// Describes a migration of either side that has missed rows of the other.
-    pub fn incomplete_migration(
+    pub(crate) fn incomplete_migration(
         &self,
         ours: Side<'_>,
         theirs: Side<'_>,
@@ -90,7 +90,7 @@ impl Ancestor<'_> {
     }
 
     /// Describes a migration after a mistake that has missed the values which its undo restores.
-    pub fn later_migration(
+    pub(crate) fn later_migration(
         &self,
         later: Side<'_>,
         undo: Side<'_>,

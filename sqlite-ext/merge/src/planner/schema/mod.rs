@@ -1,9 +1,9 @@
 //! Runs the third stage of a merge, which decides the definition of each table.
 
-pub mod columns;
-pub mod equal_constraints;
-pub mod migrations;
-pub mod required_columns;
-pub mod statements;
-pub mod tables;
-pub mod written_columns;
+pub(crate) mod columns;
+pub(crate) mod equal_constraints;
+pub(crate) mod migrations;
+pub(crate) mod required_columns;
+pub(crate) mod statements;
+pub(crate) mod tables;
+pub(crate) mod written_columns;

@@ -12,7 +12,7 @@ use crate::planner::plan::MergePlan;
 use crate::rules::Rule;
 
 /// Returns a conflict for each such row. A policy could only discard it.
-pub fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<Conflict>> {
+pub(crate) fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Result<Vec<Conflict>> {
     let mut required = Vec::new();
     let mut conflicts = Vec::new();
     for MergedTable {

@@ -37,7 +37,7 @@ fn objects(schema: &Schema) -> Objects {
 }
 
 /// Returns the unique indexes that only our side has.
-pub fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
+pub(crate) fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
     let base = objects(&schemas.base);
     let ours = objects(&schemas.ours);
     let theirs = objects(&schemas.theirs);
@@ -54,7 +54,7 @@ pub fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
 }
 
 /// Fills in statements, objects and conflicts.
-pub fn plan(
+pub(crate) fn plan(
     schemas: &Schemas,
     lineages: &[Lineage],
     decisions: &[Decision],
@@ -404,7 +404,7 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
 
 /// Qualifies the name in a stored CREATE statement. SQLite would otherwise create an index or a
 /// trigger on a TEMP table of the same name.
-pub fn in_main(create: &str) -> String {
+pub(crate) fn in_main(create: &str) -> String {
     let tokens = tokens(create).unwrap_or_default();
     let after_kind = tokens
         .splitn(2, |token| {

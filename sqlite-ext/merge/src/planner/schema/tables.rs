@@ -21,7 +21,7 @@ use crate::spool::Spool;
 
 /// The source of a merged table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowsFrom {
+pub(crate) enum RowsFrom {
     /// Only our rows.
     Ours,
     /// Our rows, with their changes applied.
@@ -36,12 +36,12 @@ pub enum RowsFrom {
 
 impl RowsFrom {
     /// Returns true if all of their rows must be read.
-    pub fn is_whole(self) -> bool {
+    pub(crate) fn is_whole(self) -> bool {
         matches!(self, RowsFrom::Theirs | RowsFrom::TheirsAndOurs)
     }
 
     /// Returns true if the table gets the changes of our side, for index 0, or of theirs, for 1.
-    pub fn includes(self, side: usize) -> bool {
+    pub(crate) fn includes(self, side: usize) -> bool {
         match self {
             RowsFrom::Both | RowsFrom::TheirsAndOurs => true,
             RowsFrom::Ours => side == OURS,
@@ -52,7 +52,7 @@ impl RowsFrom {
 
 /// The outcome of the merge for one table.
 #[derive(Clone, Debug)]
-pub struct Decision {
+pub(crate) struct Decision {
     /// True if our table is dropped, possibly to be replaced by theirs.
     pub drop: bool,
     /// True if the table is created from `merged`. Unless `drop` is set, our rows are copied to it.
@@ -65,7 +65,7 @@ pub struct Decision {
 
 impl Decision {
     /// Returns true if values of `ours` are discarded, or its rows cannot be copied to the new table.
-    pub fn overwrites(&self, ours: &Table) -> bool {
+    pub(crate) fn overwrites(&self, ours: &Table) -> bool {
         self.drop
             || self.merged.as_ref().filter(|_| self.make).is_some_and(
                 |MergedTable {
@@ -82,7 +82,7 @@ impl Decision {
             )
     }
 
-    pub fn ours(lineage: &Lineage) -> Decision {
+    pub(crate) fn ours(lineage: &Lineage) -> Decision {
         let merged = lineage.ours.as_ref().map(|ours| MergedTable {
             table: ours.table.clone(),
             from_ours: identity(&ours.table),
@@ -97,7 +97,7 @@ impl Decision {
         }
     }
 
-    pub fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
+    pub(crate) fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
         let merged = lineage.theirs.as_ref().map(|theirs| MergedTable {
             table: theirs.table.clone(),
             from_ours: vec![None; theirs.table.columns.len()],
@@ -130,16 +130,16 @@ impl Decision {
     }
 }
 
-pub fn is_virtual(table: &Table) -> bool {
+pub(crate) fn is_virtual(table: &Table) -> bool {
     matches!(table.kind, TableKind::Virtual { .. })
 }
 
-pub fn identity(table: &Table) -> Vec<Option<usize>> {
+pub(crate) fn identity(table: &Table) -> Vec<Option<usize>> {
     (0..table.columns.len()).map(Some).collect()
 }
 
 /// The names of tables with changed rows, in lower case.
-pub struct Edited {
+pub(crate) struct Edited {
     pub here: HashSet<String>,
     pub there: HashSet<String>,
     pub columns_here: WrittenColumns,
@@ -150,7 +150,7 @@ pub struct Edited {
 }
 
 /// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
-pub fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
+pub(crate) fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
     let mut edited = changes.tables();
     for table in &schema.tables {
         if let TableKind::Shadow { of } = &table.kind
@@ -182,7 +182,7 @@ fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>
 
 /// Returns a decision for each lineage. `is_theirs_first` selects the tables that must
 /// be refilled with their rows instead of ours.
-pub fn decide(
+pub(crate) fn decide(
     lineages: &[Lineage],
     edited: &Edited,
     (policy, has_their_order): (Policy, bool),
@@ -308,7 +308,7 @@ fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), Strin
 }
 
 /// Returns the merged names of the tables that get a definition other than the preferred side's.
-pub fn redefined_by_loser(
+pub(crate) fn redefined_by_loser(
     lineages: &[Lineage],
     decisions: &[Decision],
     policy: Policy,
@@ -474,7 +474,7 @@ fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
         .collect()
 }
 
-pub fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> Conflict {
+pub(crate) fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> Conflict {
     let sql =
         |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
     Conflict {

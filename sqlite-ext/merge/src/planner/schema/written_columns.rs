@@ -10,7 +10,7 @@ use crate::planner::matching::lineages::SideTable;
 use crate::spool::Spool;
 
 /// The columns that a branch has written to, by the name of their table.
-pub struct WrittenColumns {
+pub(crate) struct WrittenColumns {
     written: HashMap<String, Writes>,
     /// The tables from which the branch has deleted rows.
     deleted: HashSet<String>,
@@ -21,7 +21,7 @@ type Writes = HashMap<usize, u64>;
 
 impl WrittenColumns {
     /// An INSERT counts as a write to the columns that it gives neither NULL nor their default.
-    pub fn read(changes: &Spool, schema: &Schema) -> Result<WrittenColumns> {
+    pub(crate) fn read(changes: &Spool, schema: &Schema) -> Result<WrittenColumns> {
         let mut columns = WrittenColumns {
             written: HashMap::new(),
             deleted: HashSet::new(),
@@ -82,19 +82,19 @@ impl WrittenColumns {
     }
 
     /// Returns true if `writer` has inserted or updated rows.
-    pub fn has_rows_of(&self, writer: &SideTable) -> bool {
+    pub(crate) fn has_rows_of(&self, writer: &SideTable) -> bool {
         self.written
             .get(&writer.table.name)
             .is_some_and(|writes| !writes.is_empty())
     }
 
     /// Returns true if `writer` has deleted rows.
-    pub fn has_deletes_of(&self, writer: &SideTable) -> bool {
+    pub(crate) fn has_deletes_of(&self, writer: &SideTable) -> bool {
         self.deleted.contains(&writer.table.name)
     }
 
     /// Returns the number of existing rows in which `writer` has changed a column.
-    pub fn updates(&self, writer: &SideTable, column: usize) -> u64 {
+    pub(crate) fn updates(&self, writer: &SideTable, column: usize) -> u64 {
         self.written
             .get(&writer.table.name)
             .and_then(|writes| writes.get(&column))
@@ -103,7 +103,7 @@ impl WrittenColumns {
     }
 
     /// Returns the quoted names of the columns that `writer` has written and `other` has dropped.
-    pub fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
+    pub(crate) fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
         let written = self.written.get(&writer.table.name)?;
         let kept = other.columns.as_ref()?;
         let origins = writer.columns.as_ref()?.iter().enumerate();

@@ -26,7 +26,7 @@ use crate::spool::{Spool, each};
 
 /// The last version that has written a row in each way.
 #[derive(Default)]
-pub struct Writes {
+pub(crate) struct Writes {
     pub inserted: Option<Version>,
     pub deleted: Option<Version>,
     /// The updated columns with their last values, the most recent one last.
@@ -38,7 +38,7 @@ pub struct Writes {
 }
 
 /// The later writes to the rows that an undo may change.
-pub struct LaterWrites {
+pub(crate) struct LaterWrites {
     wanted: KeyFilter,
     pub rows: HashMap<RowId, Writes>,
     pub reused: ReusedKeys,
@@ -56,7 +56,7 @@ pub struct LaterWrites {
 impl LaterWrites {
     /// Reads the writes from the base to our side, for an undo's changes and increments. They come
     /// from the log if the scope asks for that and it is retained, and otherwise from the net changes.
-    pub fn read(
+    pub(crate) fn read(
         diff: &Diff<'_>,
         increments: &Spool,
         scope: &Scope,
@@ -219,13 +219,13 @@ impl LaterWrites {
     }
 
     /// Returns a version that seems to have restored the same rows, apart from their ids.
-    pub fn earlier_undo(&self) -> Option<Version> {
+    pub(crate) fn earlier_undo(&self) -> Option<Version> {
         self.repetition.as_ref()?.earlier_undo()
     }
 }
 
 /// Returns each amount with its field, spelled in SQL.
-pub fn spelled<'v>(
+pub(crate) fn spelled<'v>(
     amounts: impl Iterator<Item = Option<Value<'v>>>,
 ) -> impl Iterator<Item = (usize, String)> {
     amounts

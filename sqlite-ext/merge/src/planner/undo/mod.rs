@@ -1,6 +1,6 @@
 //! Holds the steps that an undo adds to the stages of a merge.
 
-pub mod later_writes;
-pub mod overlap;
+pub(crate) mod later_writes;
+pub(crate) mod overlap;
 mod repetition;
-pub mod scope;
+pub(crate) mod scope;

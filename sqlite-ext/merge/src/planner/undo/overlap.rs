@@ -23,7 +23,7 @@ use crate::spool::Spool;
 use crate::spool::defined;
 
 /// Compares an undo with the later writes.
-pub struct Overlap<'o> {
+pub(crate) struct Overlap<'o> {
     pub later: &'o LaterWrites,
     pub schemas: &'o Schemas,
     pub policy: Policy,
@@ -37,7 +37,7 @@ pub struct Overlap<'o> {
 
 impl Overlap<'_> {
     /// Removes the values that lose to later ones from `changes` and from the plan's increments.
-    pub fn resolve(mut self, changes: &mut Spool) -> Result<()> {
+    pub(crate) fn resolve(mut self, changes: &mut Spool) -> Result<()> {
         let later = self.later;
         let mut has_rows = false;
         let mut repeated = Vec::new();
@@ -330,7 +330,7 @@ impl Overlap<'_> {
 }
 
 /// Adds conflicts to those of the three-way merge, so that each row is listed once.
-pub fn add_conflicts(conflicts: &mut Vec<Conflict>, later: Vec<Conflict>) {
+pub(crate) fn add_conflicts(conflicts: &mut Vec<Conflict>, later: Vec<Conflict>) {
     let row = |conflict: &Conflict| (conflict.table.clone(), conflict.key.clone());
     let mut indexes: HashMap<_, usize> = conflicts.iter().map(row).zip(0..).collect();
     for conflict in later {

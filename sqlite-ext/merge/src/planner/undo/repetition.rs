@@ -28,7 +28,7 @@ struct Lookalike {
 }
 
 /// The rows that an undo restores, and the later inserts that resemble them.
-pub struct Repetition {
+pub(crate) struct Repetition {
     /// The schema of the undo's changes.
     schema: Arc<Schema>,
     /// The tables in which no constraint keeps a second run from restoring the rows again.
@@ -50,7 +50,7 @@ pub struct Repetition {
 
 impl Repetition {
     /// Reads the rows that the undo restores. Returns `None` if it cannot restore any twice.
-    pub fn read(
+    pub(crate) fn read(
         diff: &Diff<'_>,
         keys: &ReusedKeys,
         has_new_ids: bool,
@@ -109,7 +109,7 @@ impl Repetition {
     }
 
     /// Examines a later change, whose table is in `schema`.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         keys: &ReusedKeys,
         schema: &Schema,
@@ -139,7 +139,7 @@ impl Repetition {
     }
 
     /// Returns a version that has inserted a distinctive restored row, or most of all of them.
-    pub fn earlier_undo(&self) -> Option<Version> {
+    pub(crate) fn earlier_undo(&self) -> Option<Version> {
         let mut copies = BTreeMap::<Version, HashSet<u64>>::new();
         for row in &self.lookalikes {
             if !row

@@ -19,7 +19,7 @@ use crate::virtual_tables::content::{Content, virtual_tables};
 
 /// The choices that distinguish an undo from a merge of two branches.
 #[derive(Clone, Default)]
-pub struct Scope {
+pub(crate) struct Scope {
     pub table: Option<String>,
     pub key: Option<String>,
     /// True if a value that was changed and changed back is a conflict too.
@@ -38,7 +38,12 @@ pub struct Scope {
 
 impl Scope {
     /// Removes their changes of other tables and rows. Returns true if a schema change remains.
-    pub fn select(&self, name: &str, schemas: &mut Schemas, changes: &mut Spool) -> Result<bool> {
+    pub(crate) fn select(
+        &self,
+        name: &str,
+        schemas: &mut Schemas,
+        changes: &mut Spool,
+    ) -> Result<bool> {
         let refuse = |reason: &str| Err(MergeError::BadArgument(format!("table {name}: {reason}")));
         let base = schemas.base.clone();
         let theirs = schemas.theirs.clone();
@@ -122,7 +127,7 @@ impl Scope {
 
 /// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
 /// record has the amounts to add.
-pub fn take_increments(
+pub(crate) fn take_increments(
     Diff {
         schemas,
         theirs: changes,
@@ -207,6 +212,6 @@ fn find_counter<'s>(
 }
 
 /// Returns the amount by which a number has changed.
-pub fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
+pub(crate) fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
     (Number::of(&new.value()?)? - Number::of(&old.value()?)?).value()
 }

@@ -12,12 +12,12 @@ use crate::conflict::Policy;
 
 /// A row and its documents in one version.
 #[derive(Default)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub row: Option<Row>,
     pub documents: Vec<Document>,
 }
 
-pub struct DocumentMerge<'m> {
+pub(crate) struct DocumentMerge<'m> {
     pub index: &'m SearchIndex,
     pub policy: Policy,
     /// The entries in the base, on our side and on their side.
@@ -28,7 +28,7 @@ pub struct DocumentMerge<'m> {
 
 impl<'m> DocumentMerge<'m> {
     /// Returns the documents for the merged row, or for a key that has no row after the merge.
-    pub fn run(&mut self, merged: Option<&Row>) -> Vec<Document> {
+    pub(crate) fn run(&mut self, merged: Option<&Row>) -> Vec<Document> {
         let Some(merged) = merged else {
             // Only the documents that the application has kept without a row remain.
             let orphans = |entry: &'m Entry| {

@@ -9,13 +9,13 @@ use rusqlite::Connection;
 use crate::spool::Spool;
 
 /// The name that stands for a rowid, and for its alias.
-pub const ROWID: &str = "_rowid_";
+pub(crate) const ROWID: &str = "_rowid_";
 
 /// The values of an index's columns.
-pub type Document = Vec<Value<'static>>;
+pub(crate) type Document = Vec<Value<'static>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Storage {
+pub(crate) enum Storage {
     /// The index stores its documents.
     Own,
     /// The index reads its documents from the table.
@@ -26,7 +26,7 @@ pub enum Storage {
 
 impl Storage {
     /// Returns the suffix of the shadow table that has a row for each document.
-    pub fn shadow(self) -> &'static str {
+    pub(crate) fn shadow(self) -> &'static str {
         if self == Storage::Own {
             "content"
         } else {
@@ -37,7 +37,7 @@ impl Storage {
 
 /// The relation between the documents of an index and the rows of one table.
 #[derive(Clone, Default, PartialEq)]
-pub struct Link {
+pub(crate) struct Link {
     pub table: String,
     /// The unique column of the table that a document refers to, or [`ROWID`].
     pub key: String,
@@ -52,14 +52,14 @@ pub struct Link {
 }
 
 /// The database as it is in the merge base, or on one side.
-pub struct Version {
+pub(crate) struct Version {
     pub db: Rc<Connection>,
     /// The name of the table there.
     pub table: String,
 }
 
 /// An index, and one table that it describes.
-pub struct SearchIndex {
+pub(crate) struct SearchIndex {
     pub name: String,
     pub columns: Vec<String>,
     pub storage: Storage,
@@ -80,7 +80,7 @@ pub struct SearchIndex {
 
 impl SearchIndex {
     /// Returns true if a row can have another key in each version.
-    pub fn has_local_keys(&self) -> bool {
+    pub(crate) fn has_local_keys(&self) -> bool {
         self.identity != [self.link.key.as_str()]
     }
 }

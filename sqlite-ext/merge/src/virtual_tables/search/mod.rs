@@ -9,7 +9,7 @@
 //! See docs/design/merges.md#search-indexes.
 
 mod documents;
-pub mod index;
-pub mod reader;
-pub mod triggers;
-pub mod update;
+pub(crate) mod index;
+pub(crate) mod reader;
+pub(crate) mod triggers;
+pub(crate) mod update;

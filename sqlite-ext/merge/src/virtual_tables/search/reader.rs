@@ -12,10 +12,10 @@ use rusqlite::{Connection, OptionalExtension, Result, Statement, params_from_ite
 use super::index::{Document, SearchIndex, Storage};
 
 /// A value, or `None` if this version or connection cannot compute it.
-pub type Term = Option<Value<'static>>;
+pub(crate) type Term = Option<Value<'static>>;
 
 /// A row of the indexed table.
-pub struct Row {
+pub(crate) struct Row {
     pub key: Value<'static>,
     pub identity: Vec<Value<'static>>,
     /// The result of the link's condition.
@@ -26,12 +26,12 @@ pub struct Row {
     pub columns: Vec<Term>,
 }
 
-pub fn shadow_table(index: &str, suffix: &str) -> String {
+pub(crate) fn shadow_table(index: &str, suffix: &str) -> String {
     format!("main.{}", quote_identifier(&format!("{index}_{suffix}")))
 }
 
 /// Returns `None` if the statement names something that the connection lacks.
-pub fn prepare_if_valid<'c>(db: &'c Connection, sql: &str) -> Result<Option<Statement<'c>>> {
+pub(crate) fn prepare_if_valid<'c>(db: &'c Connection, sql: &str) -> Result<Option<Statement<'c>>> {
     db.prepare(sql).map(Some).or_else(|error| {
         if is_refusal(&error) {
             Ok(None)
@@ -62,7 +62,7 @@ fn restricted_names(db: &Connection) -> Result<Vec<String>> {
     names.query_map([], |row| row.get(0))?.collect()
 }
 
-pub struct Reader<'c> {
+pub(crate) struct Reader<'c> {
     db: &'c Connection,
     index: &'c SearchIndex,
     /// Whether the condition, each formula and each column can be computed.
@@ -78,7 +78,11 @@ pub struct Reader<'c> {
 
 impl<'c> Reader<'c> {
     /// Fails if `table` lacks the key, or the connection lacks its collation.
-    pub fn new(db: &'c Connection, table: &str, index: &'c SearchIndex) -> Result<Reader<'c>> {
+    pub(crate) fn new(
+        db: &'c Connection,
+        table: &str,
+        index: &'c SearchIndex,
+    ) -> Result<Reader<'c>> {
         let link = &index.link;
         let from = format!("FROM main.{} AS new", quote_identifier(table));
         let field = |name: &String| format!("new.{}", quote_identifier(name));
@@ -146,11 +150,11 @@ impl<'c> Reader<'c> {
     }
 
     /// Returns true if the connection can evaluate all formulas.
-    pub fn knows_formulas(&self) -> bool {
+    pub(crate) fn knows_formulas(&self) -> bool {
         !self.is_known[..=self.index.columns.len()].contains(&false)
     }
 
-    pub fn row(&mut self, key: &Value<'_>) -> Result<Option<Row>> {
+    pub(crate) fn row(&mut self, key: &Value<'_>) -> Result<Option<Row>> {
         Ok(self
             .by_key
             .query_row([sql_value(key)], |row| Ok(row_values(row)))
@@ -159,7 +163,7 @@ impl<'c> Reader<'c> {
     }
 
     /// Returns this version of a row that was read from another.
-    pub fn same_row(&mut self, row: &Row) -> Result<Option<Row>> {
+    pub(crate) fn same_row(&mut self, row: &Row) -> Result<Option<Row>> {
         let identity = params_from_iter(row.identity.iter().map(sql_value));
         Ok(self
             .by_identity
@@ -188,7 +192,7 @@ impl<'c> Reader<'c> {
     }
 
     /// Returns the key in the document with this rowid, if that exists.
-    pub fn key_of(&mut self, rowid: i64) -> Result<Option<Value<'static>>> {
+    pub(crate) fn key_of(&mut self, rowid: i64) -> Result<Option<Value<'static>>> {
         let field = self.index.link.column.map_or(0, |column| column + 1);
         self.document
             .query_row([rowid], |row| {
@@ -198,7 +202,7 @@ impl<'c> Reader<'c> {
     }
 
     /// Finds the documents of some keys in one scan, because FTS has no index on a column's values.
-    pub fn locate(&mut self, keys: impl Iterator<Item = Value<'static>>) -> Result<()> {
+    pub(crate) fn locate(&mut self, keys: impl Iterator<Item = Value<'static>>) -> Result<()> {
         self.located = keys.map(|key| (spelling(&key), Vec::new())).collect();
         let mut scan = self.db.prepare(&self.documents_sql)?;
         let mut rows = scan.raw_query();
@@ -215,7 +219,7 @@ impl<'c> Reader<'c> {
 
     /// Returns the rowids and the documents of a key, whose row is `row`. A key in a column must
     /// have been located. A document whose values are unknown is empty.
-    pub fn documents(
+    pub(crate) fn documents(
         &mut self,
         key: &Value<'_>,
         row: Option<&Row>,

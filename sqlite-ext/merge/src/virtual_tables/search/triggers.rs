@@ -6,7 +6,7 @@ use super::index::ROWID;
 use crate::trigger::{InsertedRow, InsertedValue, Trigger};
 
 /// A statement in a trigger that inserts a document.
-pub struct Insert {
+pub(crate) struct Insert {
     /// True if an INSERT fires the trigger.
     pub is_on_insert: bool,
     /// The trigger's WHEN clause.
@@ -20,7 +20,7 @@ pub struct Insert {
 }
 
 /// Returns [`ROWID`] for any name of a rowid, and other names in lower case.
-pub fn canonical(name: &str) -> String {
+pub(crate) fn canonical(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     if ["rowid", "oid"].contains(&&*name) {
         ROWID.to_owned()
@@ -30,7 +30,7 @@ pub fn canonical(name: &str) -> String {
 }
 
 /// Returns the statements of a trigger that insert documents into `index`, which has `columns`.
-pub fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert> {
+pub(crate) fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert> {
     let all = Vec::from_iter(columns.iter().map(|name| canonical(name)));
     let target = |name: &String| {
         if name == "docid" && !all.contains(name) {
@@ -69,7 +69,7 @@ pub fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert
 
 impl Insert {
     /// Returns the expression that the statement gives for `target`.
-    pub fn value(&self, target: &str) -> Option<&InsertedValue> {
+    pub(crate) fn value(&self, target: &str) -> Option<&InsertedValue> {
         self.targets
             .iter()
             .position(|name| *name == canonical(target))
@@ -77,7 +77,7 @@ impl Insert {
     }
 
     /// Returns an expression for the value of `target`.
-    pub fn formula(&self, target: &str) -> String {
+    pub(crate) fn formula(&self, target: &str) -> String {
         format!(
             "(SELECT {} {})",
             self.value(target).map_or("NULL", |value| &value.sql),
@@ -86,7 +86,7 @@ impl Insert {
     }
 
     /// Returns an expression that is true if a new row gets a document.
-    pub fn condition(&self) -> String {
+    pub(crate) fn condition(&self) -> String {
         let when = self
             .when
             .as_deref()
@@ -96,7 +96,7 @@ impl Insert {
     }
 
     /// Returns true if both statements give a row's document the same values.
-    pub fn has_values_of(&self, other: &Insert, columns: &[String]) -> bool {
+    pub(crate) fn has_values_of(&self, other: &Insert, columns: &[String]) -> bool {
         columns.iter().all(|column| {
             let [one, other] = [self, other].map(|insert| {
                 insert

@@ -31,7 +31,7 @@ fn key_table(n: usize) -> String {
 }
 
 /// Starts collecting keys. Must be called before any row changes.
-pub fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
+pub(crate) fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
     for (n, index) in indexes.iter().enumerate() {
         let [table, key] = [&index.link.table, &index.link.key].map(|name| quote_identifier(name));
         let keys = key_table(n);
@@ -50,7 +50,11 @@ pub fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
 }
 
 /// Updates the indexes, and returns their conflicts. Must be called after the last change of a row.
-pub fn finish(db: &Connection, indexes: &[SearchIndex], policy: Policy) -> Result<Vec<Conflict>> {
+pub(crate) fn finish(
+    db: &Connection,
+    indexes: &[SearchIndex],
+    policy: Policy,
+) -> Result<Vec<Conflict>> {
     let mut conflicts = Vec::new();
     for (n, index) in indexes.iter().enumerate() {
         let keys = key_table(n);
@@ -73,7 +77,7 @@ pub fn finish(db: &Connection, indexes: &[SearchIndex], policy: Policy) -> Resul
     Ok(conflicts)
 }
 
-pub fn drop_temp_table(db: &Connection, name: &str) -> rusqlite::Result<()> {
+pub(crate) fn drop_temp_table(db: &Connection, name: &str) -> rusqlite::Result<()> {
     match db.execute_batch(&format!("DELETE FROM temp.{name}; DROP TABLE temp.{name}")) {
         // SQLite drops no table while the calling statement reads one. The next merge reuses it.
         Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseLocked) => Ok(()),

@@ -81,14 +81,14 @@ impl Table {
 
 /// A read-only file that can be closed without releasing the POSIX locks of the process. Each
 /// operation costs two context switches.
-pub struct IsolatedFile {
+pub(crate) struct IsolatedFile {
     table: Table,
     descriptor: RawFd,
 }
 
 impl IsolatedFile {
     /// Returns `None` if the kernel cannot isolate files.
-    pub fn open(path: &Path) -> io::Result<Option<IsolatedFile>> {
+    pub(crate) fn open(path: &Path) -> io::Result<Option<IsolatedFile>> {
         let (Some(table), path) = (Table::get(), path.to_owned()) else {
             return Ok(None);
         };
@@ -97,7 +97,7 @@ impl IsolatedFile {
     }
 
     /// Runs `operation` on the thread that has the file.
-    pub fn with<T: Send + 'static>(
+    pub(crate) fn with<T: Send + 'static>(
         &self,
         operation: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

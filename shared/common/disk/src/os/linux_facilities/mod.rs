@@ -17,13 +17,13 @@ use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use rustix::thread::futex;
 
 pub use inotify::ChangeQueue;
-pub use isolated::IsolatedFile;
-pub use socket_name::SocketName;
+pub(crate) use isolated::IsolatedFile;
+pub(crate) use socket_name::SocketName;
 
 /// A bulk write starts the writeback after each window of this size.
 const WRITEBACK_BYTES: u64 = 4 << 20;
 
-pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
+pub(crate) fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let timeout = futex::Timespec {
         tv_sec: timeout.as_secs().min(i64::MAX as u64) as i64,
         tv_nsec: i64::from(timeout.subsec_nanos()) as _,
@@ -32,13 +32,13 @@ pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let _ = futex::wait(word, futex::Flags::empty(), value, Some(&timeout));
 }
 
-pub fn wake(word: &AtomicU32, count: u32) -> bool {
+pub(crate) fn wake(word: &AtomicU32, count: u32) -> bool {
     // If this fails, the waiters wake up at their timeouts.
     futex::wake(word, futex::Flags::empty(), count).is_ok_and(|woken| woken > 0)
 }
 
 /// If the `written` bytes complete a window, waits for the previous window and starts this one.
-pub fn start_writeback(file: &File, written: Range<u64>) -> io::Result<()> {
+pub(crate) fn start_writeback(file: &File, written: Range<u64>) -> io::Result<()> {
     let windows = written.end / WRITEBACK_BYTES;
     if windows == written.start / WRITEBACK_BYTES {
         return Ok(());

@@ -10,25 +10,25 @@ use rustix::process::geteuid;
 use socket2::{SockAddr, Socket};
 
 /// The name of a listening socket. It ends when the socket is closed.
-pub struct SocketName;
+pub(crate) struct SocketName;
 
 impl SocketName {
-    pub fn address(name: &str) -> io::Result<SockAddr> {
+    pub(crate) fn address(name: &str) -> io::Result<SockAddr> {
         SockAddr::unix(format!("\0{name}/{}", geteuid().as_raw()))
     }
 
-    pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
+    pub(crate) fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
         socket.bind(&SocketName::address(name)?)?;
         Ok(SocketName)
     }
 
     /// Refuses further connections, and wakes a thread that polls the socket.
-    pub fn withdraw(&self, socket: &Socket) -> io::Result<()> {
+    pub(crate) fn withdraw(&self, socket: &Socket) -> io::Result<()> {
         socket.shutdown(Shutdown::Both)
     }
 
     /// A peer in another container has the process id 0, which rustix's credentials cannot hold.
-    pub fn check_peer(socket: &Socket) -> io::Result<()> {
+    pub(crate) fn check_peer(socket: &Socket) -> io::Result<()> {
         let mut peer = libc::ucred {
             pid: 0,
             uid: 0,

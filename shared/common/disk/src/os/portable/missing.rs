@@ -52,7 +52,7 @@ impl IsolatedFile {
 }
 
 /// Leaves the writeback to the final fsync.
-pub fn start_writeback(_: &File, _: Range<u64>) -> io::Result<()> {
+pub(crate) fn start_writeback(_: &File, _: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 

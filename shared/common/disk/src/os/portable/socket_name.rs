@@ -64,7 +64,7 @@ impl SocketName {
     }
 
     /// The directory's mode has kept other users out.
-    pub fn check_peer(_socket: &Socket) -> io::Result<()> {
+    pub(crate) fn check_peer(_socket: &Socket) -> io::Result<()> {
         Ok(())
     }
 }
