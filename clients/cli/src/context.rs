@@ -137,7 +137,8 @@ impl Context {
         }
     }
 
-    /// Like `locate`, but a plain file's store first gets the file's newest commits.
+    /// Like `locate`, but a plain file's store first gets the file's newest commits. If `path` names
+    /// the store itself, that happens only while a capture is running.
     pub(crate) fn locate_current(&self, path: &Path) -> Result<Database> {
         let database = self.locate(path)?;
         if path.is_file() {
@@ -160,6 +161,8 @@ impl Context {
                 )));
             }
             session.follow(path).map_err(advice)?;
+        } else {
+            wait_for_running_capture(&database)?;
         }
         Ok(database)
     }
@@ -198,6 +201,26 @@ impl Context {
             database.branch(branch.as_deref().unwrap_or("main"))?
         }))
     }
+}
+
+/// Makes a running capture record the commits that it has left for its next batch.
+///
+/// Naming the store is also the way to use it as it is. Any failure but a signal is therefore
+/// ignored, such as that of a store that this user may only read.
+fn wait_for_running_capture(database: &Database) -> Result {
+    let wait = || -> Result {
+        let session = Session::new(database.branch("main")?);
+        let query = "SELECT max(file) FROM maniac_capture WHERE state = 'following'";
+        if let Some(file) = session.value(query, [])?.as_str() {
+            session.follow(Path::new(file))?;
+        }
+        Ok(())
+    };
+    // Only the store of a followed file has this file, so other stores are not opened twice.
+    if database.path().join("FOLLOWER").exists() {
+        let _ = wait();
+    }
+    signals::check()
 }
 
 /// A connection whose statements a signal interrupts, and whose errors have the store's reason.

@@ -4,7 +4,7 @@ import os
 import pathlib
 import subprocess
 
-from following import ROOT, duckdb, maniac, run_case
+from following import ROOT, duckdb, maniac, maniac_json, run_case
 from polling import eventually
 
 NUMBERS = (
@@ -50,37 +50,34 @@ def large_tables_and_views():
 
 
 def the_cache_of_a_query():
-    shell = ROOT / ".venv/tools/duckdb"
-    wrapper = pathlib.Path("duckdb").absolute()
-    wrapper.write_text(f'#!/bin/sh\necho $MANIAC_COMPARE_AT_ATTACH >comparison\nexec {shell} "$@"')
-    wrapper.chmod(0o755)
-    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_DUCKDB=str(wrapper))
-    schema = (
-        f"CREATE TABLE a(id INTEGER PRIMARY KEY, n INT); INSERT INTO a SELECT i, 1 FROM {NUMBERS}"
-    )
+    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_LOG="info", MANIAC_LOG_FILE="log")
+    schema = "CREATE TABLE a(n INT); INSERT INTO a VALUES (1); CREATE VIEW v AS SELECT n FROM a"
     maniac("sql", "shop.maniac", "--create", schema)
     cache = pathlib.Path("shop.maniac-mirrors/query-main.duckdb")
 
-    def query_compares():
-        """Checks the answer of a query, and returns true if its attach has compared the table."""
-        assert maniac("query", "shop.maniac", "SELECT sum(n) FROM a").split()[1] == "120000"
-        return pathlib.Path("comparison").read_text() == "on\n"
+    def query_resumes():
+        """Checks the answer after a commit, and returns true if the cache was not loaded again."""
+        maniac("sql", "shop.maniac", "INSERT INTO a VALUES (0)")
+        query = (
+            "SELECT sum(n) AS total, (SELECT transactions FROM maniac_status()) AS applied FROM v"
+        )
+        [row] = maniac_json("query", "shop.maniac", query)
+        assert row["total"] == 1
+        return row["applied"] == 1
 
-    def write_to_cache(sql):
-        subprocess.run([shell, cache, "-c", sql], check=True)
+    assert not query_resumes()
+    assert query_resumes()
+    assert "has been compared" not in pathlib.Path("log").read_text()
 
-    query_compares()
-    maniac("sql", "shop.maniac", "INSERT INTO a(n) VALUES (0)")
-    assert not query_compares(), "nothing but the command has written to the cache"
-
-    # The second change stays in DuckDB's write-ahead log.
-    for setting in "", "PRAGMA disable_checkpoint_on_shutdown;":
-        write_to_cache(f"{setting} UPDATE shop.a SET n = 0 WHERE id = 77777")
-        assert query_compares(), setting
-        assert not query_compares(), setting
-
-    pathlib.Path(f"{cache}.fingerprint").unlink()
-    assert query_compares()
+    for change in [
+        "UPDATE shop.a SET n = 5",
+        # This change stays in DuckDB's write-ahead log.
+        "PRAGMA disable_checkpoint_on_shutdown; UPDATE shop.a SET n = 5",
+        "CREATE OR REPLACE VIEW shop.v AS SELECT 5 AS n",
+    ]:
+        subprocess.run([ROOT / ".venv/tools/duckdb", cache, "-c", change], check=True)
+        assert not query_resumes(), change
+        assert query_resumes(), change
 
 
 run_case(globals())

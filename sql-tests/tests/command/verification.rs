@@ -33,6 +33,6 @@ fn an_attach_repairs_large_tables_and_views_in_the_background() {
 }
 
 #[test]
-fn smoke_a_query_compares_its_cache_unless_it_is_proved_unchanged() {
+fn smoke_a_query_rebuilds_its_cache_unless_it_is_proved_unchanged() {
     run_cases("command/client_writes.py", &["the_cache_of_a_query"]);
 }

@@ -367,6 +367,20 @@ def each_commit_of_a_batch_is_a_version():
         assert_equal_to_file()
 
 
+def a_command_on_the_store_ends_a_batch():
+    db = create()
+    with Service() as service:
+        for _ in range(5):
+            commit_until_read_in_batches(db, service)
+            newest = db.execute("INSERT INTO t(v) VALUES (1)").lastrowid
+
+            assert maniac("sql", STORE, "SELECT max(id) FROM t").split()[1] == str(newest)
+
+    db.execute("INSERT INTO t(v) VALUES (1)")
+    answer = maniac("sql", STORE, "SELECT max(id) FROM t").split()[1]
+    assert answer == str(newest), "without a capture, the store is read as it is"
+
+
 def a_checkpoint_ends_a_batch():
     db = create()
     with Service() as service:

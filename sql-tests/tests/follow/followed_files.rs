@@ -281,6 +281,7 @@ fn commits_that_nobody_waits_for_are_read_in_batches() {
         "follow/capture_costs.py",
         &[
             "each_commit_of_a_batch_is_a_version",
+            "a_command_on_the_store_ends_a_batch",
             "a_checkpoint_ends_a_batch",
             "the_last_close_ends_a_batch",
         ],

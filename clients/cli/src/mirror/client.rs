@@ -35,7 +35,7 @@ pub(crate) struct Mirror {
     /// The process, unless it belongs to a service.
     pub(super) _duckdb: Option<DuckDb>,
     /// The process's database file. It must be dropped after the process, which closes the file.
-    pub(super) cache: Option<Cache>,
+    pub(super) _cache: Option<Cache>,
 }
 
 /// Returns the mirrors that this user's services run for a file or store, in order of name.
@@ -46,7 +46,7 @@ pub(crate) fn served(path: &Path) -> Result<Vec<Mirror>> {
             label,
             socket,
             _duckdb: None,
-            cache: None,
+            _cache: None,
         }));
     }
     mirrors.sort_by(|one, other| one.name().cmp(other.name()));

@@ -1,6 +1,5 @@
 //! Opens the mirror that `maniac query` keeps beside a store. It is a cache, and can be deleted.
 
-use std::env;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
@@ -46,24 +45,30 @@ impl Drop for Cache {
     }
 }
 
-/// Starts the mirror of a branch for a query, after any other command has finished with it. If
-/// another client may have written to the cache, its tables are first compared and repaired.
-pub(crate) fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
-    let mut mirror = start(context, store, branch)?;
-    let is_comparison_off = env::var_os(COMPARE_AT_ATTACH).is_some_and(|value| value == "off");
-    if let Some(cache) = &mut mirror.cache
-        && !cache.is_trusted
-        && !is_comparison_off
-    {
-        // The attach leaves large tables to the background, for which a query would not wait.
-        let verify = call("maniac_verify", Some(&mirror.label.name), &json!({}));
-        with_progress(
-            || Some("comparing the cache with the store".to_owned()),
-            || mirror.socket.execute(&verify),
-        )?;
-        cache.is_trusted = true;
+impl Cache {
+    /// Deletes the database, so that the next attach loads all tables.
+    fn clear(&mut self) -> Result<()> {
+        // Without a database, DuckDB ignores a write-ahead log that remains.
+        let _ = fs::remove_file(wal_of(&self.database));
+        fs::remove_file(&self.database).map_err(at_path(&self.database))?;
+        self.is_trusted = true;
+        Ok(())
     }
-    Ok(mirror)
+}
+
+/// What to do with a cache that another client may have changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfChanged {
+    /// Load it again. A comparison would miss the client's own tables, views and macros, which can
+    /// hide those that a query means.
+    Rebuild,
+    /// Attach it as it is, so that a verification can report the differences.
+    Keep,
+}
+
+/// Starts the mirror of a branch for a query, after any other command has finished with it.
+pub(crate) fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
+    start(context, store, branch, IfChanged::Rebuild)
 }
 
 /// Starts the mirrors that earlier queries have left for a file or store.
@@ -76,7 +81,7 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
         Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
     let names = branches.iter().filter_map(|branch| branch["name"].as_str());
     let kept = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
-    kept.map(|name| start(context, store.path(), name))
+    kept.map(|name| start(context, store.path(), name, IfChanged::Keep))
         .collect()
 }
 
@@ -123,7 +128,7 @@ pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
 }
 
 /// Starts the mirror of a branch, after any other command has finished with it.
-fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
+fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -> Result<Mirror> {
     // These failures must not discard the database.
     find_program()?;
     if !is_url(utf8(store)?) {
@@ -131,6 +136,13 @@ fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     }
     let store = resolved(store);
     let mut cache = lock_cache(&store, branch)?;
+    if let Some(cache) = &mut cache
+        && !cache.is_trusted
+        && if_changed == IfChanged::Rebuild
+    {
+        cache.clear()?;
+    }
+
     let name = default_name(&store, branch);
     let keyfile = context.keyfile.clone();
     let label = Label {
@@ -145,9 +157,7 @@ fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
         // The store may have been restored, or the file may be corrupt or of a newer DuckDB.
         (Err(_), Some(cache)) if is_existing => {
             signals::check()?;
-            let _ = fs::remove_file(wal_of(&cache.database));
-            fs::remove_file(&cache.database).map_err(at_path(&cache.database))?;
-            cache.is_trusted = true;
+            cache.clear()?;
             attach(Some(cache), &label)?
         }
         (outcome, _) => outcome?,
@@ -156,7 +166,7 @@ fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
         label,
         socket: duckdb.socket.clone(),
         _duckdb: Some(duckdb),
-        cache,
+        _cache: cache,
     })
 }
 

@@ -119,7 +119,7 @@ fn open(
 fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
     find_program()?;
     if !path.is_file() {
-        return Ok(context.locate(path)?.path().to_owned());
+        return Ok(context.locate_current(path)?.path().to_owned());
     }
     let store = store_of(path)?.map_or_else(|| default_store(path), Ok)?;
     let is_new = !store.exists();
