@@ -11,6 +11,7 @@ use crate::lakes;
 use crate::session::{Kind, Session};
 use crate::tools::{Tools, python, workspace_root};
 
+/// A prefix of its own on the tests' S3 server, and a home directory with the server's credentials.
 pub struct Bucket {
     pub url: String,
     pub proxy: Proxy,
@@ -18,6 +19,9 @@ pub struct Bucket {
 }
 
 /// Gives a home directory the credentials for a server.
+///
+/// # Errors
+/// Fails if the file cannot be written.
 pub fn write_profile(home: &Path, server: &str) -> std::io::Result<()> {
     let profile = format!(
         "[default]\nregion = us-east-1\nendpoint_url = http://{server}\naws_access_key_id = test\naws_secret_access_key = test\n"
@@ -27,7 +31,8 @@ pub fn write_profile(home: &Path, server: &str) -> std::io::Result<()> {
 }
 
 impl Bucket {
-    /// Tests of one program need prefixes of their own.
+    /// Starts the server unless it runs already. The tests of one process share it, so each needs
+    /// a prefix of its own.
     pub fn new(prefix: &str) -> Bucket {
         let (server, bucket) = lakes::s3().unwrap();
         let proxy = Proxy::before(server, 1).unwrap();
@@ -40,12 +45,12 @@ impl Bucket {
         }
     }
 
-    /// Where the machine's processes work.
+    /// Returns the directory in which the sessions of [`Bucket::open`] run.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
 
-    /// A `sqlite3` that has a store open, with more parameters after `&`.
+    /// Starts a `sqlite3` that has a store open. `more` has URI parameters, each after a `&`.
     pub fn open(&self, store: &str, more: &str) -> Session {
         let mut session = Session::new(Kind::Sqlite, &Tools::find(), self.home());
         session
@@ -54,7 +59,7 @@ impl Bucket {
         session
     }
 
-    /// The statement that has a store copied here.
+    /// Returns the statement that starts a store's uploads to this prefix.
     pub fn connect(&self) -> String {
         format!(
             r#"SELECT maniac_remote('{}', '{{"upload_interval": "20ms"}}')"#,
@@ -70,7 +75,7 @@ impl Bucket {
         self.open(store, more)
     }
 
-    /// What Python prints that has the server's own client as `s3`.
+    /// Runs a Python script in which `s3` is a boto3 client of the server, and returns its output.
     pub fn boto3(&self, script: &str) -> String {
         let server = lakes::s3().unwrap().0;
         let mut python = Command::new(python());

@@ -14,13 +14,14 @@ use crate::session::{Kind, Session};
 use crate::tools::Tools;
 use crate::value::Value;
 
-/// Between two looks at something that is about to change.
+/// The time between two checks of a condition that a test waits for.
 pub const PAUSE: Duration = Duration::from_millis(20);
 
 /// Settings with which the first node keeps the lead, also on a machine that stalls.
 pub const STEADY: &str = r#", "election_timeout": "20 seconds""#;
 
-/// Pauses, again and again. The limit only keeps a failure from hanging.
+/// Returns a function that sleeps between two checks of a condition. It panics after three
+/// minutes, so that a failing test does not hang.
 pub fn pauses(what: &str) -> impl FnMut() + '_ {
     let start = Instant::now();
     move || {
@@ -32,6 +33,7 @@ pub fn pauses(what: &str) -> impl FnMut() + '_ {
     }
 }
 
+/// A `sqlite3` process with a store of its own, and an address on which its node can listen.
 pub struct Node {
     pub session: Session,
     pub id: usize,
@@ -39,7 +41,10 @@ pub struct Node {
     _port: Port,
 }
 
-/// The one number that a query gives.
+/// Returns the integer in the first row of a query.
+///
+/// # Errors
+/// Returns SQLite's message if the query fails.
 pub fn number(session: &mut Session, sql: &str) -> Result<i64, String> {
     match &session.run(sql).map_err(|error| error.to_string())?[0][0] {
         Value::Integer(number) => Ok(number.parse().unwrap()),
@@ -54,7 +59,7 @@ impl Expect for Node {
 }
 
 impl Node {
-    /// A process with the store `id.maniac` open, which it makes if there is none.
+    /// Starts a process that has the store `ID.maniac` open, and creates that store if necessary.
     pub fn new(tools: &Tools, directory: &Path, id: usize) -> Node {
         Node::with(tools, directory, id, "")
     }
@@ -78,7 +83,11 @@ impl Node {
         self.try_start(join, "").unwrap();
     }
 
-    /// Starts the node, or founds a cluster if it has none. `more` settings, each after a comma.
+    /// Starts the node, or creates a cluster if it belongs to none. `more` has further settings,
+    /// each after a comma.
+    ///
+    /// # Errors
+    /// Returns SQLite's message if the node does not start.
     pub fn try_start(&mut self, join: Option<&str>, more: &str) -> Result<i64, String> {
         match self.call("maniac_cluster_start", join, more) {
             Err(error) if error.contains("maniac_cluster_create") => {
@@ -88,7 +97,10 @@ impl Node {
         }
     }
 
-    /// Calls a function with the node's settings.
+    /// Calls an SQL function with the node's settings, and returns its result.
+    ///
+    /// # Errors
+    /// Returns SQLite's message if the function fails.
     pub fn call(&mut self, function: &str, join: Option<&str>, more: &str) -> Result<i64, String> {
         let join = join.map_or_else(String::new, |address| format!(", \"join\": \"{address}\""));
         let config = format!(
@@ -110,11 +122,10 @@ impl Node {
                 Ok(_) => return,
                 Err(error) if error.to_string().contains("UNIQUE") => return,
                 Err(error) => {
-                    let known = ["locked", "disk I/O error"];
-                    assert!(
-                        known.iter().any(|known| error.to_string().contains(known)),
-                        "{error}"
-                    );
+                    let message = error.to_string();
+                    let is_transient =
+                        message.contains("locked") || message.contains("disk I/O error");
+                    assert!(is_transient, "{error}");
                     pause();
                 }
             }
@@ -144,7 +155,7 @@ impl Node {
     }
 }
 
-/// Makes a cluster of nodes, with what the first one has; `more` settings, each after a comma.
+/// Forms a cluster with the first node's data. `more` has further settings, each after a comma.
 pub fn unite(nodes: &mut [Node], more: &str) {
     let (first, others) = nodes.split_first_mut().expect("there are nodes");
     first.try_start(None, more).unwrap();
@@ -159,8 +170,8 @@ pub fn unite(nodes: &mut [Node], more: &str) {
     }
 }
 
-/// A cluster of so many nodes with an empty table `t`, and with what `sql` does before there is
-/// one.
+/// Starts a cluster of `count` nodes with an empty table `t`. The first node runs `sql` before it
+/// creates the cluster.
 pub fn cluster_of(count: usize, directory: &Path, sql: &str, more: &str) -> Vec<Node> {
     let mut nodes: Vec<Node> = (1..=count)
         .map(|id| Node::new(&Tools::find(), directory, id))
@@ -184,7 +195,7 @@ pub fn leader(nodes: &mut [Node]) -> usize {
     }
 }
 
-/// The first version in a node's log.
+/// Returns the first version in a node's log.
 pub fn log_start(directory: &Path, node: &Node) -> u64 {
     let segments = std::fs::read_dir(directory.join(format!("{}.maniac/log", node.id))).unwrap();
     let first = |path: &Path| u64::from_str_radix(path.file_stem()?.to_str()?, 16).ok();
@@ -194,22 +205,23 @@ pub fn log_start(directory: &Path, node: &Node) -> u64 {
         .unwrap()
 }
 
-/// Does something while a node writes without pause, and adds the keys that it has written.
+/// Calls `run` while a node inserts rows without pause, and adds their keys to `keys`.
 pub fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnce()) {
-    let ends = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !ends.load(Ordering::Relaxed) {
+            while !is_finished.load(Ordering::Relaxed) {
                 writer.insert(keys.len());
                 keys.insert(keys.len());
             }
         });
-        let _ends = SetOnDrop(&ends);
+        let _ends = SetOnDrop(&is_finished);
         run();
     });
 }
 
-/// Waits until all nodes have what any of them has, and compares it.
+/// Waits until all nodes have the newest version of any of them, and then asserts that they have
+/// the same rows, one for each of `keys`.
 pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
     let heads = nodes
         .iter_mut()
@@ -233,8 +245,8 @@ pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
     assert!(all.iter().all(|one| *one == all[0]));
 }
 
-/// Authorities `ca` and `other`, and what they have signed: `by-ca` and `by-other` for this machine
-/// and its namespaces, `far` for another one, and `old`, which is valid no more.
+/// Creates the authorities `ca` and `other`, and four certificates: `by-ca` and `by-other` for this
+/// machine, `far` for another host, and `old`, which has expired.
 const CERTIFICATES: &str = r#"
 new="openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
 for ca in ca other; do
@@ -251,16 +263,16 @@ sign far ca DNS:far.example 30
 sign old ca IP:127.0.0.1 -1
 "#;
 
-/// Makes these certificates, each in a file `.pem` with its key beside it.
+/// Creates the files `NAME.pem` and `NAME.key` for each name of `CERTIFICATES`.
 pub fn certificates(directory: &Path) {
-    let made = Command::new("sh")
+    let output = Command::new("sh")
         .args(["-ec", CERTIFICATES])
         .current_dir(directory)
         .output()
         .unwrap();
     assert!(
-        made.status.success(),
+        output.status.success(),
         "{}",
-        String::from_utf8_lossy(&made.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
 }

@@ -1,4 +1,4 @@
-//! Row by row, types included: a table in SQLite against its mirror in DuckDB.
+//! Compares a table in SQLite with its mirror in DuckDB, row by row and including types.
 //!
 //! Both sides are brought to one canonical text per value, which names the storage class: `I:5`,
 //! `R:0.5`, `T:abc`. What a value must look like follows from the DuckDB column's type, so an
@@ -10,15 +10,18 @@ use std::collections::HashMap;
 use crate::session::{Failure, Session};
 use crate::value::{Value, parse_hex, shown_decimal};
 
-/// A mirror keeps its own state in tables that begin so, beside the data.
+/// The prefix of the tables in which a mirror keeps its own state.
 const STATE_PREFIX: &str = "_maniac_";
-/// What a mirror calls the key of a table that declares none.
+/// The name that a mirror gives to the key of a table that declares none.
 const ROWID: &str = "_rowid_";
 /// Rows shown per side when tables differ.
 const SHOWN: usize = 5;
 
 /// Compares one table. `target` is the DuckDB name, quoted where it must be: `shop.items`,
 /// `lake.shop."odd name"`.
+///
+/// # Errors
+/// `Refused` with a description if the tables differ, or the failure of a query.
 pub fn table(
     sqlite: &mut Session,
     source: &str,
@@ -106,7 +109,10 @@ pub fn table(
 
 /// Compares every ordinary table of the SQLite database with the tables of a DuckDB schema
 /// (`schema` or `catalog.schema`), which must hold the same tables and, apart from the mirror's
-/// state, no others. Returns how many.
+/// state, no others. Returns the number of tables.
+///
+/// # Errors
+/// Fails like [`table`], and if the two sides have different tables.
 pub fn all(sqlite: &mut Session, duckdb: &mut Session, schema: &str) -> Result<usize, Failure> {
     let listed = sqlite.run(
         "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name",
@@ -144,7 +150,7 @@ pub fn all(sqlite: &mut Session, duckdb: &mut Session, schema: &str) -> Result<u
     Ok(names.len())
 }
 
-struct Mirrored {
+struct MirroredColumn {
     name: String,
     declared: String,
 }
@@ -166,20 +172,20 @@ fn sqlite_columns(session: &mut Session, table: &str) -> Result<Vec<String>, Fai
         .collect())
 }
 
-fn duckdb_columns(session: &mut Session, table: &str) -> Result<Vec<Mirrored>, Failure> {
+fn duckdb_columns(session: &mut Session, table: &str) -> Result<Vec<MirroredColumn>, Failure> {
     let rows = session.run(&format!(
         "SELECT column_name, column_type FROM (DESCRIBE {table})"
     ))?;
     Ok(rows
         .iter()
-        .map(|row| Mirrored {
+        .map(|row| MirroredColumn {
             name: plain(&row[0]),
             declared: plain(&row[1]),
         })
         .collect())
 }
 
-/// What SQLite value a DuckDB column may hold, and how both are brought to one text.
+/// The family of a DuckDB column's type, which decides how its values are compared with SQLite's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ColumnKind {
     Integer,
@@ -268,7 +274,7 @@ impl ColumnKind {
     }
 }
 
-/// The shortest text that reads back as the same bits; zero has two.
+/// Returns the shortest text that reads back as the same bits, so that 0.0 and -0.0 differ.
 fn real(number: f64) -> String {
     format!("R:{number:?}")
 }

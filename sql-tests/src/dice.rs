@@ -1,4 +1,4 @@
-//! Randomness that can be repeated: a test prints its seed, `MANIAC_SEED` takes one.
+//! Generates repeatable random numbers. A test prints its seed, and `MANIAC_SEED` sets one.
 
 /// SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
 #[derive(Debug, Clone)]
@@ -7,7 +7,7 @@ pub struct Dice {
 }
 
 impl Dice {
-    /// From `MANIAC_SEED`, or from the given seed; says which, so that a failure can be run again.
+    /// Uses `MANIAC_SEED`, or else `seed`, and prints it so that a failure can be repeated.
     pub fn new(test: &str, seed: u64) -> Self {
         let seed = number("MANIAC_SEED", seed);
         println!("{test}: MANIAC_SEED={seed}");
@@ -18,7 +18,8 @@ impl Dice {
         Self { state: seed }
     }
 
-    /// Below `limit`, which is at least 1. The slight bias of the remainder doesn't matter here.
+    /// Returns a number below `limit`, which must be at least 1. The remainder has a slight bias,
+    /// which does not matter for tests.
     pub fn below(&mut self, limit: u64) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.state;
@@ -27,7 +28,7 @@ impl Dice {
         (mixed ^ (mixed >> 31)) % limit
     }
 
-    /// True `percent` times of a hundred.
+    /// Returns true with a probability of `percent` in a hundred.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -37,13 +38,13 @@ impl Dice {
     }
 }
 
-/// What a variable of the environment says, such as `MANIAC_CASES`.
+/// Returns the number in an environment variable such as `MANIAC_CASES`, or else `default`.
 pub fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |given| {
-        given
-            .parse()
-            .unwrap_or_else(|_| panic!("{name} is no number: {given}"))
-    })
+    let Ok(text) = std::env::var(name) else {
+        return default;
+    };
+    text.parse()
+        .unwrap_or_else(|_| panic!("{name} is no number: {text}"))
 }
 
 /// Returns true if `make torture` runs this test.
@@ -57,13 +58,13 @@ pub fn sample<T>(
     count: usize,
     configurations: impl IntoIterator<Item = T>,
 ) -> impl Iterator<Item = T> {
-    configurations
-        .into_iter()
-        .take(if is_torture() { usize::MAX } else { count })
+    let limit = if is_torture() { usize::MAX } else { count };
+    configurations.into_iter().take(limit)
 }
 
 /// Returns every `MANIAC_STRIDE`th positive number. `offset` and `MANIAC_SEED` select the first.
 pub fn strided(default_stride: u64, offset: u64) -> impl Iterator<Item = u64> {
     let stride = number("MANIAC_STRIDE", default_stride);
-    (1 + (offset + number("MANIAC_SEED", 0)) % stride..).step_by(stride as usize)
+    let first = 1 + (offset + number("MANIAC_SEED", 0)) % stride;
+    (first..).step_by(stride as usize)
 }

@@ -7,7 +7,7 @@ use crate::session::Session;
 pub trait Expect {
     fn session(&mut self) -> &mut Session;
 
-    /// The values that statements give, with `|` between them.
+    /// Runs statements, and returns the values of their results with `|` between them.
     #[track_caller]
     fn text(&mut self, sql: &str) -> String {
         match try_text(self.session(), sql) {
@@ -20,7 +20,7 @@ pub trait Expect {
         self.text("SELECT maniac_last_error()")
     }
 
-    /// Runs what has to fail with these words in its message, and gives that.
+    /// Asserts that a statement fails with `words` in its message, and returns the message.
     #[track_caller]
     fn refuses(&mut self, sql: &str, words: &str) -> String {
         let error = try_text(self.session(), sql).expect_err(sql);
@@ -28,7 +28,7 @@ pub trait Expect {
         error
     }
 
-    /// Asks until the answer is 1. The limit only keeps a failure from hanging.
+    /// Repeats a query until it returns 1. It panics after 80 s, so that no test hangs.
     #[track_caller]
     fn comes_to(&mut self, sql: &str) {
         for _ in 0..4000 {

@@ -1,5 +1,4 @@
-//! A proxy before a server that speaks HTTP, through which requests fail in all the ways that
-//! networks know.
+//! A proxy in front of an HTTP server, which injects the faults of networks and of busy servers.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -12,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::dice::Dice;
 
-/// What becomes of a connection.
+/// The fault that is injected into one connection.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     None,
@@ -25,7 +24,7 @@ enum Fault {
     /// The request ends too early.
     RequestCut,
     Delayed,
-    /// The server hears the request once more, when the client has done with it.
+    /// The server gets the request a second time, after the client has finished with it.
     Repeated,
 }
 
@@ -46,23 +45,22 @@ const REFUSALS: [(u16, &str); 4] = [
     (412, "PreconditionFailed"),
 ];
 
-/// Each refusal has it, as those of S3 have the token that a request came with.
+/// A secret that each refusal contains, because S3's errors repeat the token of the request.
 pub const REPEATED_SECRET: &str = "hunter2hunter2";
 
 pub struct Proxy {
     pub address: String,
-    /// How many connections of a hundred fail.
+    /// The percentage of connections that get a fault.
     percent: Arc<AtomicU64>,
     ended: Arc<AtomicBool>,
     trap: Arc<Trap>,
 }
 
-/// Kills a process at a chosen chunk of its traffic with the server. That chunk is dropped.
+/// The faults that a test has requested, which the threads of all connections share.
 #[derive(Default)]
 struct Trap {
-    /// Pieces until then, 0 for never, and the process.
-    left: Mutex<(u64, Option<Pid>)>,
-    /// The first line of each request that was not asked for yet.
+    kill: Mutex<PlannedKill>,
+    /// The method and the path of each request since the last call of [`Proxy::requests`].
     requests: Mutex<Vec<String>>,
     /// Requests that have this in their first line, in lower case, are refused.
     forbidden: Mutex<Option<&'static str>>,
@@ -73,13 +71,21 @@ struct Trap {
     hidden_header: Mutex<Option<&'static str>>,
     /// The bytes per second of each connection; 0 for no limit.
     rate: AtomicU64,
-    /// Requests that have this in their first line are held back, but for so many.
+    /// A word, and the number of requests with that word that may pass before the others stall.
     stalled: Mutex<Option<(&'static str, usize)>>,
 }
 
+/// Kills a process at a chosen chunk of its traffic with the server. That chunk is dropped.
+#[derive(Default)]
+struct PlannedKill {
+    chunks_left: u64,
+    /// `None` if no kill is planned, or if it has happened.
+    process: Option<Pid>,
+}
+
 impl Trap {
-    /// Notes a piece that begins a request, holds it back while it is stalled, and says whether it
-    /// is forbidden.
+    /// Records a chunk that begins a request, and waits while that request is stalled. Returns true
+    /// if the request is forbidden.
     fn forbids(&self, piece: &[u8]) -> bool {
         let line = String::from_utf8_lossy(
             piece
@@ -101,33 +107,39 @@ impl Trap {
     }
 
     fn stalls(&self, request: &str) -> bool {
-        match self
-            .stalled
-            .lock()
-            .unwrap()
-            .as_mut()
-            .filter(|(word, _)| request.contains(word))
-        {
-            None => false,
-            Some((_, 0)) => true,
-            Some((_, passing)) => {
-                *passing -= 1;
-                false
-            }
+        let mut stalled = self.stalled.lock().unwrap();
+        let Some((word, passing)) = &mut *stalled else {
+            return false;
+        };
+        if !request.contains(*word) {
+            return false;
         }
+        if *passing == 0 {
+            return true;
+        }
+        *passing -= 1;
+        false
     }
 
-    /// Says whether this piece was the one.
+    /// Counts a chunk, and returns true if that has killed the process.
     fn springs(&self) -> bool {
-        let mut left = self.left.lock().unwrap();
-        left.0 = left.0.saturating_sub(1);
-        let victim = if left.0 == 0 { left.1.take() } else { None };
-        // It may have ended by itself.
-        victim.is_some_and(|process| kill_process(process, Signal::KILL).is_ok())
+        let mut kill = self.kill.lock().unwrap();
+        kill.chunks_left = kill.chunks_left.saturating_sub(1);
+        if kill.chunks_left > 0 {
+            return false;
+        }
+        // The signal fails if the process has already ended by itself.
+        kill.process
+            .take()
+            .is_some_and(|process| kill_process(process, Signal::KILL).is_ok())
     }
 }
 
 impl Proxy {
+    /// Starts a proxy for `server`, at first without faults. `seed` decides the later faults.
+    ///
+    /// # Errors
+    /// Fails if no port is free.
     pub fn before(server: &str, seed: u64) -> io::Result<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?.to_string();
@@ -146,15 +158,16 @@ impl Proxy {
                 }
                 let percent = failing.load(Ordering::Acquire);
                 let is_first_fault = percent > 0 && !set.has_failed.load(Ordering::Acquire);
-                let fault = match dice.chance(percent) || is_first_fault {
-                    _ if set.is_closed.load(Ordering::Acquire) => Fault::Closed,
-                    true => {
-                        set.has_failed.store(true, Ordering::Release);
-                        *dice.pick(&FAULTS)
-                    }
-                    false => Fault::None,
+                let is_chosen = dice.chance(percent) || is_first_fault;
+                let fault = if set.is_closed.load(Ordering::Acquire) {
+                    Fault::Closed
+                } else if is_chosen {
+                    set.has_failed.store(true, Ordering::Release);
+                    *dice.pick(&FAULTS)
+                } else {
+                    Fault::None
                 };
-                // Among the headers, or far into an object.
+                // Most cuts lie among the headers, and the others far into an object.
                 let within = *dice.pick(&[2000, 2000, 4 << 20]);
                 let server = server.clone();
                 let trap = set.clone();
@@ -190,7 +203,7 @@ impl Proxy {
         self.trap.is_closed.store(is_closed, Ordering::Release);
     }
 
-    /// Holds back the requests that have a word in their method or path, but for the first so many.
+    /// Stalls the requests that have a word in their method or path, after `passing` of them.
     pub fn stall(&self, word: &'static str, passing: usize) {
         *self.trap.stalled.lock().unwrap() = Some((word, passing));
     }
@@ -205,12 +218,12 @@ impl Proxy {
         self.trap.rate.store(bytes_per_second, Ordering::Release);
     }
 
-    /// Lets pass what was held back, and what follows.
+    /// Ends a stall, so that the waiting requests and the later ones pass.
     pub fn resume(&self) {
         *self.trap.stalled.lock().unwrap() = None;
     }
 
-    /// Method and path of each request since the last call.
+    /// Returns the method and the path of each request since the last call.
     pub fn requests(&self) -> Vec<String> {
         std::mem::take(&mut self.trap.requests.lock().unwrap())
     }
@@ -220,14 +233,18 @@ impl Proxy {
         *self.trap.forbidden.lock().unwrap() = word;
     }
 
-    /// Kills a process when so many pieces have passed: requests, answers, and parts of long ones.
+    /// Kills a process at the given chunk from now on. A chunk is a request, an answer, or a part
+    /// of a long one.
     pub fn kill_at(&self, piece: u64, process: u32) {
-        *self.trap.left.lock().unwrap() = (piece, Pid::from_raw(process as i32));
+        *self.trap.kill.lock().unwrap() = PlannedKill {
+            chunks_left: piece,
+            process: Pid::from_raw(process as i32),
+        };
     }
 
-    /// Lets the process live, and says whether it does.
+    /// Cancels a planned kill, and returns true if it had not happened yet.
     pub fn spare(&self) -> bool {
-        self.trap.left.lock().unwrap().1.take().is_some()
+        self.trap.kill.lock().unwrap().process.take().is_some()
     }
 }
 
@@ -235,12 +252,12 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Release);
         self.resume();
-        // Wakes the thread, which waits for one more.
+        // The thread is blocked in `accept`, so one more connection makes it see the flag.
         let _ = TcpStream::connect(&self.address);
     }
 }
 
-/// Errors end the connection, which is what they are for here.
+/// Relays one connection, with its fault. An error only ends the connection, which is a fault too.
 fn pass(
     mut client: TcpStream,
     address: &str,
@@ -297,7 +314,7 @@ fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> 
     Ok(())
 }
 
-/// Copies at most so many bytes, also to `kept`, and closes both.
+/// Copies at most `most` bytes, also into `kept`, and then closes both connections.
 fn copy(
     mut from: TcpStream,
     mut to: TcpStream,
@@ -332,7 +349,7 @@ fn copy(
         {
             thread::sleep(Duration::from_micros(micros));
         }
-        for kept in kept.iter_mut() {
+        if let Some(kept) = &mut kept {
             kept.extend_from_slice(&buffer[..passed]);
         }
         if read == 0 || trap.springs() || to.write_all(&buffer[..passed]).is_err() || passed < read
@@ -341,5 +358,6 @@ fn copy(
         }
         most -= passed;
     }
-    let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+    let _ = from.shutdown(Shutdown::Both);
+    let _ = to.shutdown(Shutdown::Both);
 }

@@ -1,4 +1,4 @@
-//! Ending the threads of a scope, which waits for them also when its test fails.
+//! Ends the threads of a scope, which would otherwise wait for them for ever if its test fails.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -44,8 +44,11 @@ struct Server {
 }
 
 impl Lake {
-    /// The statements that attach a new lake as `lake`, or in the same directory the same one
-    /// again.
+    /// Returns the statements that attach the lake with this number as `lake`. In the same
+    /// directory, they attach the same lake again.
+    ///
+    /// # Errors
+    /// Fails if the lake's server does not start.
     pub fn attach(self, tools: &Tools, name: u32) -> Result<String, String> {
         let load = |extension: &str| format!("LOAD '{}'", tools.duckdb_tool(extension).display());
         let ducklake = format!("LOAD '{}'", tools.ducklake.display());
@@ -60,17 +63,10 @@ impl Lake {
             Lake::Postgres => {
                 let directory = &started(&POSTGRES, start_postgres)?.address;
                 let database = format!("lake{name}");
-                psql(
-                    directory,
-                    &format!("SELECT 1 FROM pg_database WHERE datname = '{database}'"),
-                )
-                .and_then(|there| {
-                    if there.trim() == "1" {
-                        Ok(there)
-                    } else {
-                        psql(directory, &format!("CREATE DATABASE {database}"))
-                    }
-                })?;
+                let lookup = format!("SELECT 1 FROM pg_database WHERE datname = '{database}'");
+                if psql(directory, &lookup)?.trim() != "1" {
+                    psql(directory, &format!("CREATE DATABASE {database}"))?;
+                }
                 format!(
                     "{ducklake}; {}; ATTACH 'ducklake:postgres:dbname={database} host={directory} user=postgres' AS lake \
                      ({data})",
@@ -95,7 +91,10 @@ impl Lake {
     }
 }
 
-/// The address of the server that speaks S3, and a bucket there.
+/// Returns the address of the S3 server, and the name of a bucket there.
+///
+/// # Errors
+/// Fails if the server does not start.
 pub fn s3() -> Result<(&'static str, &'static str), String> {
     Ok((&started(&S3, start_s3)?.address, BUCKET))
 }
@@ -122,7 +121,7 @@ fn guarded(shell: &str, arguments: &[&str]) -> io::Result<Child> {
         .spawn()
 }
 
-/// Tries until it works.
+/// Repeats `attempt` until it succeeds, or until `TIMEOUT` has passed.
 fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> io::Result<T> {
     let start = Instant::now();
     loop {

@@ -14,7 +14,10 @@ pub struct Port {
 }
 
 impl Port {
-    /// One on the loopback interface.
+    /// Reserves a port on the loopback interface.
+    ///
+    /// # Errors
+    /// Fails if no port is free.
     pub fn reserve() -> io::Result<Port> {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
         // macOS cannot set this flag when it creates the socket.

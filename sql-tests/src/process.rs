@@ -1,5 +1,5 @@
-//! A child process spoken to over pipes: send input, read until a marker comes back, never wait
-//! forever.
+//! Drives a child process through pipes: sends it input, and reads its output up to a marker, with
+//! a timeout.
 //!
 //! All three pipes are served by one `poll` loop. Standard error is drained once more after the
 //! marker has arrived on standard output: what the process wrote to it before the marker is in the
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-/// What one exchange brought, up to and without the marker.
+/// The output of one exchange, without its marker.
 #[derive(Debug, Default)]
 pub struct Output {
     pub stdout: String,
@@ -57,6 +57,9 @@ pub struct Process {
 impl Process {
     /// Starts `program` in `directory`, with a home of its own so that no start-up file of the user
     /// takes part.
+    ///
+    /// # Errors
+    /// Fails if the program cannot be started.
     pub fn spawn(
         program: &Path,
         arguments: &[&str],
@@ -108,8 +111,11 @@ impl Process {
         self.child.id()
     }
 
-    /// Writes `input` without waiting for what it does. For a statement that is to be running when
-    /// the next step comes.
+    /// Writes `input` without waiting for its result, so that a statement can run during the test's
+    /// next step.
+    ///
+    /// # Errors
+    /// Fails if the process ends, or does not take the input within `limit`.
     pub fn send(&mut self, input: &str, limit: Duration) -> Result<(), Lost> {
         self.pump(input.as_bytes(), None, limit)?;
         Ok(())
@@ -117,6 +123,9 @@ impl Process {
 
     /// Writes `input`, then reads until `marker` stands in standard output, and returns what came
     /// before it.
+    ///
+    /// # Errors
+    /// Fails if the process ends, or does not print the marker within `limit`.
     pub fn exchange(&mut self, input: &str, marker: &str, limit: Duration) -> Result<Output, Lost> {
         let end = self.pump(input.as_bytes(), Some(marker.as_bytes()), limit)?;
         let stdout = self.out.drain(..end).collect::<Vec<u8>>();
@@ -137,6 +146,9 @@ impl Process {
     }
 
     /// Closes standard input and waits for the process to end by itself.
+    ///
+    /// # Errors
+    /// `Hung` if it is still running after `limit`, in which case it is killed.
     pub fn finish(&mut self, limit: Duration) -> Result<(ExitStatus, Output), Lost> {
         self.stdin = None;
         let deadline = Instant::now() + limit;
@@ -173,17 +185,17 @@ impl Process {
         loop {
             let out_open =
                 read_into(&mut self.stdout, &mut self.out).map_err(|error| self.io(error))?;
-            // Standard error last: see the module's comment.
-            let arrived = marker.map_or(Some(0), |marker| {
-                find(&self.out[searched..], marker).map(|at| searched + at)
-            });
-            searched = marker.map_or(0, |marker| {
-                (self.out.len() + 1)
-                    .saturating_sub(marker.len())
-                    .max(searched)
-            });
+            let mut arrived = Some(0);
+            if let Some(marker) = marker {
+                arrived = find(&self.out[searched..], marker).map(|at| searched + at);
+                // The marker may begin in the bytes that have arrived, and end in the next ones.
+                searched = searched.max((self.out.len() + 1).saturating_sub(marker.len()));
+            }
+            // Standard error is read last, so that it has all that was written before the marker.
             read_into(&mut self.stderr, &mut self.err).map_err(|error| self.io(error))?;
-            if let (true, Some(at)) = (input.is_empty(), arrived) {
+            if input.is_empty()
+                && let Some(at) = arrived
+            {
                 return Ok(at);
             }
             if !out_open {
@@ -212,7 +224,10 @@ impl Process {
     }
 
     fn write_some<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], Lost> {
-        let Some(stdin) = self.stdin.as_mut().filter(|_| !input.is_empty()) else {
+        if input.is_empty() {
+            return Ok(input);
+        }
+        let Some(stdin) = &mut self.stdin else {
             return Ok(input);
         };
         match stdin.write(input) {
@@ -230,7 +245,7 @@ impl Process {
             (self.stdout.as_fd(), PollFlags::IN),
             (self.stderr.as_fd(), PollFlags::IN),
         ];
-        if let (true, Some(stdin)) = (writing, &self.stdin) {
+        if writing && let Some(stdin) = &self.stdin {
             interest.push((stdin.as_fd(), PollFlags::OUT));
         }
         wait_for(&interest, left)
@@ -272,7 +287,7 @@ impl Drop for Process {
     }
 }
 
-/// Reads what is there; false when the other end is closed.
+/// Reads the available bytes, and returns false if the other end is closed.
 fn read_into(pipe: &mut impl Read, into: &mut Vec<u8>) -> io::Result<bool> {
     let mut buffer = [0u8; 65536];
     loop {

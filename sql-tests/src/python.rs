@@ -115,8 +115,8 @@ impl Host {
     }
 }
 
+/// Asserts that a script has succeeded, and has printed exactly `expected`.
 #[track_caller]
-/// Asserts that a script ended well and printed that.
 pub fn prints(output: &Output, expected: &str) {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);

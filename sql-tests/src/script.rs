@@ -62,14 +62,19 @@ impl Config {
     };
 }
 
-/// Runs a file in a fresh temporary directory. The error says where and what; `MANIAC_SLT_KEEP=1`
-/// keeps the directory.
+/// Runs a file in a fresh temporary directory, which `MANIAC_SLT_KEEP=1` keeps after a failure.
+///
+/// # Errors
+/// Returns the location and the description of the first record that fails.
 pub fn run_file(path: &Path, tools: &Tools, config: &Config) -> Result<(), String> {
     let records = sqllogictest::parse_file::<Column>(path).map_err(|error| error.to_string())?;
     run_records(records, tools, config)
 }
 
-/// Like [`run_file`], for a script that is at hand as text.
+/// Like [`run_file`], for a script that is given as text.
+///
+/// # Errors
+/// Fails like [`run_file`].
 pub fn run_text(script: &str, tools: &Tools, config: &Config) -> Result<(), String> {
     let records = sqllogictest::parse_with_name::<Column>(script, "script")
         .map_err(|error| error.to_string())?;
@@ -87,11 +92,11 @@ fn run_records(records: Vec<Record<Column>>, tools: &Tools, config: &Config) -> 
         .map(|_| Port::reserve())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| error.to_string())?;
-    script.variables.extend(
-        (1..)
-            .zip(&ports)
-            .map(|(n, port)| (format!("ADDRESS{n}"), port.address.to_string())),
-    );
+    for (number, port) in (1..).zip(&ports) {
+        script
+            .variables
+            .insert(format!("ADDRESS{number}"), port.address.to_string());
+    }
     let outcome = script.run(records);
     match outcome {
         Err(error) if std::env::var_os("MANIAC_SLT_KEEP").is_some() => {
@@ -141,7 +146,7 @@ impl Script {
             async move { Ok(handle) }
         });
         runner.with_column_validator(|actual, expected| {
-            // No rows, no columns to look at: the command lines print nothing then.
+            // The shells print nothing for an empty result, so it has no columns to check.
             actual.is_empty()
                 || (actual.len() == expected.len()
                     && actual
@@ -191,11 +196,11 @@ impl Script {
             ..
         } = &mut record
         {
-            // What is no variable is left as it stands: it may be what the query gives.
-            for line in results.iter_mut() {
-                *line = self
-                    .substitute(line)
-                    .unwrap_or_else(|_| std::mem::take(line))
+            // An unknown `${NAME}` is left as it is, because it may be the query's real result.
+            for line in results {
+                if let Ok(substituted) = self.substitute(line) {
+                    *line = substituted;
+                }
             }
         }
         let (text, connection, conditions) = match &mut record {
@@ -266,7 +271,7 @@ impl Script {
     }
 }
 
-/// What sqllogictest holds for a connection: the name under which the session is found.
+/// A connection as sqllogictest sees it, which is only the name of a session.
 struct Handle {
     name: String,
     sessions: Arc<Mutex<Sessions>>,

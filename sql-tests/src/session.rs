@@ -120,6 +120,10 @@ impl Session {
 
     /// Runs one or more statements, or a dot-command of the program, and returns the rows that it
     /// printed.
+    ///
+    /// # Errors
+    /// `Refused` with the program's message, `Lost` if it ends or hangs, and `Usage` if a statement
+    /// of [`Session::send`] is unanswered.
     pub fn run(&mut self, sql: &str) -> Result<Vec<Vec<Value>>, Failure> {
         if self.pending {
             return Err(Failure::Usage(
@@ -131,6 +135,9 @@ impl Session {
     }
 
     /// Starts a statement and returns at once.
+    ///
+    /// # Errors
+    /// Fails if the program cannot be started, or has ended.
     pub fn send(&mut self, sql: &str) -> Result<(), Failure> {
         let input = complete(sql);
         let timeout = self.timeout;
@@ -140,6 +147,9 @@ impl Session {
     }
 
     /// Waits for the statement that [`Session::send`] started.
+    ///
+    /// # Errors
+    /// Fails like [`Session::run`], and with `Usage` if no statement was sent.
     pub fn receive(&mut self) -> Result<Vec<Vec<Value>>, Failure> {
         if !std::mem::take(&mut self.pending) {
             return Err(Failure::Usage(
@@ -152,6 +162,9 @@ impl Session {
 
     /// Opens a database: a URI or path for SQLite; for DuckDB the file that the process is started
     /// with.
+    ///
+    /// # Errors
+    /// Fails like [`Session::run`].
     pub fn open(&mut self, what: &str) -> Result<(), Failure> {
         match self.kind.dialect() {
             Dialect::Sqlite => {
@@ -168,7 +181,10 @@ impl Session {
         Ok(())
     }
 
-    /// SIGKILL.
+    /// Ends the process with SIGKILL.
+    ///
+    /// # Errors
+    /// `Usage` if no process is running.
     pub fn kill(&mut self) -> Result<(), Failure> {
         let mut process = self
             .process
@@ -179,16 +195,17 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the process the way a user does, by end of input, and insists that it ends well.
-    /// Nothing happens when none runs.
+    /// Ends the process as a user does, by closing its input. Does nothing if none is running.
+    ///
+    /// # Errors
+    /// `Lost` if the process crashes, hangs or prints an error while it ends.
     pub fn exit(&mut self) -> Result<(), Failure> {
         let Some(mut process) = self.process.take() else {
             return Ok(());
         };
         self.pending = false;
         let (status, output) = process.finish(self.timeout)?;
-        // Both programs exit with 1 after any failed statement, so that says nothing; a signal says
-        // much.
+        // Both programs exit with 1 after any failed statement, so only other codes are crashes.
         if ended_badly(status) || !output.stderr.trim().is_empty() {
             let program = format!("{:?} at its end", self.kind);
             return Err(Lost::Ended {

@@ -1,4 +1,4 @@
-//! Steps that are no SQL: lines that begin with a backslash, in place of a statement.
+//! Runs the steps that are not SQL: lines that begin with a backslash, in place of a statement.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -51,7 +51,10 @@ impl Sessions {
 
     /// Ends every process as a user would.
     pub(crate) fn exit_all(&mut self) -> Result<(), Failure> {
-        self.by_name.values_mut().try_for_each(Session::exit)
+        for session in self.by_name.values_mut() {
+            session.exit()?;
+        }
+        Ok(())
     }
 
     fn step(&mut self, name: &str, step: &str) -> Result<Vec<Vec<Value>>, Failure> {
@@ -93,7 +96,7 @@ impl Sessions {
             ));
         };
         self.named(source)?;
-        // Both are needed at once: one leaves the map for the while.
+        // Both sessions must be borrowed at once, so one leaves the map during the comparison.
         let mut sqlite = self.by_name.remove(source).expect("it was just named");
         let outcome = match self.named(name) {
             Ok(duckdb) if is(&sqlite, Dialect::Sqlite) && is(duckdb, Dialect::Duckdb) => {

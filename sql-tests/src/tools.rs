@@ -1,4 +1,4 @@
-//! Where the programs and the built extensions are.
+//! Finds the programs and the built extensions.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -66,7 +66,7 @@ pub fn python() -> PathBuf {
     if let Some(given) = std::env::var_os("MANIAC_PYTHON") {
         return given.into();
     }
-    let able = |python: &&str| {
+    let can_load_extensions = |python: &&str| {
         let test = "import sqlite3; sqlite3.connect(':memory:').enable_load_extension(True)";
         Command::new(python)
             .args(["-c", test])
@@ -74,10 +74,10 @@ pub fn python() -> PathBuf {
             .status()
             .is_ok_and(|status| status.success())
     };
-    let found = ["python3", "/usr/bin/python3", "/usr/local/bin/python3"]
+    let python = ["python3", "/usr/bin/python3", "/usr/local/bin/python3"]
         .into_iter()
-        .find(able);
-    found
+        .find(can_load_extensions);
+    python
         .expect("a Python whose sqlite3 module can load extensions; MANIAC_PYTHON names one")
         .into()
 }

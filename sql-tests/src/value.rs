@@ -131,6 +131,9 @@ pub struct Unreadable {
 
 /// Reads rows of comma-separated values, one row per line except where a quoted text contains a
 /// line break.
+///
+/// # Errors
+/// Fails if the text is not in the shell's mode `quote`.
 pub fn parse_rows(printed: &str, dialect: Dialect) -> Result<Vec<Vec<Value>>, Unreadable> {
     let mut rows = Vec::new();
     let mut rest = printed;

@@ -1,4 +1,4 @@
-//! A database's tables at a version, what a mirror shows, and how the two differ.
+//! Reads a database's tables at a version and those of its mirror, and compares the two.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use super::{literal, quote};
 use crate::session::{Failure, Session};
 use crate::value::{Value, parse_hex};
 
-/// What a mirror calls the key of a table that declares none.
+/// The name that a mirror gives to the key of a table that declares none.
 const ROWID: &str = "_rowid_";
 
-/// What SQLite has, by the tables' names.
+/// The tables in SQLite, by name.
 pub type SourceContent = BTreeMap<String, SourceTable>;
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct SourceTable {
     rows: Vec<Vec<Cell>>,
 }
 
-/// What a mirror shows.
+/// The tables and the rejected values of a mirror.
 #[derive(Debug)]
 pub struct Shown {
     /// By the names of the tables in the source.
@@ -38,7 +38,7 @@ struct ShownTable {
     rows: Vec<Vec<String>>,
 }
 
-/// What a comparison may find.
+/// The differences between the source and the mirror that a comparison accepts.
 #[derive(Debug, Clone, Copy)]
 pub struct Terms {
     /// All values fit their columns, so that none is widened.
@@ -50,12 +50,15 @@ pub struct Terms {
 }
 
 /// Reads the tables of the version that the session has open.
+///
+/// # Errors
+/// Fails if a query fails, or if its output cannot be parsed.
 pub fn source(session: &mut Session) -> Result<SourceContent, Failure> {
     let mut source = SourceContent::new();
     // What hex() shows of a text is in the database's own encoding.
     let wide = session.run("PRAGMA encoding")? == [[Value::Text("UTF-16le".into())]];
     for shape in shapes(session)? {
-        let rowid = shape.rowid().filter(|_| !shape.has_key());
+        let rowid = if shape.has_key() { None } else { shape.rowid() };
         let mut columns: Vec<(String, String, bool)> = rowid
             .iter()
             .map(|_| (ROWID.to_string(), "INTEGER".to_string(), true))
@@ -114,6 +117,9 @@ fn cell(value: &Value, wide: bool) -> Result<Cell, Failure> {
 
 /// Reads a mirror's tables, as its own list of them has them; `at` is an empty text or an `AT`
 /// clause.
+///
+/// # Errors
+/// Fails if a query fails, or if a table has other columns than that list.
 pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Failure> {
     let listed = duckdb.run(&format!(
         "SELECT table_name, mirror_table, column_name, mirror_column FROM {schema}._maniac_columns{at} \
@@ -152,6 +158,9 @@ pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Fail
 }
 
 /// Reads a mirror's tables as they were at a version.
+///
+/// # Errors
+/// Fails like [`shown`].
 pub fn past(
     duckdb: &mut Session,
     mirror: &str,
@@ -227,7 +236,10 @@ impl ShownTable {
     }
 }
 
-/// What differs between a mirror and its source, or how many values were compared.
+/// Compares a mirror with its source, and returns the number of values that were compared.
+///
+/// # Errors
+/// Returns a description of the first table that differs, or of the differing rejects.
 pub fn differences(source: &SourceContent, shown: &Shown, terms: Terms) -> Result<usize, String> {
     let names = |names: Vec<&String>| format!("{names:?}");
     if source.keys().ne(shown.tables.keys()) {
@@ -364,7 +376,7 @@ fn is_blank_among_numbers(cell: &Cell, mirror_type: &str) -> bool {
     is_number && cell.class() == "text" && cell.as_text().is_empty()
 }
 
-/// As multisets: neither side promises an order, and rows may be equal.
+/// Compares rows as multisets, because neither side promises an order, and rows may be equal.
 fn compare_rows(mut expected: Vec<Vec<String>>, mut shown: Vec<Vec<String>>) -> Result<(), String> {
     expected.sort();
     shown.sort();
@@ -446,9 +458,13 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// The tables in a schema, which must be the mirror's and its own. Not to be asked while mirrors
-/// follow: it looks into every attached database (docs/design/lakes.md#schema-pins and
-/// docs/design/mirrors.md#integer-keys).
+/// Returns the tables that a schema has beyond the mirror's, and those of the mirror that it lacks.
+///
+/// The query looks into every attached database, so it must not run while mirrors apply batches
+/// (docs/design/lakes.md#schema-pins and docs/design/mirrors.md#integer-keys).
+///
+/// # Errors
+/// Fails if a query fails.
 pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<String>, Failure> {
     let (catalog, name) = match schema.split_once('.') {
         Some((catalog, name)) => (literal(catalog), name),
@@ -462,12 +478,12 @@ pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<S
     let mut listed: Vec<String> = listed.iter().flatten().map(plain).collect();
     // This table exists only once it is needed, and its rows are compared elsewhere.
     listed.retain(|name| name != "_maniac_rejects");
-    let own = ["_maniac_state", "_maniac_columns"].map(String::from);
+    let state_tables = ["_maniac_state", "_maniac_columns"].map(String::from);
     let mut expected: Vec<String> = shown
         .tables
         .values()
         .map(|table| table.name.clone())
-        .chain(own)
+        .chain(state_tables)
         .collect();
     if listed.iter().any(|name| name == "_maniac_tiers") {
         let parts = duckdb.run(&format!(

@@ -14,7 +14,7 @@ pub struct Column {
     pub in_key: bool,
 }
 
-/// As `maniac_map` takes it.
+/// The arguments of `maniac_map`.
 #[derive(Clone, Debug, Default)]
 pub struct Mapping {
     target: Option<String>,
@@ -429,7 +429,10 @@ impl Mapping {
     }
 }
 
-/// The columns that a table has in SQLite, as a mirror's user sees them.
+/// Returns the columns that a table has in SQLite, as a mirror's user sees them.
+///
+/// # Errors
+/// Fails if the query fails.
 pub fn columns(session: &mut Session, table: &str) -> Result<Vec<Column>, Failure> {
     let rows = session.run(&format!(
         "SELECT name, type, pk > 0 FROM pragma_table_info({})",

@@ -43,12 +43,10 @@ impl Shape {
     /// The column that is the rowid by another name.
     pub(crate) fn rowid_column(&self) -> Option<&Column> {
         let mut keys = self.columns.iter().filter(|column| column.key.is_some());
-        let only = keys
-            .next()
-            .filter(|_| keys.next().is_none() && !self.without_rowid)?;
-        only.declared
-            .eq_ignore_ascii_case("INTEGER")
-            .then_some(only)
+        let key = keys.next()?;
+        let is_only_key = keys.next().is_none();
+        let is_integer = key.declared.eq_ignore_ascii_case("INTEGER");
+        (is_only_key && is_integer && !self.without_rowid).then_some(key)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::dice::Dice;
 use crate::session::{Failure, Session};
 use crate::value::Value;
 
-/// What was done, for the message of a failure.
+/// The statements that have run, for the message of a failure.
 #[derive(Debug, Default)]
 pub struct Log(Vec<String>);
 
@@ -48,9 +48,9 @@ pub struct Historian {
     pub mismatches: Mismatches,
     /// Keys that SQLite distinguishes and a mirror may not.
     pub clashing: bool,
-    /// More tables are not made.
+    /// The maximum number of tables.
     pub tables: usize,
-    /// So many more statements insert thousands of rows.
+    /// The number of further statements that may insert thousands of rows.
     pub large: u64,
     /// Statements that were run, and those that SQLite refused.
     pub statements: u64,
@@ -81,7 +81,7 @@ impl Historian {
         shapes(session).unwrap_or_else(|error| panic!("the schema: {error}"))
     }
 
-    /// One transaction. `ddl` of a hundred statements change the schema.
+    /// Runs one transaction, in which `ddl` percent of the statements change the schema.
     pub fn transact(&mut self, session: &mut Session, log: &mut Log, ddl: u64) {
         self.run(session, log, "BEGIN");
         let mut savepoints = 0;
@@ -251,8 +251,8 @@ impl Historian {
                 };
                 statements.push(format!("DROP TABLE {table}"));
                 statements.push(format!("ALTER TABLE {to} RENAME TO {table}"));
-                for sql in statements.iter() {
-                    drop(self.run(session, log, sql));
+                for sql in &statements {
+                    self.run(session, log, sql);
                 }
             }
             _ => {
@@ -376,7 +376,9 @@ impl Historian {
                 (Some(_), "DECIMAL(9,2)" | "DECIMAL(30,4)") => "i / 4.0".to_string(),
                 (Some(_), _) => key(&mut self.dice, mirror),
                 (None, _) => {
-                    let [seldom, often, else_] = [(); 3].map(|()| self.short_value(shape, column));
+let seldom = self.short_value(shape, column);
+                    let often = self.short_value(shape, column);
+                    let else_ = self.short_value(shape, column);
                     format!("CASE WHEN i % 991 = 7 THEN {seldom} WHEN i % 3 = 0 THEN {often} ELSE {else_} END")
                 }
             });
