@@ -50,7 +50,9 @@ impl Backoff {
 
     /// Schedules an attempt after the current delay, unless one is scheduled.
     pub fn schedule(&mut self) {
-        self.due.get_or_insert_with(|| Instant::now() + self.delay);
+        if self.due.is_none() {
+            self.due = Some(Instant::now() + self.delay);
+        }
     }
 
     /// Returns the time until the scheduled attempt.
@@ -61,8 +63,9 @@ impl Backoff {
 
     /// Returns true, once, when the scheduled attempt is due. The delay then doubles.
     pub fn take_due(&mut self) -> bool {
-        let is_due = self.due.take_if(|due| *due <= Instant::now()).is_some();
+        let is_due = self.due.is_some_and(|due| due <= Instant::now());
         if is_due {
+            self.due = None;
             self.next_delay();
         }
         is_due

@@ -16,19 +16,22 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    parse_span(&text).or_else(|| {
-        // jiff accepts fractions only of hours and smaller units.
-        let (number, unit) = text.split_at(text.trim_end_matches(char::is_alphabetic).len());
-        let (whole, fraction) = number.trim_end().split_once('.')?;
-        let fraction = format!("0.{fraction}")
-            .parse()
-            .ok()
-            .filter(|part| *part < 1.0 && !whole.starts_with('-'))?;
-        Some(
-            parse_span(&format!("{whole}{unit}"))?
-                + parse_span(&format!("1{unit}"))?.mul_f64(fraction),
-        )
-    })
+    parse_span(&text).or_else(|| parse_fractional(&text))
+}
+
+/// Parses a number with a fraction and one unit. jiff accepts fractions only of hours and smaller
+/// units, so the whole part and the fraction are converted separately.
+fn parse_fractional(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at(text.trim_end_matches(char::is_alphabetic).len());
+    let (whole, fraction) = number.trim_end().split_once('.')?;
+    let fraction: f64 = format!("0.{fraction}").parse().ok()?;
+    // An exponent, as in `1.5e9`, can make the fraction larger than one.
+    if fraction >= 1.0 || whole.starts_with('-') {
+        return None;
+    }
+    let whole = parse_span(&format!("{whole}{unit}"))?;
+    let one_unit = parse_span(&format!("1{unit}"))?;
+    Some(whole + one_unit.mul_f64(fraction))
 }
 
 fn parse_span(text: &str) -> Option<Duration> {
@@ -48,21 +51,27 @@ fn parse_span(text: &str) -> Option<Duration> {
 /// # Errors
 /// Fails with a message that names the option if the text is invalid or less than `min`.
 pub fn parse_option(name: &str, text: &str, min: Duration) -> Result<Duration, String> {
-    parse(text)
-        .filter(|duration| *duration >= min)
-        .ok_or_else(|| {
-            let bound = if min.is_zero() {
-                String::new()
-            } else {
-                format!(" of at least {}", format(min))
-            };
-            format!("{name} must be a duration{bound}, such as '1 minute'; got '{text}'")
-        })
+    if let Some(duration) = parse(text)
+        && duration >= min
+    {
+        return Ok(duration);
+    }
+    let bound = if min.is_zero() {
+        String::new()
+    } else {
+        format!(" of at least {}", format(min))
+    };
+    Err(format!(
+        "{name} must be a duration{bound}, such as '1 minute'; got '{text}'"
+    ))
 }
 
 /// Formats a duration in the largest unit that divides its milliseconds, such as `90 minutes`.
 pub fn format(duration: Duration) -> String {
     let ms = duration.as_millis();
+    if ms == 0 {
+        return "0 seconds".to_owned();
+    }
     let units = [
         (u128::from(DAY_MS), "day"),
         (3_600_000, "hour"),
@@ -70,7 +79,6 @@ pub fn format(duration: Duration) -> String {
         (1000, "second"),
     ];
     match units.into_iter().find(|(unit, _)| ms.is_multiple_of(*unit)) {
-        _ if ms == 0 => "0 seconds".to_owned(),
         Some((unit, name)) if ms == unit => format!("1 {name}"),
         Some((unit, name)) => format!("{} {name}s", ms / unit),
         None => format!("{ms} ms"),

@@ -31,11 +31,8 @@ pub fn push_json(out: &mut String, value: &Value<'_>) {
         Value::Null => out.push_str("null"),
         Value::Integer(number) => push(out, format_args!("{number}")),
         Value::Real(number) if number.is_finite() => push(out, format_args!("{number:?}")),
-        Value::Real(number) => out.push_str(if *number > 0.0 {
-            "\"Infinity\""
-        } else {
-            "\"-Infinity\""
-        }),
+        Value::Real(number) if *number > 0.0 => out.push_str("\"Infinity\""),
+        Value::Real(_) => out.push_str("\"-Infinity\""),
         Value::Text(text) => push_string(out, &String::from_utf8_lossy(text)),
         Value::Blob(bytes) => {
             out.push_str("\"x'");

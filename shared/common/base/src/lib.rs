@@ -1,4 +1,21 @@
 //! Basic types that all of Maniac shares: identifiers, error kinds, pages, values and checksums.
+//!
+//! The crate does no I/O, and depends on no other crate of Maniac. Start with these types:
+//!
+//! - [`Version`], [`BranchId`] and [`PageNo`] identify a commit, a branch and a page.
+//! - [`PageSource`] is anything whose pages can be read, such as a snapshot or a transaction.
+//! - [`Kind`] classifies every error by what the caller can do about it.
+//! - [`Value`] is one value of an SQLite row.
+//!
+//! ```
+//! use maniac_base::{Kind, Version, strip_checksum, with_checksum};
+//!
+//! assert_eq!(Version(7).next(), Version(8));
+//! assert_eq!(Kind::Busy.label("try again"), "maniac: busy: try again");
+//!
+//! let stored = with_checksum(b"a page".to_vec());
+//! assert_eq!(strip_checksum(&stored), Some(&b"a page"[..]));
+//! ```
 
 #![warn(missing_docs)]
 

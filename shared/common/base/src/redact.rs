@@ -1,5 +1,7 @@
 //! Removes passwords and keys from the messages of other software.
 
+use std::ops::Range;
+
 const MASK: &str = "***";
 
 /// A setting is secret if its name ends with one of these, ignoring case, `_` and `-`.
@@ -17,33 +19,39 @@ pub fn redact(message: &str) -> String {
         } else {
             url_password(after)
         };
-        let (start, end) = secret.unwrap_or_default();
-        redacted.push_str(&rest[..at + 1 + start]);
-        redacted.push_str(if end > start { MASK } else { "" });
-        rest = &after[end..];
+        let secret = secret.unwrap_or(0..0);
+        redacted.push_str(&rest[..at + 1 + secret.start]);
+        if !secret.is_empty() {
+            redacted.push_str(MASK);
+        }
+        rest = &after[secret.end..];
     }
     redacted + rest
 }
 
 /// Returns the bounds of the password in `//user:password@host`.
-fn url_password(text: &str) -> Option<(usize, usize)> {
+fn url_password(text: &str) -> Option<Range<usize>> {
     let url = text.strip_prefix("//")?.split(char::is_whitespace).next()?;
     let colon = url
         .find([':', '/'])
         .filter(|at| url[*at..].starts_with(':'))?;
-    let first = colon + url[colon..].find('@')?;
-    // The password may contain an unescaped `@` or `/`.
-    let end = first + url[first..].split(['/', '?']).next()?.rfind('@')?;
-    // In `//host:5432/db?password=a@b`, the secret is a setting.
-    let has_query = url[colon..first]
+    let first_at_sign = colon + url[colon..].find('@')?;
+    // The password may contain an unescaped `@` or `/`, so it ends at the last `@` before the path.
+    let end = first_at_sign + url[first_at_sign..].split(['/', '?']).next()?.rfind('@')?;
+    // In `//host:5432/db?password=a@b`, the secret is a setting, which `setting_value` masks.
+    let has_query = url[colon..first_at_sign]
         .split_once('?')
         .is_some_and(|(_, query)| query.contains('='));
-    (!has_query).then_some((colon + 3, end + 2))
+    if has_query {
+        return None;
+    }
+    let url_start = "//".len();
+    Some(url_start + colon + 1..url_start + end)
 }
 
 /// Returns the bounds of the value that starts `after`, if `before` ends with a secret's name.
 /// Values are quoted and escaped as in libpq's connection strings.
-fn setting_value(before: &str, after: &str) -> Option<(usize, usize)> {
+fn setting_value(before: &str, after: &str) -> Option<Range<usize>> {
     let name = before
         .trim_end()
         .rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')
@@ -52,28 +60,32 @@ fn setting_value(before: &str, after: &str) -> Option<(usize, usize)> {
     if name != "sig" && !SECRET_NAMES.split(' ').any(|secret| name.ends_with(secret)) {
         return None;
     }
+
     let value = after.trim_start();
     // Inside a SQL literal, the quotes are doubled.
     let mut quote = ["''", "'", "\""]
         .into_iter()
         .find(|quote| value.starts_with(quote));
     let mut characters = value.char_indices().skip(quote.map_or(0, str::len));
-    quote.take_if(|quote| *quote == "''" && value.starts_with("'' "));
+    if value.starts_with("'' ") {
+        // This is an empty value, and not a doubled opening quote.
+        quote = None;
+    }
+
+    // The value ends at the first white space outside of quotes.
     let start = after.len() - value.len();
     while let Some((at, character)) = characters.next() {
         if character == '\\' {
             characters.next();
         } else if quote.is_none() && character.is_ascii_whitespace() {
             // Keep the punctuation that ends a quoted connection string.
-            return Some((
-                start,
-                start + value[..at].strip_suffix("\":").map_or(at, str::len),
-            ));
-        } else {
-            quote.take_if(|quote| value[at..].starts_with(*quote));
+            let length = value[..at].strip_suffix("\":").map_or(at, str::len);
+            return Some(start..start + length);
+        } else if quote.is_some_and(|quote| value[at..].starts_with(quote)) {
+            quote = None;
         }
     }
-    Some((start, after.len()))
+    Some(start..after.len())
 }
 
 #[cfg(test)]

@@ -20,19 +20,16 @@ pub fn parse(text: &str) -> Result<u64, String> {
         .trim_start_matches('+')
         .replace(char::is_whitespace, " ");
     let has_unit = compact == "0" || compact.ends_with(['b', 'B']);
-    // The parser saturates on overflow.
-    let fits = |bytes: &u64| *bytes < u64::MAX || compact.starts_with(&u64::MAX.to_string());
-    let bytes = compact
-        .parse()
-        .ok()
-        .filter(|_| has_unit)
-        .map(|ByteSize(bytes)| bytes)
-        .filter(fits);
-    bytes.ok_or_else(|| {
-        format!(
-            "a size must be a number with a unit such as B, KB, MB, GB, TB or GiB; got '{text}'"
-        )
-    })
+    // The parser saturates on overflow, so accept the maximum only if the text spells it out.
+    if has_unit
+        && let Ok(ByteSize(bytes)) = compact.parse()
+        && (bytes < u64::MAX || compact.starts_with(&u64::MAX.to_string()))
+    {
+        return Ok(bytes);
+    }
+    Err(format!(
+        "a size must be a number with a unit such as B, KB, MB, GB, TB or GiB; got '{text}'"
+    ))
 }
 
 /// Formats a size in the largest unit that divides it, such as `1500 MB`.

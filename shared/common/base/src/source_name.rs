@@ -33,9 +33,9 @@ impl SourceKind {
 pub fn scheme_of(text: &str) -> Option<&str> {
     let (scheme, _) = text.split_once("://")?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
-    (scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-        && scheme.bytes().all(is_allowed))
-    .then_some(scheme)
+    let is_valid = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+        && scheme.bytes().all(is_allowed);
+    is_valid.then_some(scheme)
 }
 
 /// The parts of a source's name.
@@ -61,6 +61,9 @@ impl<'a> SourceName<'a> {
         let kind = SourceKind::of(text);
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let pairs = query.split('&').filter(|pair| !pair.is_empty());
+
+        // `file:` also names a bucket in a local folder. With `vfs=`, or without `//`, it is a URI
+        // that was meant for SQLite.
         if let Some(path) = base.strip_prefix("file:")
             && (kind == SourceKind::Path || pairs.clone().any(|pair| pair.starts_with("vfs=")))
         {
@@ -70,6 +73,7 @@ impl<'a> SourceName<'a> {
                 "{base} is a URI for SQLite: give only {path}, and name a branch or a key separately"
             ));
         }
+
         let (location, branch) = match (kind, scheme_of(text)) {
             (SourceKind::Path, None) => {
                 return Ok(SourceName {
@@ -91,11 +95,12 @@ impl<'a> SourceName<'a> {
                 rest.split_once('/').unwrap_or((rest, ""))
             }
         };
-        let setting = |pair: &str| {
+
+        let mut settings = Vec::new();
+        for pair in pairs {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok((name.to_owned(), decode(value)?))
-        };
-        let settings = pairs.map(setting).collect::<Result<_, String>>()?;
+            settings.push((name.to_owned(), decode(value)?));
+        }
         Ok(SourceName {
             kind,
             location,
@@ -106,11 +111,10 @@ impl<'a> SourceName<'a> {
 
     /// Returns the last part of the path, such as `shop.maniac`. A cluster has none.
     pub fn file_name(&self) -> Option<&'a str> {
-        self.location
-            .trim_end_matches('/')
-            .rsplit('/')
-            .next()
-            .filter(|_| self.kind != SourceKind::Cluster)
+        if self.kind == SourceKind::Cluster {
+            return None;
+        }
+        self.location.trim_end_matches('/').rsplit('/').next()
     }
 
     /// Returns the requested branch, or else that of the URL, or else `main`.

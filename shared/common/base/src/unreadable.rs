@@ -57,13 +57,13 @@ pub fn verify_file(
         return Err(format!("it does not start with {}", magic.escape_ascii()).into());
     }
     let content = strip_checksum(bytes).ok_or("it does not match its checksum")?;
-    let found = content
+    let format = content
         .get(..8)
         .ok_or("it ends inside its header")?
-        .u32_at(4);
-    if !formats.contains(&found) {
+        .u32_at(magic.len());
+    if !formats.contains(&format) {
         return Err(Unreadable::Format(UnsupportedFormat {
-            found,
+            found: format,
             supported: *formats.end(),
         }));
     }

@@ -11,13 +11,13 @@ pub fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     }
     let mut value = u64::from(first & 0x7f);
     for (i, &byte) in bytes.iter().enumerate().take(8).skip(1) {
-        value = value << 7 | u64::from(byte & 0x7f);
+        value = (value << 7) | u64::from(byte & 0x7f);
         if byte < 0x80 {
             return Some((value, i + 1));
         }
     }
     let last = *bytes.get(8)?;
-    Some((value << 8 | u64::from(last), 9))
+    Some(((value << 8) | u64::from(last), 9))
 }
 
 /// Appends `value` in its shortest form.
@@ -27,6 +27,7 @@ pub fn write_varint(out: &mut Vec<u8>, value: u64) {
         out.push(value as u8);
         return;
     }
+    // More than 56 bits need the nine-byte form, whose last byte has eight bits.
     if value > 0x00ff_ffff_ffff_ffff {
         for i in (1..9).rev() {
             out.push((value >> (7 * i + 1)) as u8 | 0x80);
