@@ -23,12 +23,11 @@ impl Access {
     /// Returns the mode for a copy that has `group`. If that is another group, its members and all
     /// other users get only what both classes have in the source.
     pub(crate) fn mode_for(self, group: u32) -> u32 {
-        let common = self.mode >> 3 & self.mode & 0o007;
         if group == self.group {
-            self.mode
-        } else {
-            self.mode & 0o700 | common << 3 | common
+            return self.mode;
         }
+        let common = (self.mode >> 3) & self.mode & 0o007;
+        (self.mode & 0o700) | (common << 3) | common
     }
 
     /// Returns the permission bits of the classes that may not read a copy that has `group`.
@@ -41,8 +40,11 @@ impl Access {
 
     /// Removes the permissions of the users who cannot enter an enclosing directory.
     pub(crate) fn inside(self, directory: Access) -> Access {
+        // The first part is who may enter the directory, and the second who may read the file.
         match (directory.mode & 0o011, self.mode & 0o044) {
+            // Everyone may enter.
             (0o011, _) => self,
+            // Everyone may read, but only the directory's group may enter.
             (0o010, 0o044) => Access {
                 group: directory.group,
                 mode: self.mode_for(directory.group) & 0o770,
@@ -52,6 +54,7 @@ impl Access {
                 mode: self.mode & 0o770,
                 ..self
             },
+            // Otherwise keep only the owner's permissions.
             _ => Access {
                 mode: self.mode & 0o700,
                 ..self

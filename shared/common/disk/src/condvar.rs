@@ -28,11 +28,9 @@ impl Condvar {
         let mut waiters = self.waiters.lock().unwrap_or_else(PoisonError::into_inner);
         *waiters += 1;
         MutexGuard::unlocked(guard, || {
-            *self
-                .signal
-                .wait_timeout(waiters, timeout)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0 -= 1;
+            let outcome = self.signal.wait_timeout(waiters, timeout);
+            let (mut waiters, _) = outcome.unwrap_or_else(PoisonError::into_inner);
+            *waiters -= 1;
         });
     }
 

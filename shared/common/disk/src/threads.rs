@@ -25,13 +25,16 @@ pub fn first_panic() -> Option<&'static str> {
 /// asynchronous runtime calls this in each of its threads, which covers all its tasks.
 pub fn report_panics() {
     thread_local!(static IS_REPORTED: Cell<bool> = const { Cell::new(false) });
-    // `Once` would block forever in a child that was forked during the first call.
+    // This is a flag, because `Once` would block forever in a child that was forked during the
+    // first call.
     static HAS_HOOK: AtomicBool = AtomicBool::new(false);
     IS_REPORTED.set(true);
     if !HAS_HOOK.swap(true, Ordering::Relaxed) {
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
-            if let Some(location) = panic.location().filter(|_| IS_REPORTED.get()) {
+            if let Some(location) = panic.location()
+                && IS_REPORTED.get()
+            {
                 FIRST_PANIC.get_or_init(|| describe(&format!(" at {location}")));
             }
             print(panic);
@@ -39,11 +42,12 @@ pub fn report_panics() {
     }
 }
 
-/// The panic's own message is omitted, because it may quote a row value.
-fn describe(place: &str) -> String {
+/// Describes a panic of the calling thread. Its own message is omitted, because it may quote a row
+/// value.
+fn describe(location: &str) -> String {
     let name = thread::current().name().unwrap_or_default().to_owned();
     format!(
-        "the thread \"{name}\" has panicked{place}: report this bug in Maniac, and restart the process"
+        "the thread \"{name}\" has panicked{location}: report this bug in Maniac, and restart the process"
     )
 }
 
@@ -58,7 +62,10 @@ pub fn spawn<T: Send + 'static>(
     spawn_with(Builder::new().name(name.into()), run)
 }
 
-/// Like [`spawn`], for a thread with further settings. It fails in the same way.
+/// Like [`spawn`], for a thread with further settings.
+///
+/// # Errors
+/// Fails if the operating system refuses another thread.
 #[expect(clippy::disallowed_methods, reason = "all threads start here")]
 pub fn spawn_with<T: Send + 'static>(
     builder: Builder,
@@ -76,9 +83,11 @@ pub fn spawn_with<T: Send + 'static>(
 /// # Errors
 /// Returns the message for a status table if `work` panics.
 pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    panic::catch_unwind(AssertUnwindSafe(work))
-        .map_err(|_| describe(""))
-        .inspect_err(|error| tracing::error!("{error}"))
+    panic::catch_unwind(AssertUnwindSafe(work)).map_err(|_| {
+        let error = describe("");
+        tracing::error!("{error}");
+        error
+    })
 }
 
 /// Returns a function that runs `work` again after each panic. It is for loops that wake others.

@@ -40,12 +40,14 @@ impl ForeignFile {
     pub fn open(path: &Path) -> io::Result<ForeignFile> {
         let mut parked = PARKED.lock();
         parked.retain(has_name);
-        let wanted = path.metadata()?;
-        let is_wanted = |file: &ForkSafeFile| {
-            let found = file.file().and_then(File::metadata);
-            found.is_ok_and(|found| (found.dev(), found.ino()) == (wanted.dev(), wanted.ino()))
+        let target = path.metadata()?;
+        let is_target = |file: &ForkSafeFile| {
+            let metadata = file.file().and_then(File::metadata);
+            metadata.is_ok_and(|metadata| {
+                metadata.dev() == target.dev() && metadata.ino() == target.ino()
+            })
         };
-        let index = parked.iter().position(is_wanted);
+        let index = parked.iter().position(is_target);
         if index.is_none()
             && parked.len() >= MAX_PARKED
             && let Some(file) = IsolatedFile::open(path)?
@@ -96,6 +98,7 @@ impl ForeignFile {
             Handle::Unlocked(file) => return fill(file, buffer, offset),
             Handle::Isolated(_) => {}
         }
+        // Another thread reads an isolated file, so it needs a buffer of its own.
         let mut copy = vec![0; buffer.len()];
         let (copy, filled) =
             self.with(move |file| fill(file, &mut copy, offset).map(|filled| (copy, filled)))?;
@@ -143,7 +146,7 @@ impl Drop for ForeignFile {
     }
 }
 
-/// Opening a named pipe would otherwise wait for a writer.
+/// Opens a file without blocking. Opening a named pipe would otherwise wait for a writer.
 fn open_without_waiting(path: &Path) -> io::Result<File> {
     File::options()
         .read(true)
@@ -164,6 +167,7 @@ fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     Ok(filled)
 }
 
+/// Returns false if the file is known to have been deleted, so that it may be closed.
 fn has_name(file: &ForkSafeFile) -> bool {
     file.file()
         .and_then(File::metadata)

@@ -87,7 +87,7 @@ impl ForkSafeFile {
         loop {
             let begun = BEGUN.load(SeqCst);
             let file = open()?;
-            let own = ForkSafeFile {
+            let listed = ForkSafeFile {
                 index: list(file.as_raw_fd()),
                 file: ManuallyDrop::new(file),
                 forks: forks(),
@@ -95,9 +95,9 @@ impl ForkSafeFile {
             // If another thread forked meanwhile, its child may have the unlisted descriptor, so
             // retry.
             if BEGUN.load(SeqCst) == begun && FINISHED.load(SeqCst) == begun {
-                return Ok(own);
+                return Ok(listed);
             }
-            discard(own);
+            discard(listed);
             std::thread::yield_now();
         }
     }
@@ -117,11 +117,14 @@ impl ForkSafeFile {
     }
 }
 
+/// Adds a descriptor to `FILES`, in a free entry if there is one, and returns its index.
 fn list(fd: RawFd) -> usize {
-    let free = FILES
-        .iter()
-        .find(|(_, file)| file.compare_exchange(NONE, fd, SeqCst, SeqCst).is_ok());
-    free.map_or_else(|| FILES.push(AtomicI32::new(fd)), |(index, _)| index)
+    for (index, entry) in FILES.iter() {
+        if entry.compare_exchange(NONE, fd, SeqCst, SeqCst).is_ok() {
+            return index;
+        }
+    }
+    FILES.push(AtomicI32::new(fd))
 }
 
 impl Drop for ForkSafeFile {

@@ -44,8 +44,8 @@ impl ThreadClock {
     pub fn current() -> Option<ThreadClock> {
         let mut clock = 0;
         // SAFETY: the thread exists, and `clock` outlives the call.
-        (unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut clock) } == 0)
-            .then_some(ThreadClock(clock))
+        let code = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut clock) };
+        (code == 0).then_some(ThreadClock(clock))
     }
 
     /// Returns the CPU time that the thread has used, or `None` after it has ended.
@@ -55,8 +55,8 @@ impl ThreadClock {
             tv_nsec: 0,
         };
         // SAFETY: the kernel validates the clock, and `time` outlives the call.
-        (unsafe { libc::clock_gettime(self.0, &raw mut time) } == 0)
-            .then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+        let code = unsafe { libc::clock_gettime(self.0, &raw mut time) };
+        (code == 0).then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
     }
 }
 
@@ -73,10 +73,11 @@ pub fn process_start_time(process: u32) -> Option<u64> {
     // and may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let [state, threads, started] = [3, 20, 22].map(|number| fields.get(number - 3).copied());
-    started
-        .filter(|_| (state, threads) != (Some("Z"), Some("1")))?
-        .parse()
-        .ok()
+    // The state is that of the main thread, so the process is a zombie only without other threads.
+    if state == Some("Z") && threads == Some("1") {
+        return None;
+    }
+    started?.parse().ok()
 }
 
 /// Returns a UUID that changes at each reboot, or an empty string if it is unknown.
@@ -96,6 +97,8 @@ pub(crate) fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
 }
 
 /// Returns the type of the file system that has `path`, if it is FUSE or a network file system.
+///
+/// # Errors
 /// Fails if the path cannot be examined.
 pub fn nonlocal_file_system(path: &Path) -> io::Result<Option<String>> {
     // The numbers are those of statfs(2) and of stat(1). virtiofs has that of FUSE.

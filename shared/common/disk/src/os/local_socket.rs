@@ -69,7 +69,8 @@ pub fn connect_local(name: &str) -> io::Result<LocalStream> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(io::ErrorKind::ConnectionRefused.into())
         }
-        connected => connected.and_then(|()| into_stream(socket)),
+        Err(error) => Err(error),
+        Ok(()) => into_stream(socket),
     }
 }
 

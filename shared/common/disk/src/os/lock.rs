@@ -70,7 +70,7 @@ impl Locks for LockFile {
     }
 
     fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool> {
-        // To the kernel, a length of 0 means "to the end of the file".
+        // To the kernel, a length of 0 means "to the end of the file", so do not ask for that.
         Ok(!bytes.is_empty() && conflicting_lock(self.0.fd(), bytes)?.is_some())
     }
 
@@ -126,17 +126,18 @@ pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Optio
         (bytes.end - bytes.start) as i64,
     );
     // SAFETY: `lock` is a whole `flock` that outlives the call, which writes to nothing else.
-    match unsafe { libc::fcntl(fd, libc::F_OFD_GETLK, &mut lock) } {
-        0 => Ok(match lock.l_type as _ {
-            libc::F_RDLCK => Some(LockMode::Shared),
-            libc::F_WRLCK => Some(LockMode::Exclusive),
-            _ => None,
-        }),
-        _ => Err(io::Error::last_os_error()),
+    if unsafe { libc::fcntl(fd, libc::F_OFD_GETLK, &mut lock) } != 0 {
+        return Err(io::Error::last_os_error());
     }
+    Ok(match lock.l_type as _ {
+        libc::F_RDLCK => Some(LockMode::Shared),
+        libc::F_WRLCK => Some(LockMode::Exclusive),
+        _ => None,
+    })
 }
 
-/// The constants for a lock's type are `int` on Linux, and `short` on macOS.
+/// Describes a lock on a byte range. `kind` is generic because its constants are `int` on Linux,
+/// and `short` on macOS.
 pub(super) fn range(kind: impl Into<i32>, start: i64, length: i64) -> libc::flock {
     libc::flock {
         l_type: kind.into() as _,

@@ -111,14 +111,16 @@ pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     if start < end && unsafe { libc::fcntl(file.as_raw_fd(), libc::F_PUNCHHOLE, &hole) } == -1 {
         return Err(io::Error::last_os_error());
     }
-    [range.start..start, end..range.end]
-        .into_iter()
-        .try_for_each(|edge| {
-            crate::File::write_all_at(file, &vec![0; (edge.end - edge.start) as usize], edge.start)
-        })
+    for edge in [range.start..start, end..range.end] {
+        let zeroes = vec![0; (edge.end - edge.start) as usize];
+        crate::File::write_all_at(file, &zeroes, edge.start)?;
+    }
+    Ok(())
 }
 
 /// Returns the type of the file system that has `path`, if it is FUSE or a network file system.
+///
+/// # Errors
 /// Fails if the path cannot be examined.
 pub fn nonlocal_file_system(path: &Path) -> io::Result<Option<String>> {
     let stat = rustix::fs::statfs(path)?;

@@ -112,9 +112,8 @@ impl Disk for Os {
     }
 
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(avoid_standard_streams(tempfile::tempfile_in(
-            directory,
-        )?)?))
+        let file = tempfile::tempfile_in(directory)?;
+        Ok(Box::new(avoid_standard_streams(file)?))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
@@ -140,7 +139,8 @@ impl Disk for Os {
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir(path).and_then(|()| inherit_owner(path))
+        fs::create_dir(path)?;
+        inherit_owner(path)
     }
 
     fn create_directory_for(&self, path: &Path, source: Access) -> io::Result<()> {
@@ -217,7 +217,7 @@ impl Disk for Os {
             .collect();
         let half = |range: Range<usize>| {
             hex.get(range)
-                .and_then(|h| u64::from_str_radix(h, 16).ok())
+                .and_then(|digits| u64::from_str_radix(digits, 16).ok())
                 .unwrap_or(0)
         };
         [half(0..16), half(16..32)]
@@ -287,6 +287,7 @@ impl File for fs::File {
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
+        // `st_blocks` counts units of 512 bytes, whatever the file system's block size is.
         Ok(self.metadata()?.blocks() * 512)
     }
 

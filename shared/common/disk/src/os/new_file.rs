@@ -45,7 +45,8 @@ impl NewFile {
     pub fn finish(self, source: Access) -> io::Result<()> {
         assign(self.temporary.as_file(), source)?;
         self.temporary.as_file().sync_all()?;
-        // Closing the file later would release the locks of an SQLite connection in this process.
+        // Close the file before it gets its name. Closing it later would release the locks of an
+        // SQLite connection in this process.
         self.temporary
             .into_temp_path()
             .persist_noclobber(&self.path)?;

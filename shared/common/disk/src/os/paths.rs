@@ -25,9 +25,13 @@ pub fn cache_directory() -> Option<PathBuf> {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    variable("MANIAC_CACHE_DIR")
-        .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("maniac")))
-        .or_else(|| Some(variable("HOME")?.join(".cache/maniac")))
+    if let Some(directory) = variable("MANIAC_CACHE_DIR") {
+        return Some(directory);
+    }
+    if let Some(caches) = variable("XDG_CACHE_HOME") {
+        return Some(caches.join("maniac"));
+    }
+    Some(variable("HOME")?.join(".cache/maniac"))
 }
 
 /// Reads a text file that the user has named. Unlike a file of a store, it may be a pipe.

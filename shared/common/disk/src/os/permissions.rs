@@ -67,15 +67,18 @@ pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Acces
     };
     let source = resolve(source);
     let copy = resolve(copy);
-    let enclosing = source
-        .ancestors()
-        .take_while(|directory| !copy.starts_with(directory));
-    let directories = enclosing
-        .filter_map(|path| fs::metadata(path).ok())
-        .filter(fs::Metadata::is_dir);
-    directories.fold(access, |access, directory| {
-        access.inside(access_of(&directory))
-    })
+    let mut access = access;
+    for ancestor in source.ancestors() {
+        if copy.starts_with(ancestor) {
+            break;
+        }
+        if let Ok(metadata) = fs::metadata(ancestor)
+            && metadata.is_dir()
+        {
+            access = access.inside(access_of(&metadata));
+        }
+    }
+    access
 }
 
 /// Returns the bits of `access` that the directories of `path` keep users from using.
@@ -105,6 +108,7 @@ pub fn restrict(path: &Path, source: Access) -> io::Result<()> {
         if file.metadata()?.mode() & STICKY != 0 {
             return Err(io::Error::other("it is a shared directory"));
         }
+        // If the source's group may read it, let that group keep its access to the copy.
         if source.mode & 0o040 != 0 {
             try_chown(&file, None, source.group);
         }
@@ -123,12 +127,15 @@ pub fn restrict(path: &Path, source: Access) -> io::Result<()> {
 
 /// Implements [`crate::Disk::create_directory_for`].
 pub(super) fn create_directory_for(path: &Path, source: Access) -> io::Result<()> {
-    match fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        Err(_) if !fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) => {
+    if let Err(error) = fs::create_dir(path) {
+        if error.kind() != io::ErrorKind::AlreadyExists {
+            return Err(error);
+        }
+        let is_empty_directory =
+            fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+        if !is_empty_directory {
             return Ok(());
         }
-        _ => (),
     }
     restrict(path, source)?;
     hand_over(path, source)
@@ -141,7 +148,7 @@ pub(super) fn create_directory_for(path: &Path, source: Access) -> io::Result<()
 /// Fails if a directory cannot be read.
 pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
     fn visit(opened: rustix::io::Result<std::os::fd::OwnedFd>, owner: Access) -> io::Result<()> {
-        // A link, a socket, or a file that has been removed meanwhile.
+        // Skip a link, a socket, or a file that has been removed meanwhile.
         let Ok(file) = opened.map(File::from) else {
             return Ok(());
         };
@@ -152,20 +159,15 @@ pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
         {
             return Ok(());
         }
-        // The owner must not be able to add entries before they have all been visited.
-        for entry in metadata
-            .is_dir()
-            .then(|| Dir::read_from(&file))
-            .transpose()?
-            .into_iter()
-            .flatten()
-        {
-            let entry = entry?;
-            if ![c".", c".."].contains(&entry.file_name()) {
-                visit(
-                    openat(&file, entry.file_name(), WITHOUT_LINKS, Mode::empty()),
-                    owner,
-                )?;
+        // The owner must not be able to add entries before they have all been visited, so the
+        // directory itself comes last.
+        if metadata.is_dir() {
+            for entry in Dir::read_from(&file)? {
+                let entry = entry?;
+                if ![c".", c".."].contains(&entry.file_name()) {
+                    let child = openat(&file, entry.file_name(), WITHOUT_LINKS, Mode::empty());
+                    visit(child, owner)?;
+                }
             }
         }
         try_chown(&file, Some(owner.user), owner.group);
@@ -186,7 +188,10 @@ pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
 /// # Errors
 /// As for [`hand_over`].
 pub fn inherit_owner(path: &Path) -> io::Result<()> {
-    foreign_owner(path).map_or(Ok(()), |owner| hand_over(path, owner))
+    match foreign_owner(path) {
+        Some(owner) => hand_over(path, owner),
+        None => Ok(()),
+    }
 }
 
 /// Opens a file with options that may create it, and then acts as [`inherit_owner`] does.
@@ -199,7 +204,8 @@ pub(super) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File>
         .open(path)
         .and_then(avoid_standard_streams)?;
     let metadata = file.metadata()?;
-    if (metadata.uid(), metadata.len(), metadata.nlink()) == (0, 0, 1) {
+    // Give away only what looks newly created: an empty file of root that has no other name.
+    if metadata.uid() == 0 && metadata.len() == 0 && metadata.nlink() == 1 {
         try_chown(&file, Some(owner.user), owner.group);
     }
     Ok(file)
@@ -219,13 +225,15 @@ pub(super) fn assign(file: &File, source: Access) -> io::Result<()> {
 
 /// Returns the owner of the enclosing directory, if this process is root and the owner is not.
 fn foreign_owner(path: &Path) -> Option<Access> {
-    let directory = geteuid()
-        .is_root()
-        .then(|| fs::metadata(parent_of(path)).ok())??;
-    Some(access_of(&directory)).filter(|owner| owner.user != 0)
+    if !geteuid().is_root() {
+        return None;
+    }
+    let owner = access_of(&fs::metadata(parent_of(path)).ok()?);
+    (owner.user != 0).then_some(owner)
 }
 
-/// Even root may lack the right, in a container or on a network drive.
+/// Changes a file's owner, and only logs a failure: even root may lack the right, in a container or
+/// on a network drive.
 fn try_chown(file: &File, user: Option<u32>, group: u32) {
     if let Err(error) = fchown(file, user, Some(group)) {
         tracing::debug!(?user, group, %error, "cannot change the owner of a file");

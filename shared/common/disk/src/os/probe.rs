@@ -17,21 +17,20 @@ const BYTE: u64 = (1 << 62) - 1;
 pub(super) fn check_file_system(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
     let file = disk.open(scratch, Open::Replace)?;
     let checked = check_locks(disk, scratch).and_then(|()| check_mappings(&*file));
-    checked.and(disk.remove(scratch))
+    // Remove the file in any case, but report a failed check first.
+    let removed = disk.remove(scratch);
+    checked.and(removed)
 }
 
 fn require(promise: &str, is_kept: bool) -> io::Result<()> {
-    let message = || {
-        format!(
-            "a store needs {promise}, which this file system or kernel does not provide. Use a local disk; in a \
-             container, a volume; in Windows, a directory of WSL 2's own file system"
-        )
-    };
     if is_kept {
-        Ok(())
-    } else {
-        Err(io::Error::new(io::ErrorKind::Unsupported, message()))
+        return Ok(());
     }
+    let message = format!(
+        "a store needs {promise}, which this file system or kernel does not provide. Use a local \
+         disk; in a container, a volume; in Windows, a directory of WSL 2's own file system"
+    );
+    Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }
 
 fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
@@ -39,6 +38,7 @@ fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
     let second = disk.locks(scratch)?;
     let is_locked = first.try_lock(BYTE).is_ok_and(|is_taken| is_taken);
     require("open-file-description locks", is_locked)?;
+    // Closing any descriptor of the file would release a lock that belongs to the process.
     drop(disk.open(scratch, Open::Read)?);
     let excludes = second.is_held_elsewhere(BYTE..BYTE + 1)?
         && !second.try_lock(BYTE)?

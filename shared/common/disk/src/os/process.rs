@@ -54,8 +54,8 @@ pub fn duplicate_stderr() -> std::io::Result<fs::File> {
 /// Returns the address of a global symbol of this process, or `None` if it is not defined.
 pub fn find_symbol(name: &CStr) -> Option<*mut c_void> {
     // SAFETY: the name ends with NUL.
-    let found = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
-    (!found.is_null()).then_some(found)
+    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
+    (!address.is_null()).then_some(address)
 }
 
 /// Copies a few bytes of this process's memory. Returns `None` if they are not mapped.

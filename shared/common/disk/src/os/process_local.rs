@@ -45,9 +45,14 @@ impl<T: Send> Deref for ProcessLocal<T> {
             let seen = self.current.load(Acquire);
             // SAFETY: a published instance is never freed.
             let instance = unsafe { seen.as_ref() };
-            if let Some(own) = instance.filter(|instance| instance.forks == forks()) {
-                return &own.value;
+            if let Some(instance) = instance
+                && instance.forks == forks()
+            {
+                return &instance.value;
             }
+
+            // There is no instance, or it is the parent's. Publish a new one, unless another thread
+            // does so first.
             count_forks();
             let new = Box::into_raw(Box::new(Instance {
                 forks: forks(),
@@ -103,11 +108,8 @@ impl<T: Clone + Default + Send> ProcessSetting<T> {
     fn with_copy<R>(&self, call: impl FnOnce(T) -> R) -> R {
         let _guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
         // SAFETY: the value is freed only under the lock.
-        call(
-            unsafe { self.value.load(Acquire).as_ref() }
-                .cloned()
-                .unwrap_or_default(),
-        )
+        let current = unsafe { self.value.load(Acquire).as_ref() };
+        call(current.cloned().unwrap_or_default())
     }
 }
 

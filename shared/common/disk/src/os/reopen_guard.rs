@@ -46,12 +46,13 @@ impl ReopenGuard {
 impl Drop for ReopenGuard {
     fn drop(&mut self) {
         let mut guarded = GUARDED.lock();
-        if let Some(own) = guarded.iter().position(|file| *file == self.0) {
-            guarded.swap_remove(own);
+        if let Some(index) = guarded.iter().position(|file| *file == self.0) {
+            guarded.swap_remove(index);
         }
         if !guarded.contains(&self.0) {
-            descriptors(self.0)
-                .for_each(|descriptor| lock(descriptor, libc::F_OFD_SETLK, libc::F_UNLCK));
+            for descriptor in descriptors(self.0) {
+                lock(descriptor, libc::F_OFD_SETLK, libc::F_UNLCK);
+            }
         }
     }
 }
@@ -66,13 +67,15 @@ fn descriptors(file: FileId) -> impl Iterator<Item = RawFd> {
     let open = fs::read_dir(DESCRIPTORS).into_iter().flatten().flatten();
     open.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(move |descriptor| {
-            // SAFETY: the file is neither closed nor changed. A closed descriptor causes an error only.
+            // SAFETY: the file is neither closed nor changed. A closed descriptor causes an error
+            // only.
             let open = ManuallyDrop::new(unsafe { File::from_raw_fd(*descriptor) });
             open.metadata().is_ok_and(|metadata| id(&metadata) == file)
         })
 }
 
-/// Failures are ignored: on a file system without locks, DuckDB has none either.
+/// Locks or unlocks `BYTE`. Failures are ignored: on a file system without locks, DuckDB has none
+/// either.
 fn lock(descriptor: RawFd, command: libc::c_int, kind: impl Into<i32>) {
     let range = super::lock::range(kind, BYTE, 1);
     // SAFETY: `range` outlives the call. A descriptor that was closed meanwhile causes an error

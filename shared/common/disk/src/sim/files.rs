@@ -84,13 +84,10 @@ impl Inode {
 
     /// Treats every sector of zeroes as a hole.
     pub(crate) fn allocated_bytes(&self) -> u64 {
-        (self
-            .content()
-            .bytes
-            .chunks(SECTOR)
-            .filter(|sector| sector.iter().any(|byte| *byte != 0))
-            .count()
-            * SECTOR) as u64
+        let content = self.content();
+        let sectors = content.bytes.chunks(SECTOR);
+        let allocated = sectors.filter(|sector| sector.iter().any(|byte| *byte != 0));
+        (allocated.count() * SECTOR) as u64
     }
 
     fn change(&self, change: Change) {
@@ -123,7 +120,7 @@ impl Inode {
     /// Simulates a failed fsync as on Linux: dirty pages are marked clean, whether written or not.
     pub(crate) fn lose_sync(&self, random: &mut Random) {
         let content = &mut *self.content();
-        some_of(content.pending.drain(..), &mut content.on_disk, random);
+        persist_some(content.pending.drain(..), &mut content.on_disk, random);
     }
 
     pub(crate) fn words(&self) -> Arc<HeadWords> {
@@ -139,23 +136,29 @@ impl Inode {
     /// Returns the contents that survive a power failure.
     fn after_stop(&self, random: &mut Random) -> Vec<u8> {
         let content = &mut *self.content();
-        some_of(content.pending.drain(..), &mut content.on_disk, random);
+        persist_some(content.pending.drain(..), &mut content.on_disk, random);
         std::mem::take(&mut content.on_disk)
     }
 }
 
 /// Persists a random subset of the changes and of their sectors.
-fn some_of(changes: impl Iterator<Item = Change>, on_disk: &mut Vec<u8>, random: &mut Random) {
+fn persist_some(changes: impl Iterator<Item = Change>, on_disk: &mut Vec<u8>, random: &mut Random) {
     for change in changes {
         match change {
             Change::Length(_) if random.below(2) == 0 => change.apply(on_disk),
             Change::Length(_) => (),
             Change::Write { offset, bytes } => {
-                let all = random.below(3);
+                // With equal chances, all sectors survive, each one may survive, or none does.
+                let fate = random.below(3);
                 let mut at = offset;
                 while at < offset + bytes.len() {
                     let end = (at / SECTOR * SECTOR + SECTOR).min(offset + bytes.len());
-                    if all == 0 || (all == 1 && random.below(2) == 0) {
+                    let survives = match fate {
+                        0 => true,
+                        1 => random.below(2) == 0,
+                        _ => false,
+                    };
+                    if survives {
                         let bytes = bytes[at - offset..end - offset].to_vec();
                         Change::Write { offset: at, bytes }.apply(on_disk);
                     }
@@ -198,10 +201,11 @@ impl Files {
 
     fn name(&mut self, path: &Path, inode: Arc<Inode>) {
         self.names.insert(path.to_owned(), inode);
-        self.named();
+        self.record_in_journal();
     }
 
-    fn named(&mut self) {
+    /// Records the current names as a state that a power failure may leave.
+    fn record_in_journal(&mut self) {
         if self.journal.is_empty() {
             self.journal.push(Names::new());
         }
@@ -272,20 +276,20 @@ impl Files {
             };
             self.names.insert(new_path, inode);
         }
-        self.named();
+        self.record_in_journal();
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, path: &Path) -> io::Result<()> {
         self.find(path)?;
         self.names.remove(path);
-        self.named();
+        self.record_in_journal();
         Ok(())
     }
 
     pub(crate) fn remove_directory(&mut self, path: &Path) -> io::Result<()> {
         self.names.retain(|name, _| !name.starts_with(path));
-        self.named();
+        self.record_in_journal();
         Ok(())
     }
 

@@ -57,51 +57,58 @@ enum Process {
     Exited,
 }
 
-/// Maps an inode and byte to whether its lock is exclusive, and to the handles that hold it.
+/// The lock on one byte.
 #[derive(Default)]
-pub(super) struct LockTable(HashMap<(u64, u64), (bool, Vec<u64>)>);
+struct ByteLock {
+    is_exclusive: bool,
+    /// The handles that hold the lock.
+    holders: Vec<u64>,
+}
+
+/// The locks of the machine, by inode and byte.
+#[derive(Default)]
+pub(super) struct LockTable(HashMap<(u64, u64), ByteLock>);
 
 impl LockTable {
     pub(crate) fn take(&mut self, byte: (u64, u64), handle: u64) -> bool {
-        let (exclusive, holders) = self.0.entry(byte).or_default();
-        let free = holders.iter().all(|holder| *holder == handle);
-        if free {
-            *exclusive = true;
-            *holders = vec![handle];
+        let lock = self.0.entry(byte).or_default();
+        let is_free = lock.holders.iter().all(|holder| *holder == handle);
+        if is_free {
+            lock.is_exclusive = true;
+            lock.holders = vec![handle];
         }
-        free
+        is_free
     }
 
     pub(crate) fn share(&mut self, byte: (u64, u64), handle: u64) {
-        let (exclusive, holders) = self.0.entry(byte).or_default();
-        if !*exclusive || holders.is_empty() {
-            *exclusive = false;
-            holders.retain(|holder| *holder != handle);
-            holders.push(handle);
+        let lock = self.0.entry(byte).or_default();
+        if !lock.is_exclusive || lock.holders.is_empty() {
+            lock.is_exclusive = false;
+            lock.holders.retain(|holder| *holder != handle);
+            lock.holders.push(handle);
         }
     }
 
+    /// Returns true if another handle than `handle` has locked any of the bytes.
     pub(crate) fn is_held(&self, file: u64, bytes: std::ops::Range<u64>, handle: u64) -> bool {
-        let locks = self
-            .0
+        self.0
             .iter()
-            .filter(|((of, byte), _)| *of == file && bytes.contains(byte));
-        locks
-            .flat_map(|(_, (_, holders))| holders)
+            .filter(|((inode, byte), _)| *inode == file && bytes.contains(byte))
+            .flat_map(|(_, lock)| &lock.holders)
             .any(|holder| *holder != handle)
     }
 
     /// Releases a handle's lock on `byte`, or all of its locks if that is `None`.
     pub(crate) fn release(&mut self, handle: u64, byte: Option<u64>) {
-        for ((_, at), (_, holders)) in &mut self.0 {
+        for ((_, at), lock) in &mut self.0 {
             if byte.is_none_or(|byte| byte == *at) {
-                holders.retain(|holder| *holder != handle);
+                lock.holders.retain(|holder| *holder != handle);
             }
         }
     }
 }
 
-pub(super) struct State {
+pub(super) struct WorldState {
     pub random: Random,
     pub files: Files,
     pub locks: LockTable,
@@ -122,7 +129,7 @@ pub(super) struct State {
     calls_before: u64,
 }
 
-impl State {
+impl WorldState {
     pub(crate) fn new_handle(&mut self) -> u64 {
         self.handles += 1;
         self.handles
@@ -156,11 +163,11 @@ impl State {
                     *process = Process::Runs;
                 }
             }
-            let able: Vec<usize> = (0..self.processes.len())
+            let runnable: Vec<usize> = (0..self.processes.len())
                 .filter(|n| self.processes[*n] == Process::Runs)
                 .collect();
-            if !able.is_empty() {
-                self.running = able[self.random.below(able.len() as u64) as usize];
+            if !runnable.is_empty() {
+                self.running = runnable[self.random.below(runnable.len() as u64) as usize];
                 return;
             }
             let until = |process: &Process| {
@@ -181,14 +188,14 @@ impl State {
 
 /// A simulated machine.
 pub struct World {
-    state: Mutex<State>,
+    state: Mutex<WorldState>,
     scheduled: Condvar,
 }
 
 impl World {
     /// Creates a machine with an empty disk.
     pub fn new(seed: u64) -> Arc<World> {
-        let state = State {
+        let state = WorldState {
             random: Random(seed),
             files: Files::default(),
             locks: LockTable::default(),
@@ -230,22 +237,7 @@ impl World {
             let threads: Vec<_> = processes
                 .into_iter()
                 .enumerate()
-                .map(|(n, process)| {
-                    scope.spawn(move || {
-                        drop(self.wait_until_scheduled(n));
-                        let outcome = catch_unwind(AssertUnwindSafe(|| process(n)));
-                        let mut state = self.state();
-                        state.processes[n] = Process::Exited;
-                        state.choose();
-                        self.scheduled.notify_all();
-                        drop(state);
-                        match outcome {
-                            Ok(()) => false,
-                            Err(panic) if panic.is::<Kill>() => true,
-                            Err(panic) => resume_unwind(panic),
-                        }
-                    })
-                })
+                .map(|(n, process)| scope.spawn(move || self.run_process(n, process)))
                 .collect();
             threads
                 .into_iter()
@@ -256,6 +248,24 @@ impl World {
         let stopped = state.stopped;
         state.after(stopped);
         Ended { killed, stopped }
+    }
+
+    /// Runs a process on its own thread once it is scheduled. Returns true if it was killed.
+    fn run_process(&self, n: usize, process: impl FnOnce(usize)) -> bool {
+        drop(self.wait_until_scheduled(n));
+        let outcome = catch_unwind(AssertUnwindSafe(|| process(n)));
+
+        let mut state = self.state();
+        state.processes[n] = Process::Exited;
+        state.choose();
+        self.scheduled.notify_all();
+        drop(state);
+
+        match outcome {
+            Ok(()) => false,
+            Err(panic) if panic.is::<Kill>() => true,
+            Err(panic) => resume_unwind(panic),
+        }
     }
 
     /// Makes the calling thread the machine's only process, number 0, until `end`. This lets one
@@ -272,7 +282,7 @@ impl World {
     /// Runs a closure as the process of `begin`. Returns `None` if the process is killed.
     pub fn enter<T>(&self, run: impl FnOnce() -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(done) => Some(done),
+            Ok(result) => Some(result),
             Err(panic) if panic.is::<Kill>() => None,
             Err(panic) => resume_unwind(panic),
         }
@@ -286,9 +296,9 @@ impl World {
     /// Runs a closure with fault injection disabled.
     pub fn calmly<T>(&self, run: impl FnOnce() -> T) -> T {
         let chances = std::mem::take(&mut self.state().chances);
-        let done = run();
+        let result = run();
         self.state().chances = chances;
-        done
+        result
     }
 
     /// Kills the process of `begin`, and cuts the power if `stop` is true. `resources` are dropped
@@ -320,11 +330,11 @@ impl World {
         self.state().calls
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, WorldState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait_until_scheduled(&self, process: usize) -> MutexGuard<'_, State> {
+    fn wait_until_scheduled(&self, process: usize) -> MutexGuard<'_, WorldState> {
         let mut state = self.state();
         while state.running != process {
             state = self
@@ -339,11 +349,12 @@ impl World {
     pub(super) fn step(&self, process: usize) -> io::Result<()> {
         let mut state = self.state();
         if process >= state.processes.len() || state.processes[process] == Process::Exited {
-            // Outside of `run`.
+            // The call comes from outside of `run`, so there is nothing to schedule.
             return Ok(());
         }
         state.calls += 1;
         state.now += 200 + state.random.below(5_000);
+
         let Chances {
             kill,
             stop,
@@ -359,7 +370,7 @@ impl World {
         }
         if state.random.happens(20_000) {
             // The kernel may write back dirty pages at any time.
-            let State { files, random, .. } = &mut *state;
+            let WorldState { files, random, .. } = &mut *state;
             files.write_back(random);
         }
         if !state.killed[process]
@@ -371,19 +382,17 @@ impl World {
             state.killed.fill(true);
             state.stopped = true;
             // Wake all processes, so that they unwind.
-            for it in state
-                .processes
-                .iter_mut()
-                .filter(|process| **process != Process::Exited)
-            {
-                *it = Process::Runs;
+            for process in &mut state.processes {
+                if *process != Process::Exited {
+                    *process = Process::Runs;
+                }
             }
         }
         self.yield_now(state, process)
     }
 
     /// Yields to the scheduler, and returns when this process is scheduled again.
-    fn yield_now(&self, mut state: MutexGuard<'_, State>, process: usize) -> io::Result<()> {
+    fn yield_now(&self, mut state: MutexGuard<'_, WorldState>, process: usize) -> io::Result<()> {
         if !std::thread::panicking() {
             state.choose();
             if state.running != process {
@@ -437,15 +446,13 @@ impl World {
         {
             let mut state = self.state();
             let address = Some(std::ptr::from_ref(word).addr());
-            let waits =
-                |it: &&mut Process| matches!(it, Process::Sleeps { word, .. } if *word == address);
-            for it in state
-                .processes
-                .iter_mut()
-                .filter(waits)
-                .take(count as usize)
-            {
-                *it = Process::Runs;
+            let is_waiting = |process: &&mut Process| match process {
+                Process::Sleeps { word, .. } => *word == address,
+                _ => false,
+            };
+            let waiters = state.processes.iter_mut().filter(is_waiting);
+            for waiter in waiters.take(count as usize) {
+                *waiter = Process::Runs;
             }
         }
         let _ = self.step(process);

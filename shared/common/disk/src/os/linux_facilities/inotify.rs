@@ -44,7 +44,8 @@ impl ChangeQueue {
             Interest::Closes => WatchFlags::CLOSE_WRITE,
             Interest::NextWrite => WatchFlags::MODIFY | WatchFlags::ONESHOT,
         };
-        // Replacing the mask of an existing watch would clear it briefly, and lose changes.
+        // Replacing the mask of an existing watch would clear it briefly, and lose changes. So add
+        // to it.
         Ok(WatchId(inotify::add_watch(
             &self.0,
             path,
@@ -77,9 +78,14 @@ impl ChangeQueue {
                     .next()
                     .unwrap_or_default();
                 rest = &tail[padded as usize..];
-                is_complete &= mask & libc::IN_Q_OVERFLOW == 0;
+                if mask & libc::IN_Q_OVERFLOW != 0 {
+                    is_complete = false;
+                }
+                if !is_complete {
+                    // Drain the queue without reporting the changes after the gap.
+                    continue;
+                }
                 let change = match mask & libc::IN_ALL_EVENTS {
-                    _ if !is_complete => continue,
                     libc::IN_CREATE => Change::Created,
                     libc::IN_DELETE => Change::Removed,
                     libc::IN_MOVED_FROM | libc::IN_MOVED_TO => Change::Renamed,
@@ -89,6 +95,7 @@ impl ChangeQueue {
                 };
                 visit(WatchId(watch as i32), OsStr::from_bytes(name), change);
             }
+            // Another event would have fitted, so the queue is empty.
             if length + MAX_EVENT <= buffer.len() {
                 return is_complete;
             }

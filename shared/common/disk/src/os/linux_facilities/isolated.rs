@@ -19,24 +19,25 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The thread that has the table. It runs nothing that uses a descriptor of the process.
 #[derive(Clone)]
-struct Table {
+struct DescriptorTable {
     jobs: mpsc::Sender<Job>,
     /// The fork count of the process that has the thread.
     forks: u64,
 }
 
-impl Table {
+impl DescriptorTable {
     /// Returns `None` if the kernel refuses a separate table, as it does before Linux 5.9.
-    fn get() -> Option<Table> {
-        static TABLE: ProcessLocal<Mutex<Option<Table>>> = ProcessLocal::new(Mutex::default);
+    fn get() -> Option<DescriptorTable> {
+        static TABLE: ProcessLocal<Mutex<Option<DescriptorTable>>> =
+            ProcessLocal::new(Mutex::default);
         let mut table = TABLE.lock();
         if table.is_none() {
-            *table = Table::start();
+            *table = DescriptorTable::start();
         }
         table.clone()
     }
 
-    fn start() -> Option<Table> {
+    fn start() -> Option<DescriptorTable> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (started, has_started) = mpsc::channel();
         let serve = move || {
@@ -57,12 +58,14 @@ impl Table {
             }
         };
         crate::threads::spawn("maniac-files", serve).ok()?;
-        has_started.recv().ok()?.then(|| Table {
+        let is_isolated = has_started.recv().ok()?;
+        is_isolated.then(|| DescriptorTable {
             jobs,
             forks: forks(),
         })
     }
 
+    /// Runs `job` on the table's thread, and waits for its result.
     fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -82,16 +85,17 @@ impl Table {
 /// A read-only file that can be closed without releasing the POSIX locks of the process. Each
 /// operation costs two context switches.
 pub(crate) struct IsolatedFile {
-    table: Table,
+    table: DescriptorTable,
     descriptor: RawFd,
 }
 
 impl IsolatedFile {
     /// Returns `None` if the kernel cannot isolate files.
     pub(crate) fn open(path: &Path) -> io::Result<Option<IsolatedFile>> {
-        let (Some(table), path) = (Table::get(), path.to_owned()) else {
+        let Some(table) = DescriptorTable::get() else {
             return Ok(None);
         };
+        let path = path.to_owned();
         let descriptor = table.run(move || File::open(path).map(File::into_raw_fd))?;
         Ok(Some(IsolatedFile { table, descriptor }))
     }

@@ -44,21 +44,17 @@ pub(crate) fn start_writeback(file: &File, written: Range<u64>) -> io::Result<()
         return Ok(());
     }
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
+    let length = (windows * WRITEBACK_BYTES) as i64;
     // SAFETY: the descriptor is open, and the call takes no pointers.
-    match unsafe {
-        libc::sync_file_range(
-            file.as_raw_fd(),
-            0,
-            (windows * WRITEBACK_BYTES) as i64,
-            flags,
-        )
-    } {
-        0 => Ok(()),
-        // An error is reported only once, so the later fsync would miss it.
-        _ => Some(io::Error::last_os_error())
-            .filter(|error| error.kind() != io::ErrorKind::Unsupported)
-            .map_or(Ok(()), Err),
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, length, flags) } == 0 {
+        return Ok(());
     }
+    let error = io::Error::last_os_error();
+    if error.kind() == io::ErrorKind::Unsupported {
+        return Ok(());
+    }
+    // The kernel reports an error only once. The later fsync would miss it, so return it now.
+    Err(error)
 }
 
 /// Asks for the shortest time slice, with which the calling thread preempts others when it wakes.
@@ -87,6 +83,7 @@ pub fn end_with_parent(command: &mut Command) -> &mut Command {
     let parent = getpid();
     let request = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
+        // The parent may have ended before the request, and then no signal would come.
         if getppid() == Some(parent) {
             Ok(())
         } else {

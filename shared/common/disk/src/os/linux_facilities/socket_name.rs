@@ -27,7 +27,8 @@ impl SocketName {
         socket.shutdown(Shutdown::Both)
     }
 
-    /// A peer in another container has the process id 0, which rustix's credentials cannot hold.
+    /// Fails unless the peer belongs to this user. This calls libc directly, because a peer in
+    /// another container has the process id 0, which rustix's credentials cannot hold.
     pub(crate) fn check_peer(socket: &Socket) -> io::Result<()> {
         let mut peer = libc::ucred {
             pid: 0,
@@ -37,7 +38,7 @@ impl SocketName {
         let buffer = (&raw mut peer).cast();
         let mut size = size_of::<libc::ucred>() as libc::socklen_t;
         // SAFETY: the socket is open, and `peer` has `size` bytes.
-        match unsafe {
+        let code = unsafe {
             libc::getsockopt(
                 socket.as_raw_fd(),
                 libc::SOL_SOCKET,
@@ -45,10 +46,13 @@ impl SocketName {
                 buffer,
                 &mut size,
             )
-        } {
-            0 if peer.uid == geteuid().as_raw() => Ok(()),
-            0 => Err(io::ErrorKind::PermissionDenied.into()),
-            _ => Err(io::Error::last_os_error()),
+        };
+        if code != 0 {
+            return Err(io::Error::last_os_error());
         }
+        if peer.uid != geteuid().as_raw() {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        Ok(())
     }
 }
