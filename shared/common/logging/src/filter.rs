@@ -17,7 +17,8 @@ impl Filter {
     /// Parses a comma-separated list of `level` and `target=level`. Returns `None` if the list
     /// enables nothing.
     pub(crate) fn parse(directives: &str) -> Result<Option<Filter>, String> {
-        // `Targets::from_str` would silently accept a misspelled level as the name of a target.
+        // Parse by hand: `Targets::from_str` would silently accept a misspelled level as the name
+        // of a target.
         let mut targets = Targets::new();
         for directive in directives
             .split(',')
@@ -34,16 +35,15 @@ impl Filter {
                     "a target in MANIAC_LOG must begin with '{OWN_TARGETS}'; got '{target}'"
                 ));
             }
-            let Some(level) = level
-                .parse::<LevelFilter>()
-                .ok()
-                .filter(|_| !level.is_empty())
-            else {
-                return Err(format!(
-                    "a level in MANIAC_LOG must be off, error, warn, info, debug or trace; got '{level}'"
-                ));
-            };
-            targets = targets.with_target(target, level);
+            // `LevelFilter` would parse an empty text as `error`.
+            match level.parse::<LevelFilter>() {
+                Ok(filter) if !level.is_empty() => targets = targets.with_target(target, filter),
+                _ => {
+                    return Err(format!(
+                        "a level in MANIAC_LOG must be off, error, warn, info, debug or trace; got '{level}'"
+                    ));
+                }
+            }
         }
         let max_level = targets
             .iter()

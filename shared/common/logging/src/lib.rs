@@ -3,6 +3,15 @@
 //!
 //! Each shared library links its own copy of `tracing`, so the subscriber that is installed here
 //! does not affect the host or the other extension.
+//!
+//! A host calls [`init`] once. All other crates only use the macros of `tracing`.
+//!
+//! ```
+//! maniac_logging::init();
+//!
+//! // This line is written only if `MANIAC_LOG` enables it, as `MANIAC_LOG=info` does.
+//! tracing::info!(target: "maniac_example", rows = 7, "table loaded");
+//! ```
 
 #![warn(missing_docs)]
 
@@ -25,7 +34,8 @@ use crate::subscriber::LineSubscriber;
 /// An invalid setting is reported on standard error and leaves logging off. It never prevents the
 /// host from opening its databases.
 pub fn init() {
-    // `Once` would block forever in a child that was forked during the first call.
+    // This is a flag, because `Once` would block forever in a child that was forked during the
+    // first call.
     static STARTED: AtomicBool = AtomicBool::new(false);
     if !STARTED.swap(true, Ordering::Relaxed)
         && let Err(reason) = install()

@@ -17,9 +17,10 @@ pub(crate) struct Output {
 }
 
 fn open(path: Option<&Path>) -> io::Result<File> {
-    path.map_or_else(duplicate_stderr, |path| {
-        File::options().append(true).create(true).open(path)
-    })
+    match path {
+        Some(path) => File::options().append(true).create(true).open(path),
+        None => duplicate_stderr(),
+    }
 }
 
 fn identity(file: &File) -> io::Result<(u64, u64)> {
@@ -30,7 +31,7 @@ impl Output {
     /// Opens the file at `path` for appending, or standard error if there is no path.
     pub(crate) fn open(path: Option<&Path>) -> io::Result<Output> {
         let file = open(path)?;
-        // A daemon also changes its working directory.
+        // A daemon also changes its working directory, so keep the absolute path.
         Ok(Output {
             path: path.map(std::path::absolute).transpose()?,
             identity: identity(&file)?,
