@@ -10,7 +10,7 @@ use maniac_base::{LittleEndian, Unreadable, verify_file, with_checksum};
 use zeroize::Zeroizing;
 
 use crate::cipher::{Cipher, NONCE, Nonce, TAG};
-use crate::handover::{HANDOVER, PublicKey, Recipient, hand_over};
+use crate::handover::{HANDOVER, PUBLIC_KEY, PublicKey, Recipient, hand_over};
 use crate::key::{DataKey, KEY, KeyId, MasterKey, expand};
 
 const MAGIC: [u8; 4] = *b"MKEY";
@@ -23,6 +23,7 @@ const MAX_KEYS: usize = 200;
 /// The maximum length of a `KEY` file in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
 
+/// Offsets in the header.
 mod at {
     pub(crate) const FORMAT: usize = 4;
     pub(crate) const STORE: usize = 8;
@@ -34,9 +35,16 @@ mod at {
     pub(crate) const ENCRYPTED: usize = 64;
 }
 
+/// Offsets in the encrypted section, which starts with the secret.
+mod in_encrypted {
+    pub(super) const FIRST_KEY_NUMBER: usize = super::KEY;
+    pub(super) const UNUSED_SINCE: usize = super::KEY + 8;
+}
+
 /// A `KEY` file whose checksum and length are verified, but which is not yet decrypted.
 pub struct Envelope<'a> {
     bytes: &'a [u8],
+    /// The number of data keys.
     keys: usize,
 }
 
@@ -110,7 +118,7 @@ impl<'a> Envelope<'a> {
     ) -> Option<Result<OpenEnvelope, String>> {
         let handover = self
             .handovers()
-            .find(|handover| handover[..32] == *recipient.public_key())?;
+            .find(|handover| handover[..PUBLIC_KEY] == *recipient.public_key())?;
         let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
         let master = self.master();
         let salt = self.bytes.array_at(at::SALT);
@@ -120,9 +128,12 @@ impl<'a> Envelope<'a> {
     /// Decrypts the file with the wrapping key of `before`. Returns `None` if that key has changed.
     /// Otherwise it fails like [`Envelope::open`].
     pub fn open_like(&self, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
-        let same = before.wrapping.master == self.master()
+        let has_same_wrapping = before.wrapping.master == self.master()
             && self.bytes[at::SALT..at::NONCE] == before.wrapping.salt;
-        same.then(|| self.open_with(before.wrapping.clone()))
+        if !has_same_wrapping {
+            return None;
+        }
+        Some(self.open_with(before.wrapping.clone()))
     }
 
     fn encrypted(&self) -> &[u8] {
@@ -143,7 +154,7 @@ impl<'a> Envelope<'a> {
         );
         let opened = opened.map_err(|_| "it has been altered")?;
         let store = u128::from_be_bytes(self.bytes.array_at(at::STORE));
-        let first = u32::from_le_bytes(opened.array_at(KEY));
+        let first = u32::from_le_bytes(opened.array_at(in_encrypted::FIRST_KEY_NUMBER));
         let keys = opened[FIXED..].chunks_exact(KEY).zip(first..);
         Ok(OpenEnvelope {
             wrapping,
@@ -151,7 +162,7 @@ impl<'a> Envelope<'a> {
             keys: keys
                 .map(|(key, number)| DataKey::new(store, number, key.array_at(0)))
                 .collect(),
-            unused_since_ms: i64::from_le_bytes(opened.array_at(KEY + 8)),
+            unused_since_ms: i64::from_le_bytes(opened.array_at(in_encrypted::UNUSED_SINCE)),
             handovers: self
                 .handovers()
                 .map(|handover| handover.array_at(0))
@@ -235,13 +246,19 @@ impl OpenEnvelope {
             self.newest().number + 1,
             random,
         ));
-        let context = new.header([0; NONCE], 0);
-        let handovers = recipients
-            .iter()
-            .map(|to| hand_over(&new.wrapping.key, to, &self.secret, &context[..at::NONCE]));
-        new.handovers = handovers
-            .filter_map(Result::transpose)
-            .collect::<Result<_, _>>()?;
+
+        // A handover is bound to the header up to its nonce, which only `write` chooses.
+        let header = new.header([0; NONCE], 0);
+        let context = &header[..at::NONCE];
+        let mut handovers = Vec::new();
+        for recipient in recipients {
+            // A recipient whose public key is invalid gets no handover.
+            if let Some(handover) = hand_over(&new.wrapping.key, recipient, &self.secret, context)?
+            {
+                handovers.push(handover);
+            }
+        }
+        new.handovers = handovers;
         Ok(new)
     }
 

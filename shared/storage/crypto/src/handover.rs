@@ -16,8 +16,12 @@ use crate::key::{KEY, expand};
 /// A public key of X25519.
 pub type PublicKey = [u8; 32];
 
+/// The length of a public key.
+pub(crate) const PUBLIC_KEY: usize = size_of::<PublicKey>();
+/// The length of the recipient's and the sender's public keys, with which a handover starts.
+const BOTH_KEYS: usize = 2 * PUBLIC_KEY;
 /// The length of a handover: the recipient's and sender's public keys, the key, and its tag.
-pub(crate) const HANDOVER: usize = 32 + 32 + KEY + TAG;
+pub(crate) const HANDOVER: usize = BOTH_KEYS + KEY + TAG;
 
 /// An ephemeral key pair that can receive one handover.
 pub struct Recipient {
@@ -35,9 +39,10 @@ impl Recipient {
         reason = "ring makes a private key from no other source"
     )]
     pub fn new() -> Result<Recipient, String> {
-        let none = |_| "the system's random number generator failed".to_owned();
-        let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(none)?;
-        let public = private.compute_public_key().map_err(none)?;
+        let random_error = |_| "the system's random number generator failed".to_owned();
+        let private =
+            EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(random_error)?;
+        let public = private.compute_public_key().map_err(random_error)?;
         Ok(Recipient {
             private,
             public: public.as_ref().try_into().expect("32 bytes"),
@@ -56,8 +61,8 @@ impl Recipient {
         secret: &[u8; KEY],
         context: &[u8],
     ) -> Option<Zeroizing<[u8; KEY]>> {
-        let (publics, encrypted) = handover.split_at(64);
-        let cipher = agree(self.private, &publics[32..], publics, secret)?;
+        let (publics, encrypted) = handover.split_at(BOTH_KEYS);
+        let cipher = agree(self.private, &publics[PUBLIC_KEY..], publics, secret)?;
         let mut bytes = Zeroizing::new([0; KEY + TAG]);
         bytes.copy_from_slice(encrypted);
         let key = cipher
@@ -76,15 +81,16 @@ pub(crate) fn hand_over(
 ) -> Result<Option<[u8; HANDOVER]>, String> {
     let sender = Recipient::new()?;
     let mut out = [0; HANDOVER];
-    out[..32].copy_from_slice(to);
-    out[32..64].copy_from_slice(&sender.public);
-    let Some(cipher) = agree(sender.private, to, &out[..64], secret) else {
+    out[..PUBLIC_KEY].copy_from_slice(to);
+    out[PUBLIC_KEY..BOTH_KEYS].copy_from_slice(&sender.public);
+    let Some(cipher) = agree(sender.private, to, &out[..BOTH_KEYS], secret) else {
         return Ok(None);
     };
+    // The cipher comes from an ephemeral key and encrypts only once, so a fixed nonce is safe.
     let mut encrypted = Zeroizing::new(*key);
     let tag = cipher.encrypt([0; NONCE], context, &mut *encrypted);
-    out[64..][..KEY].copy_from_slice(&*encrypted);
-    out[64 + KEY..].copy_from_slice(&tag);
+    out[BOTH_KEYS..][..KEY].copy_from_slice(&*encrypted);
+    out[BOTH_KEYS + KEY..].copy_from_slice(&tag);
     Ok(Some(out))
 }
 
@@ -98,10 +104,15 @@ fn agree(
 ) -> Option<Cipher> {
     let other = UnparsedPublicKey::new(&X25519, other);
     let agreed = agree_ephemeral(private, &other, |shared| {
-        let mut both = Zeroizing::new([0; KEY]);
+        let mut shared_secret = Zeroizing::new([0; KEY]);
         let mut key = Zeroizing::new([0; KEY]);
-        both.copy_from_slice(shared);
-        expand(&both, secret, &[b"maniac hand-over", publics], &mut *key);
+        shared_secret.copy_from_slice(shared);
+        expand(
+            &shared_secret,
+            secret,
+            &[b"maniac hand-over", publics],
+            &mut *key,
+        );
         Cipher::new(&key)
     });
     agreed.ok()

@@ -140,7 +140,7 @@ pub trait DataKeys: Send + Sync {
     /// # Errors
     /// See [`NoKey`].
     fn numbered(&self, number: u32) -> Result<DataKey, NoKey> {
-        self.find(&|one| one == number)?
+        self.find(&|candidate| candidate == number)?
             .ok_or(NoKey::Unknown(number))
     }
 
@@ -149,7 +149,7 @@ pub trait DataKeys: Send + Sync {
     /// # Errors
     /// See [`NoKey`].
     fn marked(&self, mark: u8) -> Result<DataKey, NoKey> {
-        self.find(&|one| mark_of(one) == mark)?
+        self.find(&|number| mark_of(number) == mark)?
             .ok_or(NoKey::Unknown(u32::from(mark) - 1))
     }
 }

@@ -5,6 +5,24 @@
 //!
 //! The crates that write those files choose the nonces. See
 //! docs/design/encryption.md#keys-and-nonces.
+//!
+//! [`KeyChoice`] finds the [`MasterKey`], with which an [`Envelope`] yields the [`DataKey`]s.
+//!
+//! ```
+//! use maniac_crypto::{DataKey, Purpose, counter_nonce};
+//!
+//! // A real key and a real salt are random.
+//! let key = DataKey::new(1, 0, [3; 32]);
+//! let cipher = key.cipher(Purpose::Pack, b"salt");
+//!
+//! let nonce = counter_nonce(64);
+//! let mut stored = b"a page".to_vec();
+//! let tag = cipher.encrypt(nonce, b"context", &mut stored);
+//! stored.extend_from_slice(&tag);
+//!
+//! assert_eq!(cipher.decrypt(nonce, b"context", &stored), Ok(b"a page".to_vec()));
+//! assert!(cipher.decrypt(nonce, b"another context", &stored).is_err());
+//! ```
 
 #![warn(missing_docs)]
 

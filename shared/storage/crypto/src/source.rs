@@ -1,5 +1,6 @@
 //! Finds the master key: in a key file, the process-wide setting or the environment.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use maniac_disk::os::ProcessSetting;
@@ -81,14 +82,7 @@ fn ambient() -> Result<Option<GivenKey>, String> {
             choice: KeyChoice::Ambient,
         }));
     }
-    let set = |name| match std::env::var_os(name) {
-        // Compose files and CI systems expand an undefined secret to an empty string.
-        Some(value) if value.is_empty() => Err(format!(
-            "the environment variable {name} is empty: give it a value, or unset it"
-        )),
-        value => Ok(value),
-    };
-    if let Some(text) = set("MANIAC_KEY")? {
+    if let Some(text) = environment_variable("MANIAC_KEY")? {
         let text = Zeroizing::new(text.into_encoded_bytes());
         // Accept only hexadecimal: 32 characters are more likely a password than a raw key.
         let key = if text.trim_ascii().len() == 64 {
@@ -105,16 +99,25 @@ fn ambient() -> Result<Option<GivenKey>, String> {
             choice: KeyChoice::Ambient,
         }));
     }
-    match set("MANIAC_KEYFILE")? {
-        Some(path) => {
-            let path = Path::new(&path);
-            let from = format!(
-                "the key file {} (environment variable MANIAC_KEYFILE)",
-                path.display()
-            );
-            read(path, from, &KeyChoice::Ambient).map(Some)
-        }
-        None => Ok(None),
+    let Some(path) = environment_variable("MANIAC_KEYFILE")? else {
+        return Ok(None);
+    };
+    let path = Path::new(&path);
+    let from = format!(
+        "the key file {} (environment variable MANIAC_KEYFILE)",
+        path.display()
+    );
+    read(path, from, &KeyChoice::Ambient).map(Some)
+}
+
+/// Reads a variable, and fails if it is empty. Compose files and CI systems expand an undefined
+/// secret to an empty string, which must not pass for "no key".
+fn environment_variable(name: &str) -> Result<Option<OsString>, String> {
+    match std::env::var_os(name) {
+        Some(value) if value.is_empty() => Err(format!(
+            "the environment variable {name} is empty: give it a value, or unset it"
+        )),
+        value => Ok(value),
     }
 }
 
