@@ -25,7 +25,7 @@ const BATCH_DIVISOR: u64 = 32;
 const MAX_THREADS: usize = 4;
 
 /// The written pages of one chunk.
-struct Written {
+struct WrittenChunk {
     /// A bit for each page, from the lowest on.
     pages: u64,
     /// The chunk's record from the time when it was last complete, or null.
@@ -46,7 +46,7 @@ pub struct BulkPages {
     compression: Compression,
     min_pack_bytes: u64,
     finished_bytes: u64,
-    chunks: BTreeMap<u32, Written>,
+    chunks: BTreeMap<u32, WrittenChunk>,
     /// The pages that await compression. They are not in `chunks`.
     batch: BTreeMap<PageNo, Vec<u8>>,
     encoders: Vec<Encoder>,
@@ -57,15 +57,22 @@ fn position(no: PageNo) -> (u32, u8) {
     ((no.0 - 1) / CHUNK, ((no.0 - 1) % CHUNK) as u8)
 }
 
-impl Written {
+impl WrittenChunk {
+    fn contains(&self, index: u32) -> bool {
+        (self.pages >> index) & 1 == 1
+    }
+
     fn slot(&self, items: &impl Items, index: u8) -> Result<Option<Slot>, ChunkError> {
+        if !self.contains(index.into()) {
+            return Ok(None);
+        }
         match self.slots.iter().find(|(at, _)| *at == index) {
-            _ if self.pages >> index & 1 == 0 => Ok(None),
             Some((_, slot)) => Ok(Some(*slot)),
             None => items.slot(self.record, index.into()),
         }
     }
 
+    /// Returns `slots` with those of the written pages replaced.
     fn write_over(&self, items: &impl Items, mut slots: Slots) -> Result<Slots, ChunkError> {
         for (slot, index) in slots.iter_mut().zip(0..) {
             *slot = self.slot(items, index)?.or(*slot);
@@ -74,20 +81,22 @@ impl Written {
     }
 
     fn read(&self, items: &impl Items, index: u8) -> Result<Option<Vec<u8>>, ChunkError> {
-        self.slot(items, index)?
-            .map(|slot| Ok(items.slot_page(&slot)?.into_owned()))
-            .transpose()
+        let Some(slot) = self.slot(items, index)? else {
+            return Ok(None);
+        };
+        Ok(Some(items.slot_page(&slot)?.into_owned()))
     }
 
+    /// Keeps only the pages whose bits are set in `mask`.
     fn retain(&mut self, mask: u64) {
         self.pages &= mask;
-        self.slots.retain(|(index, _)| mask >> index & 1 == 1);
+        self.slots.retain(|(index, _)| (mask >> index) & 1 == 1);
     }
 }
 
 impl BulkPages {
-    /// Starts in the directory of `packs`, an empty set. No other writer may use `numbers`, of which
-    /// there must be at least two. Each pack but the last gets at least `min_pack_bytes`.
+    /// Starts in the directory of `packs`, an empty set. No other writer may use `numbers`, of
+    /// which there must be at least two. Each pack but the last gets at least `min_pack_bytes`.
     ///
     /// # Errors
     /// `Io` if a file cannot be written.
@@ -98,8 +107,6 @@ impl BulkPages {
         dictionary: Option<&Dictionary>,
         min_pack_bytes: u64,
     ) -> Result<BulkPages, ChunkError> {
-        let first = numbers.start;
-        let chunks = BTreeMap::new();
         let threads =
             std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
         let mut pages = BulkPages {
@@ -110,17 +117,21 @@ impl BulkPages {
             compression,
             min_pack_bytes,
             finished_bytes: 0,
-            chunks,
+            chunks: BTreeMap::new(),
             batch: BTreeMap::new(),
             encoders: (0..threads)
                 .map(|_| Encoder::new(compression, dictionary))
                 .collect(),
         };
+
+        // A dictionary has the first pack to itself. The number 0 means that there is none.
+        let mut dictionary_pack = 0;
         if let Some(dictionary) = dictionary {
-            Writer::write_dictionary(&pages.packs, first, dictionary)?;
+            dictionary_pack = pages.numbers.start;
+            Writer::write_dictionary(&pages.packs, dictionary_pack, dictionary)?;
             pages.open_finished()?;
         }
-        pages.begin_pack(dictionary.map_or(0, |_| first))?;
+        pages.begin_pack(dictionary_pack)?;
         Ok(pages)
     }
 
@@ -139,6 +150,7 @@ impl BulkPages {
         self.open_finished()
     }
 
+    /// Adds the pack that was just finished to the set, and advances to the next number.
     fn open_finished(&mut self) -> Result<(), ChunkError> {
         self.packs = self
             .packs
@@ -157,7 +169,8 @@ impl BulkPages {
     /// Adds a page that is not in the set.
     ///
     /// # Errors
-    /// `Io` if a file cannot be written, or the set is finished. If pages were lost, later calls fail too.
+    /// `Io` if a file cannot be written, or the set is finished. If pages were lost, later calls
+    /// fail too.
     pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ChunkError> {
         if self.compression.method == Method::None || self.writer.is_none() {
             return self.append(no, page, None);
@@ -169,7 +182,7 @@ impl BulkPages {
         Ok(())
     }
 
-    /// After an error, the remaining pages are still in the batch.
+    /// Compresses and appends the batch. After an error, the remaining pages are still in it.
     fn append_batch(&mut self) -> Result<(), ChunkError> {
         let pages = Vec::from_iter(self.batch.values().map(Vec::as_slice));
         for compressed in encode_all(&mut self.encoders, &pages) {
@@ -189,27 +202,30 @@ impl BulkPages {
         page: &[u8],
         compressed: Option<&[u8]>,
     ) -> Result<(), ChunkError> {
+        // Start another pack if this one is full. The last reserved number takes all the rest.
         let max_bytes = self
             .min_pack_bytes
             .max(self.finished_bytes / GROWTH_DIVISOR);
-        if let Some(full) = self
-            .writer
-            .as_ref()
-            .filter(|writer| writer.length() >= max_bytes && self.numbers.len() > 1)
+        if let Some(full) = &self.writer
+            && full.length() >= max_bytes
+            && self.numbers.len() > 1
         {
             let dictionary = full.dictionary;
             self.finish_pack()?;
             self.begin_pack(dictionary)?;
         }
+
         let Some(writer) = &mut self.writer else {
             return Err(self.lost());
         };
-        let (form, stored) = compressed.map_or((Form::Plain, page), |stored| {
-            (writer.encoder.form(), stored)
-        });
+        let (form, stored) = match compressed {
+            Some(stored) => (writer.encoder.form(), stored),
+            None => (Form::Plain, page),
+        };
         let slot = writer.append_encoded(form, stored, checksum(page))?;
+
         let (chunk, index) = position(no);
-        let written = self.chunks.entry(chunk).or_insert(Written {
+        let written = self.chunks.entry(chunk).or_insert(WrittenChunk {
             pages: 0,
             record: PackAddress::NULL,
             slots: Vec::new(),
@@ -217,6 +233,7 @@ impl BulkPages {
         written.pages |= 1 << index;
         written.slots.push((index, slot));
         if written.pages == u64::MAX {
+            // The chunk is complete, so write its record and free its slots in memory.
             let slots = written.write_over(writer, [None; CHUNK as usize])?;
             written.record = writer.append_chunk(&slots, PackAddress::NULL)?;
             written.slots = Vec::new();
@@ -230,12 +247,16 @@ impl BulkPages {
     /// `Io` or `Corrupt` if it cannot be read.
     pub fn page(&self, no: PageNo) -> Result<Option<Vec<u8>>, ChunkError> {
         let (chunk, index) = position(no);
-        match (self.chunks.get(&chunk), &self.writer) {
-            _ if let Some(page) = self.batch.get(&no) => Ok(Some(page.clone())),
-            (None, _) => Ok(None),
-            (Some(written), Some(writer)) => written.read(writer, index),
-            (Some(written), None) if self.is_finished => written.read(&self.packs, index),
-            _ => Err(self.lost()),
+        if let Some(page) = self.batch.get(&no) {
+            return Ok(Some(page.clone()));
+        }
+        let Some(written) = self.chunks.get(&chunk) else {
+            return Ok(None);
+        };
+        match &self.writer {
+            Some(writer) => written.read(writer, index),
+            None if self.is_finished => written.read(&self.packs, index),
+            None => Err(self.lost()),
         }
     }
 
@@ -246,14 +267,14 @@ impl BulkPages {
             || self
                 .chunks
                 .get(&chunk)
-                .is_some_and(|written| written.pages >> index & 1 == 1)
+                .is_some_and(|written| written.contains(index.into()))
     }
 
     /// Returns the numbers of the pages, in any order.
     pub fn numbers(&self) -> impl Iterator<Item = PageNo> {
         let written = self.chunks.iter().flat_map(|(chunk, written)| {
             (0..CHUNK)
-                .filter(|index| written.pages >> index & 1 == 1)
+                .filter(|index| written.contains(*index))
                 .map(move |index| PageNo(chunk * CHUNK + index + 1))
         });
         written.chain(self.batch.keys().copied())
@@ -263,18 +284,18 @@ impl BulkPages {
     pub fn remove(&mut self, no: PageNo) {
         let (chunk, index) = position(no);
         self.batch.remove(&no);
-        self.chunks
-            .entry(chunk)
-            .and_modify(|written| written.retain(!(1 << index)));
+        if let Some(written) = self.chunks.get_mut(&chunk) {
+            written.retain(!(1 << index));
+        }
     }
 
     /// Removes the pages after number `pages`.
     pub fn truncate(&mut self, pages: u32) {
         self.batch.retain(|no, _| no.0 <= pages);
         self.chunks.split_off(&pages.div_ceil(CHUNK));
-        self.chunks
-            .entry(pages / CHUNK)
-            .and_modify(|written| written.retain((1 << (pages % CHUNK)) - 1));
+        if let Some(written) = self.chunks.get_mut(&(pages / CHUNK)) {
+            written.retain((1 << (pages % CHUNK)) - 1);
+        }
     }
 
     /// Returns the size of the packs in bytes.

@@ -12,8 +12,8 @@ use crate::address::PackAddress;
 /// Enough slots for the chunks of about 2 GB of 4 KB pages.
 const CACHE_SLOTS: usize = 1 << 13;
 
-fn at(address: PackAddress) -> usize {
-    // Fibonacci hashing: neighbouring chunks are a fixed distance apart.
+fn slot_index(address: PackAddress) -> usize {
+    // Use Fibonacci hashing, because neighbouring chunks are a fixed distance apart.
     let hash = u64::from_le_bytes(address.to_bytes()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (hash >> (64 - CACHE_SLOTS.trailing_zeros())) as usize
 }
@@ -29,11 +29,11 @@ impl Default for VerifiedSet {
 
 impl VerifiedSet {
     pub(crate) fn has(&self, address: PackAddress) -> bool {
-        self.0[at(address)].load(Relaxed) == u64::from_le_bytes(address.to_bytes())
+        self.0[slot_index(address)].load(Relaxed) == u64::from_le_bytes(address.to_bytes())
     }
 
     pub(crate) fn add(&self, address: PackAddress) {
-        self.0[at(address)].store(u64::from_le_bytes(address.to_bytes()), Relaxed);
+        self.0[slot_index(address)].store(u64::from_le_bytes(address.to_bytes()), Relaxed);
     }
 }
 
@@ -45,10 +45,10 @@ pub(crate) struct ItemCache(OnceLock<Box<[CacheSlot]>>);
 
 impl ItemCache {
     pub(crate) fn get(&self, address: PackAddress) -> Option<Arc<[u8]>> {
-        self.0.get()?[at(address)]
+        self.0.get()?[slot_index(address)]
             .lock()
             .as_ref()
-            .filter(|(known, _)| *known == address)
+            .filter(|(cached, _)| *cached == address)
             .map(|(_, bytes)| bytes.clone())
     }
 
@@ -56,6 +56,6 @@ impl ItemCache {
         let table = self
             .0
             .get_or_init(|| (0..CACHE_SLOTS).map(|_| CacheSlot::default()).collect());
-        *table[at(address)].lock() = Some((address, bytes.clone()));
+        *table[slot_index(address)].lock() = Some((address, bytes.clone()));
     }
 }

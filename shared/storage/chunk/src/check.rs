@@ -20,6 +20,15 @@ const CHUNKS_PER_RELEASE: usize = 16;
 /// A callback that receives each corrupt item's error, and the pages that it makes unreadable.
 pub type ReportCorruption<'a> = dyn FnMut(RangeInclusive<PageNo>, ChunkError) + 'a;
 
+/// A node or a chunk, with its position in the tree.
+#[derive(Clone, Copy)]
+struct Subtree {
+    address: PackAddress,
+    /// 0 for a chunk.
+    level: u8,
+    first_chunk: u64,
+}
+
 impl Packs {
     /// Verifies every node, chunk and page of a database. Skips the items in `seen`, and adds the
     /// rest.
@@ -29,56 +38,71 @@ impl Packs {
         seen: &mut FxHashSet<PackAddress>,
         report: &mut ReportCorruption<'_>,
     ) {
-        self.check_below(root, (root.address, root.levels, 0), seen, report);
+        let tree = Subtree {
+            address: root.address,
+            level: root.levels,
+            first_chunk: 0,
+        };
+        self.check_subtree(root, tree, seen, report);
     }
 
-    /// Verifies a subtree, given its address, its level and the number of its first chunk.
-    fn check_below(
+    fn check_subtree(
         &self,
         root: &Root,
-        (address, level, first): (PackAddress, u8, u64),
+        subtree: Subtree,
         seen: &mut FxHashSet<PackAddress>,
         report: &mut ReportCorruption<'_>,
     ) {
+        let Subtree {
+            address,
+            level,
+            first_chunk,
+        } = subtree;
         if address.is_null() || !seen.insert(address) {
             return;
         }
         let chunks = u64::from(FANOUT).pow(u32::from(level));
-        let pages = |from: u64, count: u64| {
-            let last = (from + count).min(u64::from(root.pages)).max(from + 1);
-            PageNo(from as u32 + 1)..=PageNo(last as u32)
+        let pages_before = first_chunk * u64::from(CHUNK);
+        // A reported range ends with the database, but has at least one page.
+        let page_range = |skipped: u64, count: u64| {
+            let last = (skipped + count)
+                .min(u64::from(root.pages))
+                .max(skipped + 1);
+            PageNo(skipped as u32 + 1)..=PageNo(last as u32)
         };
-        let all = || pages(first * u64::from(CHUNK), chunks * u64::from(CHUNK));
+        let all_pages = || page_range(pages_before, chunks * u64::from(CHUNK));
+
         if level > 0 {
-            match tree::children(self, address, level) {
-                Ok(children) => children.into_iter().zip(0..).for_each(|(child, n)| {
-                    self.check_below(
-                        root,
-                        (child, level - 1, first + n * (chunks / u64::from(FANOUT))),
-                        seen,
-                        report,
-                    );
-                }),
-                Err(error) => report(all(), error),
+            let children = match tree::children(self, address, level) {
+                Ok(children) => children,
+                Err(error) => return report(all_pages(), error),
+            };
+            for (address, n) in children.into_iter().zip(0..) {
+                let child = Subtree {
+                    address,
+                    level: level - 1,
+                    first_chunk: first_chunk + n * (chunks / u64::from(FANOUT)),
+                };
+                self.check_subtree(root, child, seen, report);
             }
             return;
         }
+
+        // The subtree is a chunk.
         if let Ok((Some(base), _)) = self.base(address) {
             seen.insert(base);
         }
-        match self.slots(address) {
-            Ok(slots) => {
-                let there = slots
-                    .iter()
-                    .zip(0..)
-                    .filter_map(|(slot, n)| Some((slot.as_ref()?, n)));
-                for (slot, n) in there.filter(|(slot, _)| seen.insert(slot.address)) {
-                    if let Err(error) = self.slot_page(slot) {
-                        report(pages(first * u64::from(CHUNK) + n, 1), error);
-                    }
-                }
+        let slots = match self.slots(address) {
+            Ok(slots) => slots,
+            Err(error) => return report(all_pages(), error),
+        };
+        for (slot, n) in slots.iter().zip(0..) {
+            if let Some(slot) = slot
+                && seen.insert(slot.address)
+                && let Err(error) = self.slot_page(slot)
+            {
+                report(page_range(pages_before + n, 1), error);
             }
-            Err(error) => report(all(), error),
         }
     }
 
@@ -93,10 +117,12 @@ impl Packs {
         new: &[u32],
         should_continue: &dyn Fn() -> bool,
     ) -> Result<bool, ChunkError> {
-        // An open pack stays readable if a newer checkpoint removes it.
-        for number in new.iter() {
-            self.pack(*number).map(drop)?;
+        // Open the packs first: an open pack stays readable if a newer checkpoint removes it.
+        for number in new {
+            self.pack(*number)?;
         }
+
+        // A walk cannot be aborted, so after a failure or a cancellation it only stops descending.
         let new = FxHashSet::from_iter(new);
         let mut seen = FxHashSet::default();
         let mut outcome = Ok(true);
@@ -144,16 +170,15 @@ impl Packs {
                 Visit::Page(slot) => needed.insert((slot.address.pack(), slot.dictionary)),
             })?;
         }
-        let mut numbers = needed
-            .into_iter()
-            .flat_map(|(pack, dictionary)| [pack, dictionary]);
-        numbers.try_for_each(|number| {
-            if number == 0 {
-                Ok(())
-            } else {
-                self.pack(number).map(drop)
+        for (pack, dictionary) in needed {
+            for number in [pack, dictionary] {
+                // A page without a dictionary has the number 0 for it.
+                if number != 0 {
+                    self.pack(number)?;
+                }
             }
-        })
+        }
+        Ok(())
     }
 
     /// Verifies a pack's chunk index, which deduplication relies on.
@@ -169,11 +194,8 @@ impl Packs {
             // Check the bounds first: `PackAddress::new` panics on a huge offset.
             pack.bytes(offset, 8)?;
             let address = PackAddress::new(number, offset / 8 * 8);
-            if stored_name(
-                Chunk::new(&self.item(address, Kind::Chunk)?).name(),
-                pack.key(),
-            ) != name
-            {
+            let chunk = self.item(address, Kind::Chunk)?;
+            if stored_name(Chunk::new(&chunk).name(), pack.key()) != name {
                 return Err(self.corrupt(
                     address,
                     "a chunk's hash does not match the index of its pack",

@@ -15,6 +15,23 @@ const SLOT: usize = 24;
 /// The size of a full chunk in bytes, excluding its pages.
 pub(crate) const BYTES: usize = HEADER + SLOT * CHUNK as usize + 8;
 
+/// Offsets in the header of every chunk.
+mod at {
+    /// The number of listed slots.
+    pub(super) const COUNT: usize = 4;
+    pub(super) const NAME: usize = 8;
+}
+
+/// The layout of a slot, which starts with the page's address.
+mod in_slot {
+    pub(super) const CHECKSUM: usize = 8;
+    /// The offset of four bytes with the form (high byte) and the stored length.
+    pub(super) const STORED: usize = 16;
+    pub(super) const DICTIONARY: usize = 20;
+    pub(super) const FORM_SHIFT: u32 = 24;
+    pub(super) const LENGTH_MASK: u32 = 0x00ff_ffff;
+}
+
 /// The layout of a delta chunk.
 mod partial {
     pub(crate) const MAGIC: [u8; 4] = *b"CHDF";
@@ -48,7 +65,9 @@ pub(crate) type Slots = [Option<Slot>; CHUNK as usize];
 /// Returns a chunk's name: a hash of its page checksums. Different chunks can have the same name.
 pub(crate) fn name(sums: impl Iterator<Item = Option<u64>>) -> u64 {
     let mut bytes = Vec::with_capacity(8 * CHUNK as usize);
-    sums.for_each(|sum| bytes.extend_from_slice(&sum.unwrap_or(0).to_le_bytes()));
+    for sum in sums {
+        bytes.extend_from_slice(&sum.unwrap_or(0).to_le_bytes());
+    }
     checksum(&bytes)
 }
 
@@ -74,8 +93,12 @@ pub(crate) fn encode_difference(
     base: PackAddress,
     of_base: &Slots,
 ) -> Option<Vec<u8>> {
-    let listed = (0..CHUNK as usize).filter(|n| slots[*n] != of_base[*n]);
-    let listed = listed.fold(0_u64, |listed, n| listed | 1 << n);
+    let mut listed = 0_u64;
+    for (n, (slot, base_slot)) in slots.iter().zip(of_base).enumerate() {
+        if slot != base_slot {
+            listed |= 1 << n;
+        }
+    }
     if listed.count_ones() > partial::MAX_LISTED {
         return None;
     }
@@ -85,7 +108,7 @@ pub(crate) fn encode_difference(
     out.extend_from_slice(&name_of(slots).to_le_bytes());
     out.extend_from_slice(&base.to_bytes());
     out.extend_from_slice(&listed.to_le_bytes());
-    for n in (0..CHUNK).filter(|n| listed >> n & 1 == 1) {
+    for n in (0..CHUNK).filter(|n| (listed >> n) & 1 == 1) {
         encode_slot(&slots[n as usize], &mut out);
     }
     Some(with_checksum(out))
@@ -93,17 +116,19 @@ pub(crate) fn encode_difference(
 
 fn encode_slot(slot: &Option<Slot>, out: &mut Vec<u8>) {
     let Some(slot) = slot else {
-        return out.extend_from_slice(&[0; SLOT]);
+        out.extend_from_slice(&[0; SLOT]);
+        return;
     };
     out.extend_from_slice(&slot.address.to_bytes());
     out.extend_from_slice(&slot.checksum.to_le_bytes());
-    out.extend_from_slice(&(slot.bytes | (slot.form as u32) << 24).to_le_bytes());
+    let stored = slot.bytes | ((slot.form as u32) << in_slot::FORM_SHIFT);
+    out.extend_from_slice(&stored.to_le_bytes());
     out.extend_from_slice(&slot.dictionary.to_le_bytes());
 }
 
 /// Returns the length of a chunk in bytes, given its first eight bytes.
 pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
-    let listed = header.u32_at(4);
+    let listed = header.u32_at(at::COUNT);
     match header[..4].try_into().expect("four bytes") {
         MAGIC if listed == CHUNK => Ok(BYTES),
         partial::MAGIC if listed <= partial::MAX_LISTED => {
@@ -138,15 +163,18 @@ impl<'a> Chunk<'a> {
         }) {
             return Err("a chunk's page list does not match its header");
         }
-        (0..CHUNK).try_for_each(|n| self.find(n, page_size).map(drop))
+        for n in 0..CHUNK {
+            self.find(n, page_size)?;
+        }
+        Ok(())
     }
 
     fn count(&self) -> u32 {
-        self.0.u32_at(4)
+        self.0.u32_at(at::COUNT)
     }
 
     pub(crate) fn name(&self) -> u64 {
-        self.0.u64_at(8)
+        self.0.u64_at(at::NAME)
     }
 
     /// Returns the address of the base if this is a delta chunk.
@@ -160,16 +188,16 @@ impl<'a> Chunk<'a> {
             return self.listed(HEADER, n, page_size).map(SlotLookup::Listed);
         };
         let listed = self.0.u64_at(partial::LISTED);
-        match listed >> n & 1 {
-            0 => Ok(SlotLookup::InBase(base)),
-            _ => {
-                let before = (listed & ((1 << n) - 1)).count_ones();
-                self.listed(partial::HEADER, before, page_size)
-                    .map(SlotLookup::Listed)
-            }
+        if (listed >> n) & 1 == 0 {
+            return Ok(SlotLookup::InBase(base));
         }
+        // A delta stores only its listed slots, so count those before this one.
+        let index = (listed & ((1 << n) - 1)).count_ones();
+        self.listed(partial::HEADER, index, page_size)
+            .map(SlotLookup::Listed)
     }
 
+    /// Decodes slot `n` of the list that begins at the offset `start`.
     fn listed(&self, start: usize, n: u32, page_size: usize) -> Result<Option<Slot>, &'static str> {
         let at = start + SLOT * n as usize;
         let bytes = self
@@ -180,15 +208,15 @@ impl<'a> Chunk<'a> {
         if address.is_null() {
             return Ok(None);
         }
-        let stored = bytes.u32_at(16);
-        let form = Form::from_byte((stored >> 24) as u8)
+        let stored = bytes.u32_at(in_slot::STORED);
+        let form = Form::from_byte((stored >> in_slot::FORM_SHIFT) as u8)
             .ok_or("a page has a form that this build does not know")?;
         let slot = Slot {
             address,
-            checksum: bytes.u64_at(8),
-            bytes: stored & 0x00ff_ffff,
+            checksum: bytes.u64_at(in_slot::CHECKSUM),
+            bytes: stored & in_slot::LENGTH_MASK,
             form,
-            dictionary: bytes.u32_at(20),
+            dictionary: bytes.u32_at(in_slot::DICTIONARY),
         };
         if address.pack() == 0 || !form.fits(slot.bytes as usize, page_size) {
             return Err("a page has an invalid stored length");

@@ -48,25 +48,10 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     pub(crate) fn new(compression: Compression, dictionary: Option<&Dictionary>) -> Encoder {
-        let zstd = (compression.method == Method::Zstd).then(|| {
-            let mut context = CCtx::create();
-            let set = [
-                CParameter::CompressionLevel(compression.level.into()),
-                // The page's slot already identifies the dictionary.
-                CParameter::DictIdFlag(false),
-            ];
-            for parameter in set {
-                context
-                    .set_parameter(parameter)
-                    .expect("a parameter of every build");
-            }
-            if let Some(dictionary) = dictionary {
-                context
-                    .load_dictionary(dictionary.bytes())
-                    .expect("memory for a dictionary");
-            }
-            context
-        });
+        let zstd = match compression.method {
+            Method::Zstd => Some(zstd_context(compression.level, dictionary)),
+            Method::None | Method::Lz4 => None,
+        };
         Encoder {
             compression,
             zstd,
@@ -115,6 +100,26 @@ impl Encoder {
     }
 }
 
+fn zstd_context(level: u8, dictionary: Option<&Dictionary>) -> CCtx<'static> {
+    let mut context = CCtx::create();
+    let parameters = [
+        CParameter::CompressionLevel(level.into()),
+        // The page's slot already identifies the dictionary, so the frame omits its id.
+        CParameter::DictIdFlag(false),
+    ];
+    for parameter in parameters {
+        context
+            .set_parameter(parameter)
+            .expect("a parameter of every build");
+    }
+    if let Some(dictionary) = dictionary {
+        context
+            .load_dictionary(dictionary.bytes())
+            .expect("memory for a dictionary");
+    }
+    context
+}
+
 /// Compresses pages with a thread for each of `encoders`, of which there must be one. A result is
 /// `None` if the page stays uncompressed.
 #[expect(
@@ -131,14 +136,14 @@ pub(crate) fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Optio
     );
     let next_task = || tasks.lock().unwrap_or_else(PoisonError::into_inner).next();
     let work = |encoder: &mut Encoder| {
-        for (page, out) in
-            std::iter::from_fn(next_task).flat_map(|(pages, out)| pages.iter().zip(out))
-        {
-            let (form, stored) = encoder.encode(page);
-            *out = (form != Form::Plain).then(|| stored.to_vec());
+        while let Some((pages, results)) = next_task() {
+            for (page, result) in pages.iter().zip(results) {
+                let (form, stored) = encoder.encode(page);
+                *result = (form != Form::Plain).then(|| stored.to_vec());
+            }
         }
     };
-    let (own, others) = encoders.split_first_mut().expect("an encoder");
+    let (local_encoder, others) = encoders.split_first_mut().expect("an encoder");
     thread::scope(|scope| {
         for encoder in others.iter_mut().take(pages.len() / PAGES_PER_TASK) {
             // If a thread cannot start, the others do its work.
@@ -146,7 +151,7 @@ pub(crate) fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Optio
                 .name("maniac-compress".into())
                 .spawn_scoped(scope, || work(encoder));
         }
-        work(own);
+        work(local_encoder);
     });
     encoded
 }

@@ -60,20 +60,17 @@ impl Compression {
     /// # Errors
     /// Returns a message that lists the valid values.
     pub fn parse(method: &str, level: Option<&str>) -> Result<Compression, String> {
-        let found = Method::ALL
+        let method = Method::ALL
             .into_iter()
-            .find(|known| known.name().eq_ignore_ascii_case(method.trim()));
-        let found = found.ok_or_else(|| {
-            format!("no such compression: {method}; there are none, lz4 and zstd")
-        })?;
+            .find(|candidate| candidate.name().eq_ignore_ascii_case(method.trim()))
+            .ok_or_else(|| {
+                format!("no such compression: {method}; there are none, lz4 and zstd")
+            })?;
         let Some(level) = level else {
-            return Ok(Compression::new(found));
+            return Ok(Compression::new(method));
         };
         match level.trim().parse() {
-            Ok(level) if (1..=MAX_LEVEL).contains(&level) => Ok(Compression {
-                method: found,
-                level,
-            }),
+            Ok(level) if (1..=MAX_LEVEL).contains(&level) => Ok(Compression { method, level }),
             _ => Err(format!(
                 "no such level of compression: {level}; there are 1 to {MAX_LEVEL}"
             )),

@@ -25,6 +25,7 @@ impl Writer {
         })
     }
 
+    /// Returns the address of a subtree that uses no obsolete pack. It is copied only if necessary.
     fn copied_node(
         &mut self,
         address: PackAddress,
@@ -64,12 +65,10 @@ impl Writer {
         let old = self.slots(address)?;
         let (base, _) = self.base(address)?;
         let mut slots = old;
-        for slot in slots
-            .iter_mut()
-            .flatten()
-            .filter(|slot| is_obsolete(slot.address.pack()))
-        {
-            *slot = self.copied_page(slot)?;
+        for slot in slots.iter_mut().flatten() {
+            if is_obsolete(slot.address.pack()) {
+                *slot = self.copied_page(slot)?;
+            }
         }
         let base_stays = base.is_none_or(|base| !is_obsolete(base.pack()));
         if slots == old && base_stays && !is_obsolete(address.pack()) {
@@ -78,17 +77,18 @@ impl Writer {
         let Some(base) = base else {
             return self.append_chunk(&slots, PackAddress::NULL);
         };
+
         // Deltas that shared a base also share one after the copy.
-        let known = self
-            .bases
-            .get(&base)
-            .or_else(|| self.copied.get(&base))
-            .copied();
-        let known = known.or(base_stays.then_some(base));
-        let copied = self.append_chunk(&slots, known.unwrap_or(PackAddress::NULL))?;
-        if known.is_none() {
-            self.bases.insert(base, copied);
+        let replacement = self.bases.get(&base).or_else(|| self.copied.get(&base));
+        if let Some(&replacement) = replacement {
+            return self.append_chunk(&slots, replacement);
         }
+        if base_stays {
+            return self.append_chunk(&slots, base);
+        }
+        // This is the first delta of an obsolete base. It becomes a full chunk, and the new base.
+        let copied = self.append_chunk(&slots, PackAddress::NULL)?;
+        self.bases.insert(base, copied);
         Ok(copied)
     }
 
@@ -98,6 +98,7 @@ impl Writer {
         }
         // Verify the page, so that corruption is not propagated.
         let page = self.slot_page(slot)?.into_owned();
+        // Keep the compressed bytes, unless the method has changed or a dictionary now exists.
         let lacks_dictionary =
             slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary != 0;
         let copied = if slot.form == self.encoder.form() && !lacks_dictionary {

@@ -33,9 +33,12 @@ impl Packs {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn read(&self, root: &Root, no: PageNo, page: &mut [u8]) -> Result<bool, ChunkError> {
-        self.retry_if_evicted(|| match self.find(root, no)? {
-            Some(slot) => self.read_page(&slot, page).map(|()| true),
-            None => Ok(false),
+        self.retry_if_evicted(|| {
+            let Some(slot) = self.find(root, no)? else {
+                return Ok(false);
+            };
+            self.read_page(&slot, page)?;
+            Ok(true)
         })
     }
 
@@ -57,12 +60,13 @@ impl Packs {
         let mut seen = FxHashSet::default();
         let mut dictionaries = FxHashSet::default();
         let mut walked = FxHashSet::default();
-        let mut count = |address: PackAddress, bytes: u64, once: bool| {
-            let new = !once || seen.insert(address);
-            if new {
+        // Adds an item's bytes to its pack. Returns false for one that was counted before.
+        let mut count = |address: PackAddress, bytes: u64, may_be_shared: bool| {
+            let is_new = !may_be_shared || seen.insert(address);
+            if is_new {
                 *live.entry(address.pack()).or_insert(0) += bytes.next_multiple_of(8);
             }
-            new
+            is_new
         };
         for root in roots {
             root.walk(self, &mut |visit| match visit {
@@ -83,7 +87,7 @@ impl Packs {
                 }
             })?;
         }
-        // A dictionary has a pack to itself.
+        // A dictionary has a pack to itself, so all of that pack is live.
         for pack in dictionaries.into_iter().filter(|pack| *pack != 0) {
             live.insert(pack, self.length(pack)?);
         }

@@ -12,9 +12,11 @@ use zstd_safe::DDict;
 
 const MAGIC: [u8; 4] = *b"DICT";
 pub(crate) const HEADER: usize = 16;
+const LENGTH_AT: usize = 4;
+const PAGE_COUNT_AT: usize = 8;
 const MAX_BYTES: usize = 32 << 10;
 /// The samples must be at least this many times larger than the dictionary.
-const PART: usize = 32;
+const MIN_SAMPLE_RATIO: usize = 32;
 /// A smaller dictionary costs more than it saves.
 const MIN_BYTES: usize = 2 << 10;
 
@@ -28,7 +30,7 @@ impl Dictionary {
     /// Trains a dictionary on concatenated sample pages of a database of `pages` pages. Returns
     /// `None` if there are too few samples or training fails.
     pub fn train(samples: &[u8], page_size: usize, pages: u32) -> Option<Dictionary> {
-        let max_bytes = MAX_BYTES.min(samples.len() / PART);
+        let max_bytes = MAX_BYTES.min(samples.len() / MIN_SAMPLE_RATIO);
         if max_bytes < MIN_BYTES {
             return None;
         }
@@ -36,6 +38,7 @@ impl Dictionary {
         let sizes = vec![page_size; samples.len() / page_size];
         zstd_safe::train_from_buffer(&mut bytes, &samples[..sizes.len() * page_size], &sizes)
             .ok()?;
+
         let mut item = Vec::with_capacity(HEADER + bytes.len() + 8);
         item.extend_from_slice(&MAGIC);
         item.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
@@ -47,7 +50,7 @@ impl Dictionary {
 
     /// Returns the length of the item in bytes, given its header.
     pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
-        let length = header.u32_at(4) as usize;
+        let length = header.u32_at(LENGTH_AT) as usize;
         if header[..4] != MAGIC || length > MAX_BYTES {
             return Err("there is no dictionary here");
         }
@@ -74,7 +77,7 @@ impl Dictionary {
 
     /// Returns the page count of the database at the time of training.
     pub fn pages(&self) -> u32 {
-        self.item.u32_at(8)
+        self.item.u32_at(PAGE_COUNT_AT)
     }
 
     pub(crate) fn decoder(&self) -> &DDict<'static> {

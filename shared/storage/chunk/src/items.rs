@@ -93,20 +93,12 @@ pub(crate) trait Items {
                 }
             }
             Some(cipher) => {
-                let length = encrypted::length(&self.stored(address, PREFIX)?);
-                let length =
-                    length.ok_or_else(|| self.corrupt(address, "there is no item here"))?;
-                let decrypted = encrypted::decrypt(
-                    cipher,
-                    address.offset(),
-                    &self.stored(address, length)?,
-                    true,
-                );
-                Bytes::Copied(
-                    decrypted
-                        .map_err(|error| self.corrupt(address, &error.to_string()))?
-                        .into(),
-                )
+                let length = encrypted::length(&self.stored(address, PREFIX)?)
+                    .ok_or_else(|| self.corrupt(address, "there is no item here"))?;
+                let stored = self.stored(address, length)?;
+                let decrypted = encrypted::decrypt(cipher, address.offset(), &stored, true)
+                    .map_err(|error| self.corrupt(address, &error.to_string()))?;
+                Bytes::Copied(decrypted.into())
             }
         };
         kind.check(&bytes, self.page_size())
@@ -127,8 +119,10 @@ pub(crate) trait Items {
     /// Returns slot `n` of a chunk, from its base if necessary.
     fn slot(&self, chunk: PackAddress, n: u32) -> Result<Option<Slot>, ChunkError> {
         let find = |address: PackAddress| {
-            let found = Chunk::new(&self.item(address, Kind::Chunk)?).find(n, self.page_size());
-            found.map_err(|reason| self.corrupt(address, reason))
+            let bytes = self.item(address, Kind::Chunk)?;
+            Chunk::new(&bytes)
+                .find(n, self.page_size())
+                .map_err(|reason| self.corrupt(address, reason))
         };
         match find(chunk)? {
             SlotLookup::Listed(slot) => Ok(slot),
@@ -165,13 +159,8 @@ pub(crate) trait Items {
         let Some(cipher) = self.cipher(address.pack())? else {
             return self.stored(address, length);
         };
-        let decrypted = encrypted::decrypt(
-            cipher,
-            address.offset(),
-            &self.stored(address, length + TAG)?,
-            false,
-        );
-        decrypted
+        let stored = self.stored(address, length + TAG)?;
+        encrypted::decrypt(cipher, address.offset(), &stored, false)
             .map(Cow::Owned)
             .map_err(|error| self.corrupt(address, &error.to_string()))
     }
@@ -183,14 +172,11 @@ pub(crate) trait Items {
         if slot.form == Form::Plain
             && let Some(cipher) = cipher
         {
-            let decrypted = encrypted::decrypt_into(
-                cipher,
-                address.offset(),
-                &self.to_copy(address, slot.bytes as usize + TAG)?,
-                page,
-            );
-            return decrypted.map_err(|error| self.corrupt(address, &error.to_string()));
+            let stored = self.to_copy(address, slot.bytes as usize + TAG)?;
+            return encrypted::decrypt_into(cipher, address.offset(), &stored, page)
+                .map_err(|error| self.corrupt(address, &error.to_string()));
         }
+
         let dictionary = match slot.dictionary {
             0 => None,
             pack => Some(self.dictionary(pack)?),
@@ -200,7 +186,8 @@ pub(crate) trait Items {
         } else {
             self.decrypted(slot)?
         };
-        // The tag authenticates the bytes, but only the checksum detects a wrong dictionary.
+        // The tag authenticates the bytes, but only the checksum detects a wrong dictionary. So the
+        // checksum is skipped only for an encrypted page without one.
         let is_proven = cipher.is_some() && dictionary.is_none();
         if codec::decode(&stored, slot.form, dictionary, page)
             && (is_proven || checksum(page) == slot.checksum)
@@ -215,11 +202,10 @@ pub(crate) trait Items {
     fn slot_page(&self, slot: &Slot) -> Result<Cow<'_, [u8]>, ChunkError> {
         if slot.form == Form::Plain && self.cipher(slot.address.pack())?.is_none() {
             let page = self.stored(slot.address, slot.bytes as usize)?;
-            return if checksum(&page) == slot.checksum {
-                Ok(page)
-            } else {
-                Err(self.corrupt(slot.address, "a page does not match its checksum"))
-            };
+            if checksum(&page) != slot.checksum {
+                return Err(self.corrupt(slot.address, "a page does not match its checksum"));
+            }
+            return Ok(page);
         }
         let mut page = vec![0; self.page_size()];
         self.read_page(slot, &mut page)?;

@@ -6,7 +6,34 @@
 //! ```
 //!
 //! A root represents a whole database. An updated root shares all unchanged nodes, chunks and pages
-//! with its predecessor. This crate knows nothing of branches, versions or page contents.
+//! with its predecessor. This crate knows nothing of branches, versions or page contents:
+//! `maniac-store` keeps the roots in its checkpoints, and decides when packs are obsolete.
+//!
+//! A [`Writer`] adds one pack and returns a new [`Root`]. [`Packs`] reads the pages of a root.
+//!
+//! ```
+//! use std::borrow::Cow;
+//! use std::sync::Arc;
+//!
+//! use maniac_base::PageNo;
+//! use maniac_chunk::{ChunkError, Compression, Packs, Root, Writer};
+//! use maniac_disk::os::Os;
+//!
+//! let directory = tempfile::tempdir()?;
+//! let store_id = 1;
+//! let packs = Packs::new(Arc::new(Os), directory.path().to_owned(), store_id, 512, []);
+//!
+//! // Write a database of one page to pack number 1, without a dictionary.
+//! let page = [7; 512];
+//! let mut read = |_: PageNo| Ok::<_, ChunkError>(Cow::Borrowed(&page[..]));
+//! let mut writer = Writer::begin(&packs, 1, Compression::default(), 0)?;
+//! let root = writer.update(&Root::EMPTY, 1, &[PageNo(1)], &mut read)?;
+//! writer.finish()?;
+//!
+//! let packs = packs.with([1]);
+//! assert_eq!(packs.page(&root, PageNo(1))?.as_deref(), Some(&page[..]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![warn(missing_docs)]
 

@@ -11,6 +11,15 @@ pub(crate) const FANOUT: u32 = 256;
 pub(crate) const LEVELS: u8 = 4;
 const MAX_BYTES: usize = HEADER + 8 * FANOUT as usize + 8;
 
+/// Offsets in the header.
+mod at {
+    pub(super) const LEVEL: usize = 4;
+    /// This byte is always zero.
+    pub(super) const RESERVED: usize = 5;
+    /// The number of stored children, in two bytes.
+    pub(super) const COUNT: usize = 6;
+}
+
 /// Encodes a node, omitting trailing null children.
 pub(crate) fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
     let count = children
@@ -29,8 +38,11 @@ pub(crate) fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
 
 /// Returns the length of a node in bytes, given its header.
 pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
-    let count = u32::from(u16::from_le_bytes([header[6], header[7]]));
-    if header[..4] != MAGIC || header[5] != 0 || count > FANOUT {
+    let count = u32::from(u16::from_le_bytes([
+        header[at::COUNT],
+        header[at::COUNT + 1],
+    ]));
+    if header[..4] != MAGIC || header[at::RESERVED] != 0 || count > FANOUT {
         return Err("there is no node here");
     }
     Ok(HEADER + 8 * count as usize + 8)
@@ -47,17 +59,17 @@ impl<'a> Node<'a> {
     }
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        strip_checksum(self.0)
-            .map(drop)
-            .ok_or("a node does not match its checksum")
+        strip_checksum(self.0).ok_or("a node does not match its checksum")?;
+        Ok(())
     }
 
     pub(crate) fn level(&self) -> u8 {
-        self.0[4]
+        self.0[at::LEVEL]
     }
 
     pub(crate) fn child(&self, n: u32) -> PackAddress {
         let at = HEADER + 8 * n as usize;
+        // An address and the checksum must fit. Trailing null children are not stored.
         if at + 16 > self.0.len() {
             PackAddress::NULL
         } else {

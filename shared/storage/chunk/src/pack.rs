@@ -43,6 +43,13 @@ mod at {
     pub(crate) const CHECKSUM: usize = 56;
 }
 
+/// Offsets of the footer's fields.
+mod in_footer {
+    pub(super) const INDEX_ENTRIES: usize = 8;
+    pub(super) const INDEX_CHECKSUM: usize = 16;
+    pub(super) const CHECKSUM: usize = 24;
+}
+
 /// Returns the path of a pack in the directory `dir`.
 pub fn pack_path(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:08x}.pack"))
@@ -120,11 +127,10 @@ pub(crate) fn cipher(key: &DataKey, number: u32, salt: Salt) -> Cipher {
 
 /// Returns the salt and key mark in a pack's header, unverified, or `None` if it cannot be read.
 pub fn salt_of(disk: &dyn Disk, dir: &Path, number: u32) -> Option<(Salt, u8)> {
-    let mut found = [0; HEADER as usize];
-    disk.open(&pack_path(dir, number), Open::Read)
-        .and_then(|file| file.read_exact_at(&mut found, 0))
-        .ok()?;
-    Some((found[at::SALT..][..16].try_into().ok()?, found[at::KEY]))
+    let mut header = [0; HEADER as usize];
+    let file = disk.open(&pack_path(dir, number), Open::Read).ok()?;
+    file.read_exact_at(&mut header, 0).ok()?;
+    Some((header.array_at(at::SALT), header[at::KEY]))
 }
 
 /// Encodes the sorted chunk index and the footer.
@@ -158,6 +164,7 @@ pub struct Pack {
     key: Option<DataKey>,
     /// The offset at which the items end and the chunk index starts.
     end: u64,
+    /// The number of entries in the chunk index.
     names: usize,
     /// Loaded on first use, if this is a dictionary pack.
     dictionary: OnceLock<Dictionary>,
@@ -194,8 +201,10 @@ impl Pack {
             map.read(offset as usize, length)
                 .map_err(ChunkError::io(&path, "read"))
         };
+
+        // Check that the header suits this store.
         let header = Header::decode(&path, read(0, HEADER as usize)?)?;
-        if (header.store, header.number, header.page_size) != (store, number, page_size) {
+        if header.store != store || header.number != number || header.page_size != page_size {
             let reason = "the pack belongs to another store, or was renamed";
             return Err(ChunkError::corrupt(&path, 0, reason));
         }
@@ -209,11 +218,13 @@ impl Pack {
                 format!("the pack is {is}, and its store is {store_is}: it does not belong here");
             return Err(ChunkError::corrupt(&path, at::KEY as u64, reason));
         }
+
+        // Verify the footer, and then the chunk index that precedes it.
         let footer = read(length - FOOTER, FOOTER as usize)?;
-        let names = footer.u64_at(8);
+        let names = footer.u64_at(in_footer::INDEX_ENTRIES);
         let body_bytes = length - HEADER - FOOTER;
         if footer[..8] != FOOTER_MAGIC
-            || checksum(&footer[..24]) != footer.u64_at(24)
+            || checksum(&footer[..in_footer::CHECKSUM]) != footer.u64_at(in_footer::CHECKSUM)
             || names > body_bytes / NAME as u64
         {
             return Err(ChunkError::corrupt(
@@ -223,23 +234,29 @@ impl Pack {
             ));
         }
         let end = length - FOOTER - names * NAME as u64;
-        if checksum(read(end, names as usize * NAME)?) != footer.u64_at(16) {
+        if checksum(read(end, names as usize * NAME)?) != footer.u64_at(in_footer::INDEX_CHECKSUM) {
             return Err(ChunkError::corrupt(
                 &path,
                 end,
                 "the chunk index does not match its checksum",
             ));
         }
-        let key = keys
-            .map(|keys| keys.marked(header.key))
-            .transpose()
-            .map_err(|no_key| match no_key {
-                NoKey::Unknown(_) => ChunkError::corrupt(&path, at::KEY as u64, no_key.to_string()),
-                NoKey::Changed(reason) => ChunkError::NoDataKey {
-                    path: path.clone(),
-                    reason,
-                },
-            })?;
+
+        // Find the data key that the header names.
+        let key = match keys.map(|keys| keys.marked(header.key)) {
+            None => None,
+            Some(Ok(key)) => Some(key),
+            Some(Err(no_key @ NoKey::Unknown(_))) => {
+                return Err(ChunkError::corrupt(
+                    &path,
+                    at::KEY as u64,
+                    no_key.to_string(),
+                ));
+            }
+            Some(Err(NoKey::Changed(reason))) => {
+                return Err(ChunkError::NoDataKey { path, reason });
+            }
+        };
         let cipher = key
             .as_ref()
             .zip(header.salt)
@@ -284,11 +301,9 @@ impl Pack {
                 self.bytes(HEADER, length)?.to_vec()
             }
             Some(cipher) => {
-                let stored = self.bytes(
-                    HEADER,
-                    encrypted::length(self.bytes(HEADER, PREFIX)?)
-                        .ok_or_else(|| corrupt("there is no dictionary here"))?,
-                )?;
+                let length = encrypted::length(self.bytes(HEADER, PREFIX)?)
+                    .ok_or_else(|| corrupt("there is no dictionary here"))?;
+                let stored = self.bytes(HEADER, length)?;
                 encrypted::decrypt(cipher, HEADER, stored, true)
                     .map_err(|error| corrupt(&error.to_string()))?
             }
@@ -333,11 +348,8 @@ impl Pack {
 
     /// Returns stored bytes, after checking that they lie in the item area.
     pub(crate) fn bytes(&self, offset: u64, length: usize) -> Result<&[u8], ChunkError> {
-        if offset < HEADER
-            || offset
-                .checked_add(length as u64)
-                .is_none_or(|end| end > self.end)
-        {
+        let end = offset.checked_add(length as u64);
+        if offset < HEADER || end.is_none_or(|end| end > self.end) {
             return Err(ChunkError::corrupt(
                 &self.path,
                 offset,
@@ -360,6 +372,7 @@ impl Pack {
 
     /// Returns the offsets of all chunks with this name.
     pub(crate) fn chunks_named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
+        // Find the first entry with this name by a binary search.
         let mut low = 0;
         let mut high = self.names;
         while low < high {
@@ -372,7 +385,7 @@ impl Pack {
         }
         (low..self.names)
             .map(|n| self.named(n))
-            .take_while(move |(found, _)| *found == name)
+            .take_while(move |(entry_name, _)| *entry_name == name)
             .map(|(_, offset)| offset)
     }
 }

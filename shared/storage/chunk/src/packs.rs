@@ -65,7 +65,7 @@ impl Packs {
     /// Returns the addresses of all chunks with this name.
     pub(crate) fn chunks_named(&self, name: u64) -> Result<Vec<PackAddress>, ChunkError> {
         // Most packs share a key, so reuse the keyed hash of the previous pack.
-        let mut found = Vec::new();
+        let mut addresses = Vec::new();
         let mut last = None;
         for number in self.numbers() {
             let pack = self.pack(number)?;
@@ -74,12 +74,12 @@ impl Packs {
                 (key, _) => stored_name(name, key),
             };
             last = pack.key().map(|key| (key.number(), stored));
-            found.extend(
+            addresses.extend(
                 pack.chunks_named(stored)
                     .map(|offset| PackAddress::new(number, offset)),
             );
         }
-        Ok(found)
+        Ok(addresses)
     }
 
     /// Returns another set in the same directory, which shares the packs that are already open.
@@ -105,11 +105,12 @@ impl Packs {
     /// still have readers.
     pub fn and(&self, others: &Packs) -> Packs {
         let key = |pack: &OnceLock<Arc<Pack>>| pack.get()?.key().map(DataKey::number);
+        // `None`, for a pack that is closed or not encrypted, is less than any key number.
         let mut both = self.with(self.numbers());
         for (number, pack) in &others.packs {
-            let known = both.packs.entry(*number).or_default();
-            if known.get().is_none() || (key(pack).is_some() && key(pack) < key(known)) {
-                *known = pack.clone();
+            let kept = both.packs.entry(*number).or_default();
+            if kept.get().is_none() || (key(pack).is_some() && key(pack) < key(kept)) {
+                *kept = pack.clone();
             }
         }
         both
@@ -117,10 +118,18 @@ impl Packs {
 
     /// Returns true if every pack that is open in both sets is the same file in both.
     pub fn agree_with(&self, others: &Packs) -> bool {
-        let both = |(number, pack): (&u32, &OnceLock<Arc<Pack>>)| {
-            Some(pack.get()?.is_same_file(others.packs.get(number)?.get()?))
-        };
-        std::ptr::eq(self, others) || self.packs.iter().filter_map(both).all(|is_same| is_same)
+        if std::ptr::eq(self, others) {
+            return true;
+        }
+        for (number, pack) in &self.packs {
+            if let Some(pack) = pack.get()
+                && let Some(other) = others.packs.get(number).and_then(OnceLock::get)
+                && !pack.is_same_file(other)
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the directory of the packs.
@@ -156,19 +165,17 @@ impl Packs {
         &self,
         mut read: impl FnMut() -> Result<T, ChunkError>,
     ) -> Result<T, ChunkError> {
+        let may_be_evicted = || {
+            let mut open_packs = self.packs.values().filter_map(OnceLock::get);
+            open_packs.any(|pack| !pack.is_stable())
+        };
         for _ in 0..ATTEMPTS {
             match read() {
-                Err(ChunkError::Corrupt { .. })
-                    if self
-                        .packs
-                        .values()
-                        .filter_map(OnceLock::get)
-                        .any(|pack| !pack.is_stable()) =>
-                {
+                Err(ChunkError::Corrupt { .. }) if may_be_evicted() => {
                     tracing::debug!("retrying a read of a pack that may have been evicted");
                     self.release();
                 }
-                done => return done,
+                outcome => return outcome,
             }
         }
         read()
@@ -188,20 +195,18 @@ impl Packs {
                 "the pack is referenced, but is not listed in the manifest",
             ));
         };
-        match cell.get() {
-            Some(pack) => Ok(pack),
-            None => {
-                let pack = Pack::open(
-                    &*self.disk,
-                    &self.dir,
-                    number,
-                    self.store,
-                    self.page_size,
-                    self.keys.as_deref(),
-                )?;
-                Ok(cell.get_or_init(|| Arc::new(pack)))
-            }
+        if let Some(pack) = cell.get() {
+            return Ok(pack);
         }
+        let pack = Pack::open(
+            &*self.disk,
+            &self.dir,
+            number,
+            self.store,
+            self.page_size,
+            self.keys.as_deref(),
+        )?;
+        Ok(cell.get_or_init(|| Arc::new(pack)))
     }
 
     /// Returns the newest dictionary and the number of its pack.
@@ -296,7 +301,8 @@ impl Items for Packs {
 
 /// Returns a name as the chunk index stores it: as a keyed hash if the pack is encrypted.
 pub(crate) fn stored_name(name: u64, key: Option<&DataKey>) -> u64 {
-    key.map_or(name, |key| {
-        key.name(Purpose::ChunkNames, &name.to_le_bytes())
-    })
+    match key {
+        Some(key) => key.name(Purpose::ChunkNames, &name.to_le_bytes()),
+        None => name,
+    }
 }

@@ -46,18 +46,20 @@ impl Packs {
         let cipher = pack::cipher(&key, number, salt);
         let created = self.disk.create_temporary(&self.dir, "pack-", UNFINISHED);
         let (partial, file) = created.map_err(ChunkError::io(&self.dir, "create a file in"))?;
-        let written = (|| {
-            let failed = || ChunkError::io(&partial, "write");
+
+        let replace = || {
+            let write_error = || ChunkError::io(&partial, "write");
             let header = Header {
                 key: key.mark(),
                 ..*old.header()
-            }
-            .encode();
-            let mut out = Pieces {
+            };
+            let mut out = CoalescingWriter {
                 file: &*file,
                 start: 0,
-                bytes: header.to_vec(),
+                bytes: header.encode().to_vec(),
             };
+
+            // Encrypt each live item again, and index the chunks under the new key.
             let mut names = Vec::new();
             for LiveItem {
                 offset,
@@ -66,36 +68,29 @@ impl Packs {
                 is_chunk,
             } in needed
             {
-                let decrypted = encrypted::decrypt(
-                    old_cipher,
-                    offset,
-                    old.bytes(offset, length as usize)?,
-                    has_prefix,
-                );
-                let item = decrypted
+                let stored = old.bytes(offset, length as usize)?;
+                let item = encrypted::decrypt(old_cipher, offset, stored, has_prefix)
                     .map_err(|error| ChunkError::corrupt(&path, offset, error.to_string()))?;
                 if is_chunk {
                     names.push((stored_name(Chunk::new(&item).name(), Some(&key)), offset));
                 }
-                out.put(
-                    offset,
-                    &encrypted::encrypt(&cipher, offset, &item, has_prefix),
-                )
-                .map_err(failed())?;
+                let reencrypted = encrypted::encrypt(&cipher, offset, &item, has_prefix);
+                out.put(offset, &reencrypted).map_err(write_error())?;
             }
+
             let end = (out.start + out.bytes.len() as u64).next_multiple_of(8);
-            out.put(end, &pack::footer(names))
-                .and_then(|()| out.flush())
-                .map_err(failed())?;
+            out.put(end, &pack::footer(names)).map_err(write_error())?;
+            out.flush().map_err(write_error())?;
             file.sync_all().map_err(ChunkError::io(&partial, "fsync"))?;
             self.disk
                 .rename(&partial, &path)
                 .map_err(ChunkError::io(&path, "rename into place"))
-        })();
-        if written.is_err() {
+        };
+        if let Err(error) = replace() {
             discard_temporary(&*self.disk, &partial);
+            return Err(error);
         }
-        written?;
+
         old.release();
         self.disk
             .sync_directory(&self.dir)
@@ -124,30 +119,31 @@ impl Packs {
         }
         let mut needed = Vec::new();
         let mut nodes = FxHashSet::default();
-        let here = |address: PackAddress| address.pack() == number;
+        let is_in_pack = |address: PackAddress| address.pack() == number;
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, bytes } => {
-                    let new = nodes.insert(address);
-                    needed.extend(
-                        (new && here(address)).then(|| prefixed(address.offset(), bytes, false)),
-                    );
-                    new
+                    let is_new = nodes.insert(address);
+                    if is_new && is_in_pack(address) {
+                        needed.push(prefixed(address.offset(), bytes, false));
+                    }
+                    is_new
                 }
                 Visit::Chunk { address, bytes } | Visit::Base { address, bytes } => {
-                    needed.extend(here(address).then(|| prefixed(address.offset(), bytes, true)));
+                    if is_in_pack(address) {
+                        needed.push(prefixed(address.offset(), bytes, true));
+                    }
                     true
                 }
                 Visit::Page(slot) => {
-                    let offset = slot.address.offset();
-                    let length = slot.bytes + TAG as u32;
-                    let page = LiveItem {
-                        offset,
-                        length,
-                        has_prefix: false,
-                        is_chunk: false,
-                    };
-                    needed.extend(here(slot.address).then_some(page));
+                    if is_in_pack(slot.address) {
+                        needed.push(LiveItem {
+                            offset: slot.address.offset(),
+                            length: slot.bytes + TAG as u32,
+                            has_prefix: false,
+                            is_chunk: false,
+                        });
+                    }
                     true
                 }
             })?;
@@ -159,15 +155,16 @@ impl Packs {
 }
 
 /// Coalesces adjacent writes, which must arrive in ascending order.
-struct Pieces<'a> {
+struct CoalescingWriter<'a> {
     file: &'a dyn File,
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Pieces<'_> {
+impl CoalescingWriter<'_> {
     fn put(&mut self, offset: u64, piece: &[u8]) -> std::io::Result<()> {
         let end = self.start + self.bytes.len() as u64;
+        // A gap of less than eight bytes is only padding, which is filled with zeroes.
         if offset < end + 8 && self.bytes.len() < BUFFER {
             self.bytes.resize((offset - self.start) as usize, 0);
         } else {

@@ -103,17 +103,17 @@ impl Root {
         differing(
             packs,
             levels,
-            (self.address, self.levels),
-            (other.address, other.levels),
+            Tree::of(self),
+            Tree::of(other),
             0,
             &mut chunks,
         )?;
         let mut pages = Vec::new();
-        for (no, one, other) in chunks {
-            let one = packs.slots(one)?;
-            let other = packs.slots(other)?;
+        for chunk in chunks {
+            let one = packs.slots(chunk.one)?;
+            let other = packs.slots(chunk.other)?;
             let differ = (0..CHUNK).filter(|n| one[*n as usize] != other[*n as usize]);
-            pages.extend(differ.map(|n| PageNo(no * CHUNK + n + 1)));
+            pages.extend(differ.map(|n| PageNo(chunk.no * CHUNK + n + 1)));
         }
         Ok(pages)
     }
@@ -121,6 +121,7 @@ impl Root {
 
 /// Returns the index of the child that leads to `chunk`, in a node of this level.
 pub(crate) fn child_of(chunk: u32, level: u8) -> u32 {
+    // Each level takes eight bits of the chunk's number, because a node has 256 children.
     chunk.checked_shr(8 * (u32::from(level) - 1)).unwrap_or(0) % FANOUT
 }
 
@@ -146,29 +147,14 @@ fn walk(
         return Ok(());
     }
     if level == 0 {
-        let (base, bytes) = packs.base(address)?;
-        if visit(Visit::Chunk {
-            address,
-            bytes: bytes as u32,
-        }) {
-            if let Some(address) = base {
-                let (_, bytes) = packs.base(address)?;
-                visit(Visit::Base {
-                    address,
-                    bytes: bytes as u32,
-                });
-            }
-            for slot in packs.slots(address)?.iter().flatten() {
-                visit(Visit::Page(*slot));
-            }
-        }
-        return Ok(());
+        return walk_chunk(packs, address, visit);
     }
     let bytes = packs.node(address, level)?;
-    if visit(Visit::Node {
+    let descends = visit(Visit::Node {
         address,
         bytes: bytes.len() as u32,
-    }) {
+    });
+    if descends {
         for child in Node::new(&bytes).children() {
             walk(packs, child, level - 1, visit)?;
         }
@@ -176,44 +162,96 @@ fn walk(
     Ok(())
 }
 
-/// An address and a height. A shorter tree is compared with the first child of a taller one.
-type Tree = (PackAddress, u8);
+fn walk_chunk(
+    packs: &Packs,
+    address: PackAddress,
+    visit: &mut impl FnMut(Visit) -> bool,
+) -> Result<(), ChunkError> {
+    let (base, bytes) = packs.base(address)?;
+    let descends = visit(Visit::Chunk {
+        address,
+        bytes: bytes as u32,
+    });
+    if !descends {
+        return Ok(());
+    }
+    if let Some(base) = base {
+        let (_, bytes) = packs.base(base)?;
+        visit(Visit::Base {
+            address: base,
+            bytes: bytes as u32,
+        });
+    }
+    for slot in packs.slots(address)?.iter().flatten() {
+        visit(Visit::Page(*slot));
+    }
+    Ok(())
+}
 
+/// One side of a comparison.
+#[derive(Clone, Copy)]
+struct Tree {
+    address: PackAddress,
+    height: u8,
+}
+
+impl Tree {
+    fn of(root: &Root) -> Tree {
+        Tree {
+            address: root.address,
+            height: root.levels,
+        }
+    }
+
+    /// Returns the children at `level`. A shorter tree counts as the first child of a taller one.
+    fn children_at(self, packs: &Packs, level: u8) -> Result<[Tree; FANOUT as usize], ChunkError> {
+        let child = |address| Tree {
+            address,
+            height: level - 1,
+        };
+        if self.height < level {
+            let mut children = [child(PackAddress::NULL); FANOUT as usize];
+            children[0] = self;
+            return Ok(children);
+        }
+        Ok(children(packs, self.address, level)?.map(child))
+    }
+}
+
+/// A chunk that has different addresses in two trees.
+struct DifferingChunk {
+    no: u32,
+    one: PackAddress,
+    other: PackAddress,
+}
+
+/// Adds the chunks that differ between two subtrees, both of which start with `first_chunk`.
 fn differing(
     packs: &Packs,
     level: u8,
     one: Tree,
     other: Tree,
-    first: u32,
-    chunks: &mut Vec<(u32, PackAddress, PackAddress)>,
+    first_chunk: u32,
+    chunks: &mut Vec<DifferingChunk>,
 ) -> Result<(), ChunkError> {
-    if one.0 == other.0 {
+    if one.address == other.address {
         return Ok(());
     }
     if level == 0 {
-        chunks.push((first, one.0, other.0));
+        chunks.push(DifferingChunk {
+            no: first_chunk,
+            one: one.address,
+            other: other.address,
+        });
         return Ok(());
     }
-    let children = |tree: Tree| -> Result<[Tree; 256], ChunkError> {
-        if tree.1 < level {
-            let mut children = [(PackAddress::NULL, level - 1); FANOUT as usize];
-            children[0] = tree;
-            return Ok(children);
-        }
-        Ok(children(packs, tree.0, level)?.map(|address| (address, level - 1)))
-    };
-    let a = children(one)?;
-    let b = children(other)?;
+    let children_of_one = one.children_at(packs, level)?;
+    let children_of_other = other.children_at(packs, level)?;
     for n in 0..FANOUT {
-        let first = first + (n << (8 * (u32::from(level) - 1)));
-        differing(
-            packs,
-            level - 1,
-            a[n as usize],
-            b[n as usize],
-            first,
-            chunks,
-        )?;
+        let first_chunk = first_chunk + (n << (8 * (u32::from(level) - 1)));
+        let one = children_of_one[n as usize];
+        let other = children_of_other[n as usize];
+        differing(packs, level - 1, one, other, first_chunk, chunks)?;
     }
     Ok(())
 }

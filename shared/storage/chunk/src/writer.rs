@@ -28,6 +28,14 @@ const BUFFER: usize = 1 << 20;
 /// The file name suffix of unfinished packs.
 pub(crate) const UNFINISHED: &str = ".new";
 
+/// A page whose content differs from that in its chunk.
+struct ChangedPage<'p> {
+    /// The page's index in the chunk.
+    index: usize,
+    bytes: &'p [u8],
+    checksum: u64,
+}
+
 /// Builds one pack in a temporary file, which is removed unless [`Writer::finish`] is called.
 pub struct Writer {
     packs: Packs,
@@ -82,13 +90,13 @@ impl Writer {
         let created = packs.disk.create_temporary(&packs.dir, "pack-", UNFINISHED);
         let (path, file) = created.map_err(ChunkError::io(&packs.dir, "create a file in"))?;
         let key = packs.keys.as_ref().map(|keys| keys.newest());
-        let salt = key
-            .as_ref()
-            .map(|_| fresh_salt(&*packs.disk, &number.to_le_bytes()))
-            .transpose();
-        let salt = salt.map_err(ChunkError::io(&packs.dir, "generate random bytes"))?;
-        let store = packs.store;
-        let page_size = packs.page_size;
+        let salt = if key.is_some() {
+            let salt = fresh_salt(&*packs.disk, &number.to_le_bytes())
+                .map_err(ChunkError::io(&packs.dir, "generate random bytes"))?;
+            Some(salt)
+        } else {
+            None
+        };
         Ok(Writer {
             packs: packs.with(packs.numbers()),
             number,
@@ -97,9 +105,9 @@ impl Writer {
                 .zip(salt)
                 .map(|(key, salt)| pack::cipher(key, number, salt)),
             header: Header {
-                store,
+                store: packs.store,
                 number,
-                page_size,
+                page_size: packs.page_size,
                 salt,
                 key: key.as_ref().map_or(0, DataKey::mark),
                 compression,
@@ -215,6 +223,8 @@ impl Writer {
         if pages < root.pages {
             self.cut(root, pages, &mut chunks)?;
         }
+
+        // A taller tree has the old root as its first descendant, so add a node for each new level.
         let levels = root.levels.max(Root::levels_for(pages));
         let mut address = root.address;
         for level in root.levels..levels {
@@ -222,6 +232,7 @@ impl Writer {
                 address = self.append(&node::encode(level + 1, &[address]))?;
             }
         }
+
         let chunks: Vec<(u32, PackAddress)> = chunks.into_iter().collect();
         let address = self.changed_node(address, levels, &chunks)?;
         Ok(Root {
@@ -241,6 +252,8 @@ impl Writer {
         let kept = pages.div_ceil(CHUNK);
         let last = root.pages.div_ceil(CHUNK);
         chunks.extend((kept..last).map(|no| (no, PackAddress::NULL)));
+
+        // The new end may lie inside a chunk, which then loses its last slots.
         let inside = pages % CHUNK;
         if inside > 0 {
             let address = match chunks.get(&(kept - 1)) {
@@ -264,40 +277,58 @@ impl Writer {
         similar: &[PackAddress],
         pages: impl Iterator<Item = (u32, &'p Cow<'p, [u8]>)>,
     ) -> Result<PackAddress, ChunkError> {
+        // Find the pages whose content really differs.
         let mut slots = self.slots(old)?;
         let mut sums = slots.map(|slot| slot.map(|slot| slot.checksum));
         let mut changed = Vec::new();
-        for (n, page) in pages {
+        for (index, page) in pages {
+            let index = index as usize;
             let sum = checksum(page);
-            let same = match slots[n as usize] {
+            let is_same = match slots[index] {
                 Some(slot) if slot.checksum == sum => self.slot_page(&slot)? == *page,
                 _ => false,
             };
-            if !same {
-                sums[n as usize] = Some(sum);
-                changed.push((n as usize, page, sum));
+            if !is_same {
+                sums[index] = Some(sum);
+                changed.push(ChangedPage {
+                    index,
+                    bytes: page,
+                    checksum: sum,
+                });
             }
         }
         if changed.is_empty() {
             return Ok(old);
         }
+
+        // Reuse a whole chunk if there is an equal one.
         if let Some(address) = self.same_chunk(&slots, sums, &changed)? {
             return Ok(address);
         }
+
+        // Otherwise reuse single pages of the similar chunks, and append the rest.
         let similar = Vec::from_iter(similar.iter().filter_map(|chunk| self.slots(*chunk).ok()));
-        for (n, page, checksum) in changed {
-            let mut candidates = similar
+        for page in changed {
+            let shared = similar
                 .iter()
-                .filter_map(|slots| slots[n])
-                .filter(|slot| slot.checksum == checksum);
-            let shared =
-                candidates.find(|slot| self.slot_page(slot).is_ok_and(|found| found == *page));
-            slots[n] = Some(shared.map_or_else(|| self.append_page(page, checksum), Ok)?);
+                .filter_map(|slots| slots[page.index])
+                .find(|slot| slot.checksum == page.checksum && self.has_content(slot, page.bytes));
+            let slot = match shared {
+                Some(slot) => slot,
+                None => self.append_page(page.bytes, page.checksum)?,
+            };
+            slots[page.index] = Some(slot);
         }
         self.append_chunk(&slots, old)
     }
 
+    /// Returns true if the slot's page can be read, and has these bytes.
+    fn has_content(&self, slot: &Slot, bytes: &[u8]) -> bool {
+        self.slot_page(slot).is_ok_and(|stored| *stored == *bytes)
+    }
+
     pub(crate) fn append_page(&mut self, page: &[u8], checksum: u64) -> Result<Slot, ChunkError> {
+        // The result borrows the encoder, so move that out of `self` while appending.
         let mut encoder = std::mem::take(&mut self.encoder);
         let (form, stored) = encoder.encode(page);
         let slot = self.append_encoded(form, stored, checksum);
@@ -353,59 +384,63 @@ impl Writer {
         &self,
         slots: &Slots,
         sums: [Option<u64>; CHUNK as usize],
-        changed: &[(usize, &Cow<'_, [u8]>, u64)],
+        changed: &[ChangedPage<'_>],
     ) -> Result<Option<PackAddress>, ChunkError> {
         let name = chunk::name(sums.into_iter());
-        let own = self
-            .names
-            .get(&name)
-            .into_iter()
-            .flatten()
-            .map(|offset| PackAddress::new(self.number, *offset));
-        let mut candidates: Vec<PackAddress> = own.collect();
+        let offsets_in_this_pack = self.names.get(&name).into_iter().flatten();
+        let mut candidates: Vec<PackAddress> = offsets_in_this_pack
+            .map(|offset| PackAddress::new(self.number, *offset))
+            .collect();
         candidates.extend(self.packs.chunks_named(name)?);
-        'candidates: for address in candidates {
+        for address in candidates {
             // The candidate may be garbage, so skip it if it is unreadable.
-            let Ok(Some(found)) = self.available_slots(address) else {
+            let Ok(Some(candidate)) = self.available_slots(address) else {
                 continue;
             };
-            let is =
-                |slot: &Slot, page: &[u8]| self.slot_page(slot).is_ok_and(|found| *found == *page);
-            for n in 0..CHUNK as usize {
-                let changed = changed.iter().find(|(at, ..)| *at == n);
-                let same = match (changed, &slots[n], &found[n]) {
-                    (Some((_, page, _)), _, Some(found)) => is(found, page),
-                    (None, Some(slot), Some(found)) => {
-                        slot == found || is(found, &self.slot_page(slot)?)
-                    }
-                    (None, None, None) => true,
-                    _ => false,
-                };
-                if !same {
-                    continue 'candidates;
-                }
+            if self.has_same_pages(&candidate, slots, changed)? {
+                return Ok(Some(address));
             }
-            return Ok(Some(address));
         }
         Ok(None)
     }
 
+    /// Returns true if `candidate` has the pages of `slots` with `changed` applied.
+    fn has_same_pages(
+        &self,
+        candidate: &Slots,
+        slots: &Slots,
+        changed: &[ChangedPage<'_>],
+    ) -> Result<bool, ChunkError> {
+        for index in 0..CHUNK as usize {
+            let changed = changed.iter().find(|page| page.index == index);
+            let is_same = match (changed, &slots[index], &candidate[index]) {
+                (Some(page), _, Some(candidate)) => self.has_content(candidate, page.bytes),
+                (None, Some(slot), Some(candidate)) => {
+                    slot == candidate || self.has_content(candidate, &self.slot_page(slot)?)
+                }
+                (None, None, None) => true,
+                _ => false,
+            };
+            if !is_same {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Returns a chunk's slots, or `None` if it references a pack that has been removed.
     fn available_slots(&self, address: PackAddress) -> Result<Option<Slots>, ChunkError> {
-        let is_there = |pack: u32| pack == self.number || self.packs.has(pack);
-        if self
-            .base(address)?
-            .0
-            .is_some_and(|base| !is_there(base.pack()))
-        {
+        let is_available = |pack: u32| pack == self.number || self.packs.has(pack);
+        let (base, _) = self.base(address)?;
+        if base.is_some_and(|base| !is_available(base.pack())) {
             return Ok(None);
         }
         let slots = self.slots(address)?;
-        let all = slots.iter().flatten().all(|slot| {
-            is_there(slot.address.pack())
+        let is_complete = slots.iter().flatten().all(|slot| {
+            is_available(slot.address.pack())
                 && (slot.dictionary == 0 || self.packs.has(slot.dictionary))
         });
-        Ok(all.then_some(slots))
+        Ok(is_complete.then_some(slots))
     }
 
     /// Appends a chunk. If few slots differ, it is a delta against `from` or the base of `from`.
@@ -499,10 +534,13 @@ impl Writer {
     /// `Io` if the operating system reports an error. The pack may then exist without being
     /// durable.
     pub fn finish(mut self) -> Result<u64, ChunkError> {
-        // Bytes that end with their own CRC cancel out of the file's CRC, by which a bucket names it.
+        // Bytes that end with their own CRC cancel out of the file's CRC, by which a bucket names
+        // it. A plain pack without pages has only such bytes, so add a digest of its items.
         if self.header.pages == 0 && self.cipher.is_none() {
             self.append_stored(&self.digest.to_le_bytes())?;
         }
+
+        // Append the chunk index and the footer, and then write the header.
         let names = std::mem::take(&mut self.names);
         let names = names
             .into_iter()
@@ -514,6 +552,7 @@ impl Writer {
         self.file
             .write_all_at(&self.header.encode(), 0)
             .map_err(ChunkError::io(&self.path, "write"))?;
+
         self.file
             .sync_all()
             .map_err(ChunkError::io(&self.path, "fsync"))?;

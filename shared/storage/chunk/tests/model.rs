@@ -474,8 +474,8 @@ fn forged(page: &[u8], of: &[u8]) -> Vec<u8> {
             *row = (row.0 ^ sum, row.1 ^ bit);
         }
         if wanted >> column & 1 == 1 {
-            wanted = wanted ^ sum;
-            bits = bits ^ bit;
+            wanted ^= sum;
+            bits ^= bit;
         }
     }
     forged[PAGE - 8..].copy_from_slice(&u64::to_le_bytes(bits));
