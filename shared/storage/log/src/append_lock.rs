@@ -36,7 +36,8 @@ pub(crate) struct AppendGuard<'a> {
 impl AppendLock {
     pub(crate) fn new(locks: LockFile, head: &Head) -> Result<AppendLock, LogError> {
         loop {
-            let number = head.next_ticket() as u32 & u32::MAX >> 1;
+            // The number has 31 bits, because the word's lowest bit is `CONTENDED`.
+            let number = head.next_ticket() as u32 & (u32::MAX >> 1);
             if number != 0 && locks.try_lock(LockName::Alive(number))? {
                 return Ok(AppendLock { locks, number });
             }
@@ -53,16 +54,21 @@ impl AppendLock {
     ) -> Result<Option<AppendGuard<'a>>, LogError> {
         let word = head.append_lock();
         let mut expected = FREE;
-        let mut own = self.number << 1;
+        let mut desired = self.number << 1;
         let mut first_wait_ns = None;
-        while let Err(found) = word.compare_exchange(expected, own, SeqCst, SeqCst) {
-            // Others may be waiting too.
-            own |= CONTENDED;
+        while let Err(current) = word.compare_exchange(expected, desired, SeqCst, SeqCst) {
+            // Others may be waiting too, so take the lock as contended. Its release wakes one.
+            desired |= CONTENDED;
             expected = FREE;
-            if found == FREE || !self.locks.is_held_elsewhere(LockName::Alive(found >> 1))? {
-                expected = found;
+            if current == FREE
+                || !self
+                    .locks
+                    .is_held_elsewhere(LockName::Alive(current >> 1))?
+            {
+                // The lock is free or its holder is dead, so replace exactly this value.
+                expected = current;
             } else if word
-                .compare_exchange(found, found | CONTENDED, SeqCst, SeqCst)
+                .compare_exchange(current, current | CONTENDED, SeqCst, SeqCst)
                 .is_ok()
             {
                 // The word is marked as contended, so giving up loses no other waiter's wake-up.
@@ -71,7 +77,7 @@ impl AppendLock {
                 if waited >= timeout {
                     return Ok(None);
                 }
-                disk.wait(word, found | CONTENDED, LIVENESS_INTERVAL);
+                disk.wait(word, current | CONTENDED, LIVENESS_INTERVAL);
             }
         }
         Ok(Some(AppendGuard { word, disk }))

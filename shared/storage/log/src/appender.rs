@@ -66,13 +66,12 @@ impl Appender {
     ) -> Result<T, LogError> {
         self.check_process()?;
         let writer = self.writer.lock();
-        run(&writer
-            .as_ref()
-            .ok_or_else(|| LogError::ReadOnly {
+        let Some((lock, _)) = writer.as_ref() else {
+            return Err(LogError::ReadOnly {
                 path: self.files.path().to_owned(),
-            })?
-            .0
-            .locks)
+            });
+        };
+        run(&lock.locks)
     }
 
     /// Runs a closure under the append lock, for which it waits without a limit.
@@ -90,7 +89,7 @@ impl Appender {
         busy_handler: BusyHandler<'_>,
         run: impl FnOnce(&Tail) -> Result<T, E>,
     ) -> Result<T, E> {
-        // A forked child would take the lock under its parent's number.
+        // Refuse a forked child, which would take the lock under its parent's number.
         self.check_process()?;
         let disk = &**self.files.disk();
         let path = || self.files.path().to_owned();
@@ -127,7 +126,7 @@ impl Appender {
     /// Repairs the tail and runs a closure under the lock. See `Log::try_with_append_lock`.
     pub(crate) fn try_with_lock<T, E: From<LogError>>(
         &self,
-        when: impl FnOnce(&LockFile) -> Result<bool, E>,
+        should_run: impl FnOnce(&LockFile) -> Result<bool, E>,
         run: impl FnOnce() -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         self.check_process()?;
@@ -137,13 +136,16 @@ impl Appender {
         let Some((lock, tail)) = writer.as_ref() else {
             return Ok(None);
         };
-        if !when(&lock.locks)? {
+        if !should_run(&lock.locks)? {
             return Ok(None);
         }
         let Some(guard) = lock.take(&self.head, &**self.files.disk(), ATTEMPT)? else {
             return Ok(None);
         };
-        let outcome = tail.repair().map_err(E::from).and_then(|()| run());
+        let outcome = match tail.repair() {
+            Ok(()) => run(),
+            Err(error) => Err(E::from(error)),
+        };
         guard.release();
         outcome.map(Some)
     }

@@ -33,6 +33,7 @@ impl<'a> EntryContext<'a> {
         )
     }
 
+    /// Verifies a tag that `head_tag` has computed.
     pub(crate) fn check_head(
         &self,
         nonce: Nonce,
@@ -49,6 +50,7 @@ impl<'a> EntryContext<'a> {
         Ok(())
     }
 
+    /// Returns the associated data of a head.
     fn context(&self, header: &[u8], frames: &[u8]) -> Vec<u8> {
         let position = [
             self.first.0.to_le_bytes(),
@@ -75,6 +77,7 @@ pub(crate) enum Piece {
 }
 
 impl Piece {
+    /// Returns the associated data of the piece: one byte for its kind, and then its number.
     fn context(self) -> [u8; 5] {
         let (kind, number) = match self {
             Piece::Page(no) => (1, no.0),

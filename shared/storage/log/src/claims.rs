@@ -15,6 +15,7 @@ use crate::error::LogError;
 /// The number of lock bytes for each file. The byte of a claim is the inode modulo this number.
 const REGION: u64 = 1 << 61;
 
+/// A file whose inode is claimed.
 #[derive(Clone, Copy)]
 pub(crate) enum SharedFile {
     Lock,
@@ -22,6 +23,7 @@ pub(crate) enum SharedFile {
 }
 
 impl SharedFile {
+    /// Returns the lock bytes on which inodes of this file are claimed.
     fn region(self) -> Range<u64> {
         self as u64 * REGION..(self as u64 + 1) * REGION
     }
@@ -54,8 +56,11 @@ impl Claims {
         self.locks
             .share(file.byte(inode))
             .map_err(LogError::io(&self.directory, "share a lock"))?;
-        self.check(file, inode)
-            .inspect_err(|_| self.locks.unlock(file.byte(inode)))
+        let outcome = self.check(file, inode);
+        if outcome.is_err() {
+            self.release(file, inode);
+        }
+        outcome
     }
 
     /// Withdraws a claim.

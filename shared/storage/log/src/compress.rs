@@ -47,14 +47,10 @@ impl SegmentCompressor {
     /// `Io` if the operating system reports an error.
     pub fn pending(&self, end: Version) -> Result<Vec<ClosedSegment>, LogError> {
         let mut pending = Vec::new();
-        let mut closed_ms = None;
-        for first in self
-            .files
-            .list()?
-            .into_iter()
-            .rev()
-            .skip_while(|first| *first > end)
-        {
+        // Walk backwards, because a segment was closed when its successor was created.
+        let mut successor_created_ms = None;
+        let segments = self.files.list()?;
+        for first in segments.into_iter().rev().skip_while(|first| *first > end) {
             let info = match SegmentInfo::read(&**self.files.disk(), self.files.path(), first) {
                 Err(error) if error.is_missing_file() => None,
                 info => info?,
@@ -62,11 +58,10 @@ impl SegmentCompressor {
             let Some(info) = info.filter(|info| !info.is_compressed) else {
                 break;
             };
-            pending.extend(
-                closed_ms
-                    .replace(info.created_ms)
-                    .map(|closed_ms| ClosedSegment { first, closed_ms }),
-            );
+            if let Some(closed_ms) = successor_created_ms {
+                pending.push(ClosedSegment { first, closed_ms });
+            }
+            successor_created_ms = Some(info.created_ms);
         }
         pending.reverse();
         Ok(pending)
@@ -79,7 +74,8 @@ impl SegmentCompressor {
     /// false.
     ///
     /// # Errors
-    /// `Corrupt` if an entry is invalid; `Io` if a file operation fails. The segment stays readable.
+    /// `Corrupt` if an entry is invalid; `Io` if a file operation fails. The segment stays
+    /// readable.
     pub fn compress(
         &self,
         first: Version,
@@ -96,6 +92,7 @@ impl SegmentCompressor {
         if old.compressed_entries().is_some() || old.store != self.files.id() {
             return Ok(false);
         }
+
         let path = log_dir(self.files.path()).join(TEMPORARY);
         let proceed = || {
             if should_continue() {
@@ -117,10 +114,13 @@ impl SegmentCompressor {
                 .map_err(LogError::io(old.path(), "rename into place"))?;
             Ok(self.files.sync_directory()?)
         };
-        match replace().inspect_err(|_| discard_temporary(disk, &path)) {
-            Ok(()) => Ok(true),
-            Err(Stopped::Cancelled) => Ok(false),
-            Err(Stopped::Failed(error)) => Err(error),
+        let Err(stopped) = replace() else {
+            return Ok(true);
+        };
+        discard_temporary(disk, &path);
+        match stopped {
+            Stopped::Cancelled => Ok(false),
+            Stopped::Failed(error) => Err(error),
         }
     }
 
@@ -138,12 +138,15 @@ impl SegmentCompressor {
             .create_temporary(&dir, "segment-", ".new")
             .map_err(LogError::io(&dir, "create a file in"))?;
         let target = segment_path(self.files.path(), old.first);
-        self.write::<LogError>(old, header, Some(key), &path, &|| Ok(()))
-            .and_then(|()| {
-                disk.rename(&path, &target)
-                    .map_err(LogError::io(&target, "rename into place"))
-            })
-            .inspect_err(|_| discard_temporary(disk, &path))?;
+        let replace = || {
+            self.write::<LogError>(old, header, Some(key), &path, &|| Ok(()))?;
+            disk.rename(&path, &target)
+                .map_err(LogError::io(&target, "rename into place"))
+        };
+        if let Err(error) = replace() {
+            discard_temporary(disk, &path);
+            return Err(error);
+        }
         self.files.sync_directory()
     }
 
@@ -158,21 +161,23 @@ impl SegmentCompressor {
     ) -> Result<(), E> {
         let disk = self.files.disk();
         let contents = Contents::read(old)?;
-        let salt = key
-            .map(|_| disk.random())
-            .transpose()
-            .map_err(LogError::io(path, "generate random bytes"))?;
+        let salt = if key.is_some() {
+            disk.random()
+                .map_err(LogError::io(path, "generate random bytes"))?
+        } else {
+            0
+        };
         let header = with_compression(header, true);
-        let footer = contents.footer(salt.unwrap_or(0).to_le_bytes());
+        let footer = contents.footer(salt.to_le_bytes());
+
         let file = disk
             .open(path, Open::Replace)
             .map_err(LogError::io(path, "create"))?;
-        let write = |bytes: &[u8], offset| {
+        let write = |bytes: &[u8], offset| -> Result<(), E> {
             proceed()?;
-            Ok::<_, E>(
-                file.write_bulk_at(bytes, offset)
-                    .map_err(LogError::io(path, "write"))?,
-            )
+            file.write_bulk_at(bytes, offset)
+                .map_err(LogError::io(path, "write"))?;
+            Ok(())
         };
         write(&header, 0)?;
         let mut blocks = BlockWriter::new(
@@ -180,12 +185,13 @@ impl SegmentCompressor {
             key.map(|key| BlockCipher::new(key, &header, &footer)),
             &write,
         );
+
+        // The content is all heads, then all parts, and then the frames by page.
         blocks.push(&contents.heads)?;
         for (offset, entry) in &contents.entries {
-            let parts = entry
-                .check_body()
-                .and_then(|()| entry.parts())
-                .map_err(|defect| defect.at(old.path(), *offset))?;
+            let locate = |defect: Defect| defect.at(old.path(), *offset);
+            entry.check_body().map_err(locate)?;
+            let parts = entry.parts().map_err(locate)?;
             for part in parts.iter() {
                 blocks.push(part)?;
             }
@@ -197,6 +203,7 @@ impl SegmentCompressor {
             blocks.push(&stored)?;
             memory.count(stored.len(), old);
         }
+
         blocks.finish(&footer)?;
         Ok(file.sync_all().map_err(LogError::io(path, "fsync"))?)
     }
@@ -231,6 +238,7 @@ impl SegmentCompressor {
                 ))
             }
         });
+        // A cancellation also ends the comparison with an error, so check for that first.
         proceed()?;
         Ok(compared?)
     }

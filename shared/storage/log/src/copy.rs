@@ -35,13 +35,13 @@ impl EntryCopy {
     /// # Errors
     /// Fails unless they are exactly one valid, unencrypted entry of a known kind.
     pub fn new(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
-        let copy = EntryCopy::known(bytes)?;
+        let copy = EntryCopy::trusted(bytes)?;
         EntryRef::open(&copy.0.bytes, None)?.check_all()?;
         Ok(copy)
     }
 
     /// Parses trusted bytes, verifying only the head.
-    fn known(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
+    fn trusted(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
         let entry = EntryRef::open(&bytes, None)?;
         let header = entry.header;
         if header.length != bytes.len() as u64 || header.kind.is_none() || header.more {
@@ -69,9 +69,13 @@ impl EntryCopy {
     pub fn of(entry: &EntryRef<'_>, (path, offset): (&Path, u64)) -> Result<EntryCopy, LogError> {
         let corrupt = |defect: Defect| defect.at(path, offset);
         entry.check_body().map_err(corrupt)?;
-        if let Some(bytes) = entry.bytes().filter(|_| !entry.header.encrypted) {
+        if !entry.header.encrypted
+            && let Some(bytes) = entry.bytes()
+        {
             return EntryCopy::new(bytes.into()).map_err(corrupt);
         }
+
+        // The entry is encrypted or compressed, so encode it again from its plaintext.
         let frames: Vec<FrameRef> = entry.frames().collect();
         let pages: Vec<(PageNo, Stored)> = frames
             .iter()
@@ -121,6 +125,7 @@ impl EntryCopy {
     /// Returns its time in a log whose last entry has `last_ms`. Raft's own entries have no time.
     pub fn time_after(&self, last_ms: i64) -> i64 {
         let time_ms = self.0.header.time_ms;
+        // A time far before the last one is kept. See `CLOCK_TOLERANCE_MS`.
         if (1..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&time_ms) {
             time_ms
         } else {
@@ -140,7 +145,8 @@ impl EntryCopy {
 
     /// Returns the entry's note, whose meaning depends on its kind.
     pub fn note(&self) -> &[u8] {
-        self.parts()[2]
+        let [_, _, note] = self.parts();
+        note
     }
 
     fn parts(&self) -> [&[u8]; 3] {
@@ -209,13 +215,8 @@ impl Draft<'_> {
             bytes.borrow_mut().extend_from_slice(piece);
             Ok(())
         };
-        self.write_body(
-            header,
-            None,
-            header.head(self.frames(false), None),
-            0,
-            &write,
-        )?;
-        Ok(EntryCopy::known(bytes.into_inner().into()).expect("the entry was just encoded"))
+        let head = header.head(self.frames(false), None);
+        self.write_body(header, None, head, 0, &write)?;
+        Ok(EntryCopy::trusted(bytes.into_inner().into()).expect("the entry was just encoded"))
     }
 }

@@ -70,10 +70,11 @@ fn create_after(
         key::open(&**disk, path, None)?;
     }
     let data_key = |id| {
-        prepare().and_then(|()| {
-            key.map(|key| key::create(&**disk, path, id, &key.key))
-                .transpose()
-        })
+        prepare()?;
+        match key {
+            Some(key) => Ok(Some(key::create(&**disk, path, id, &key.key)?)),
+            None => Ok(None),
+        }
     };
     create_with(disk, path, &lock_recovery(&**disk, path)?, None, data_key)
 }
@@ -94,6 +95,8 @@ pub fn create_log_copy(
     })
 }
 
+/// Creates the first segment, unless there is one. `data_key` runs only then. `_recovery` proves
+/// that the caller holds the lock of [`lock_recovery`].
 pub(crate) fn create_with(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -102,11 +105,10 @@ pub(crate) fn create_with(
     data_key: impl FnOnce(StoreId) -> Result<Option<DataKey>, LogError>,
 ) -> Result<(), LogError> {
     let dir = segment::log_dir(path);
-    match disk.create_directory(&dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
-            return Err(LogError::io(&dir, "create the directory")(error));
-        }
-        _ => (),
+    if let Err(error) = disk.create_directory(&dir)
+        && error.kind() != std::io::ErrorKind::AlreadyExists
+    {
+        return Err(LogError::io(&dir, "create the directory")(error));
     }
     if segment::list(&**disk, path)?.is_empty() {
         let id = match id {
@@ -128,7 +130,8 @@ pub(crate) fn create_with(
 /// Takes the lock for creating or recovering a log. Dropping the result releases it.
 pub(crate) fn lock_recovery(disk: &dyn Disk, path: &Path) -> Result<LockFile, LogError> {
     let lock = LockFile::open(disk, path)?;
-    lock.lock(LockName::Recover).map(|()| lock)
+    lock.lock(LockName::Recover)?;
+    Ok(lock)
 }
 
 /// Writes another store's `KEY` file, and returns its newest data key.
@@ -137,6 +140,9 @@ pub(crate) fn put_keys(
     path: &Path,
     keys: Option<(&[u8], OpenEnvelope)>,
 ) -> Result<Option<DataKey>, LogError> {
-    keys.map(|(file, keys)| key::put(disk, path, file).map(|()| keys.newest().clone()))
-        .transpose()
+    let Some((file, envelope)) = keys else {
+        return Ok(None);
+    };
+    key::put(disk, path, file)?;
+    Ok(Some(envelope.newest().clone()))
 }

@@ -100,13 +100,13 @@ impl<'a> Draft<'a> {
         more: bool,
         encrypted: bool,
     ) -> Header {
+        // An empty part is not encrypted, and so has no tag.
         let length = |part: &[u8]| {
-            part.len()
-                + if encrypted && !part.is_empty() {
-                    TAG
-                } else {
-                    0
-                }
+            if encrypted && !part.is_empty() {
+                part.len() + TAG
+            } else {
+                part.len()
+            }
         };
         Header {
             kind: Some(self.kind),
@@ -138,14 +138,12 @@ impl<'a> Draft<'a> {
     /// Returns the frame list.
     pub(crate) fn frames(&self, encrypted: bool) -> impl Iterator<Item = (PageNo, Stored)> + '_ {
         self.pages.iter().map(move |(page, stored)| {
-            (
-                *page,
-                if encrypted {
-                    stored.encrypted()
-                } else {
-                    *stored
-                },
-            )
+            let stored = if encrypted {
+                stored.encrypted()
+            } else {
+                *stored
+            };
+            (*page, stored)
         })
     }
 
@@ -160,7 +158,11 @@ impl<'a> Draft<'a> {
     ) -> Result<u64, LogError> {
         let mut end = start;
         let mut offset = header.frames_start();
-        let mut sink = |bytes: &[u8]| write(bytes, end).map(|()| end += bytes.len() as u64);
+        let mut sink = |bytes: &[u8]| -> Result<(), LogError> {
+            write(bytes, end)?;
+            end += bytes.len() as u64;
+            Ok(())
+        };
         let mut writer = BodyWriter::new(head, &mut sink);
         for (page, stored) in self.frames(header.encrypted) {
             let bytes = (self.stored)(page)?;

@@ -85,12 +85,13 @@ impl LogFiles {
     pub(crate) fn shared_segment(&self, first: Version) -> Result<Arc<Segment>, LogError> {
         let mut open = self.open.lock();
         open.retain(|segment| segment.strong_count() > 0);
-        let mut known = open.iter().filter_map(Weak::upgrade);
+        let mut segments = open.iter().filter_map(Weak::upgrade);
         if let Some(segment) =
-            known.find(|segment| segment.first == first && segment.is_in_place(&*self.disk))
+            segments.find(|segment| segment.first == first && segment.is_in_place(&*self.disk))
         {
             return Ok(segment);
         }
+
         let file = (self.path(), segment_path(&self.path, first));
         let segment = Arc::new(Segment::open_file(
             &*self.disk,

@@ -45,6 +45,28 @@ const COMMON_BYTES: usize = 112;
 const APPENDING: u32 = 1;
 const REKEYING: u32 = 2;
 const UNCONFIRMED: u32 = 4;
+/// The number of waiters to wake that means all of them.
+const ALL_WAITERS: u32 = i32::MAX as u32;
+/// The longest sleep of a read-only process, which nobody wakes.
+const READ_ONLY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Indexes of the leading 64-bit words, for code that reads the file without mapping it.
+mod word {
+    use std::ops::Range;
+
+    pub(super) const MAGIC: usize = 0;
+    pub(super) const FORMAT: usize = 1;
+    pub(super) const STORE: Range<usize> = 2..4;
+    pub(super) const BOOT: Range<usize> = 4..6;
+    pub(super) const INODE: usize = 6;
+    pub(super) const VISIBLE: usize = 7;
+    pub(super) const WRITTEN: usize = 8;
+    pub(super) const SEGMENT: usize = 9;
+    pub(super) const POSITION: usize = 10;
+    pub(super) const DURABLE: usize = 11;
+    /// The flags are in the low half of this word.
+    pub(super) const APPENDING: usize = 12;
+}
 
 /// The position after the last complete entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -132,8 +154,10 @@ impl Head {
         }
         let map = file.words(writable).map_err(LogError::io(&path, "map"))?;
         let head = Head::new(disk, map, writable);
-        let is_current = || in_use || is_this_boot(&**disk, &head.boot());
-        Ok((head.belongs_to(store, stat.identity.1) && is_current()).then_some(head))
+        let (_, inode) = stat.identity;
+        let is_valid =
+            head.belongs_to(store, inode) && (in_use || is_this_boot(&**disk, &head.boot()));
+        Ok(is_valid.then_some(head))
     }
 
     /// Returns true if the words have this build's format, and name the given store and inode.
@@ -162,13 +186,13 @@ impl Head {
             .map_err(LogError::io(dir, "test its locks and mappings"))?;
         let file = disk
             .open(&temporary, Open::Replace)
-            .and_then(|file| file.write_all_at(&[0; HEAD_BYTES], 0).map(|()| file))
             .map_err(LogError::io(&temporary, "create"))?;
-        let inode = file
+        file.write_all_at(&[0; HEAD_BYTES], 0)
+            .map_err(LogError::io(&temporary, "create"))?;
+        let (_, inode) = file
             .stat()
             .map_err(LogError::io(&temporary, "stat"))?
-            .identity
-            .1;
+            .identity;
         let map = file.words(true).map_err(LogError::io(&temporary, "map"))?;
         fill(map.get(), disk.boot(), store, inode, end, committed);
         disk.rename(&temporary, &path)
@@ -207,20 +231,17 @@ impl Head {
         store: StoreId,
         claims: &Claims,
     ) -> Result<(), LogError> {
-        if self.private
-            && self.shared.get().is_none()
-            && let Some(found) = Head::open(
-                &self.disk,
-                dir,
-                store,
-                false,
-                claims.is_in_use(SharedFile::Head)?,
-            )?
-            && found.visible() >= self.visible()
+        if !self.private || self.shared.get().is_some() {
+            return Ok(());
+        }
+        let in_use = claims.is_in_use(SharedFile::Head)?;
+        // A file that is behind the private head would take readers back in time.
+        if let Some(shared) = Head::open(&self.disk, dir, store, false, in_use)?
+            && shared.visible() >= self.visible()
         {
-            found.claim(claims)?;
-            // Another thread may have found it first.
-            let _ = self.shared.set(found.words);
+            shared.claim(claims)?;
+            // Another thread may have attached the file first, and then its mapping stays.
+            let _ = self.shared.set(shared.words);
         }
         Ok(())
     }
@@ -343,9 +364,16 @@ impl Head {
     /// Also returns true if there have been too many truncations to know.
     pub fn is_lost(&self, version: Version, truncations: TruncationCount) -> bool {
         let now = self.truncations();
-        let cut = |n: u64| self.words().cuts[n as usize % CUTS].load(SeqCst) < version.0;
-        now != truncations
-            && (now.0 - truncations.0 > CUTS as u64 || (truncations.0..now.0).any(cut))
+        if now == truncations {
+            return false;
+        }
+        // Only the last `CUTS` truncations are recorded, each with the newest version that it kept.
+        if now.0 - truncations.0 > CUTS as u64 {
+            return true;
+        }
+        let has_removed_version =
+            |n: u64| self.words().cuts[n as usize % CUTS].load(SeqCst) < version.0;
+        (truncations.0..now.0).any(has_removed_version)
     }
 
     /// Moves the end of the log to `end`, and records a truncation. Unless the end moves back, all
@@ -491,10 +519,14 @@ impl Head {
         let words = self.writable_words();
         words.sync_waiters.fetch_add(1, SeqCst);
         let syncs = words.syncs.load(SeqCst) as usize;
-        let in_time = words.syncing.load(SeqCst) >= version.0;
-        let word = &words.synced[if in_time { syncs % 2 } else { (syncs + 1) % 2 }];
+        // Successive fsyncs alternate between two futexes. Wait on that of the running fsync if it
+        // covers the version, and otherwise on that of the next one.
+        let is_covered = words.syncing.load(SeqCst) >= version.0;
+        let awaited_sync = if is_covered { syncs } else { syncs + 1 };
+        let word = &words.synced[awaited_sync % 2];
         let value = word.load(SeqCst);
-        // If another fsync has begun meanwhile, the two futexes have swapped roles.
+        // If another fsync has begun meanwhile, the two futexes have swapped roles, so do not
+        // sleep.
         if words.syncs.load(SeqCst) as usize == syncs && !done() {
             self.disk.wait(word, value, timeout);
         }
@@ -506,7 +538,7 @@ impl Head {
         let words = self.writable_words();
         let syncs = words.syncs.load(SeqCst) as usize;
         for (word, count) in [
-            (&words.synced[syncs % 2], i32::MAX as u32),
+            (&words.synced[syncs % 2], ALL_WAITERS),
             (&words.synced[(syncs + 1) % 2], 1),
         ] {
             word.fetch_add(1, SeqCst);
@@ -545,7 +577,7 @@ impl Head {
         let words = self.writable_words();
         words.wakeups.fetch_add(1, SeqCst);
         if words.waiters.load(SeqCst) > 0 {
-            self.disk.wake(&words.wakeups, i32::MAX as u32);
+            self.disk.wake(&words.wakeups, ALL_WAITERS);
         }
     }
 
@@ -567,7 +599,7 @@ impl Head {
             let timeout = if self.writable {
                 timeout
             } else {
-                timeout.min(Duration::from_millis(20))
+                timeout.min(READ_ONLY_POLL_INTERVAL)
             };
             self.disk.wait(&words.wakeups, wakeups, timeout);
         }
@@ -577,10 +609,12 @@ impl Head {
     }
 }
 
+/// Returns true if `boot` is the id of this boot. Zero stands for an unknown id, and never matches.
 fn is_this_boot(disk: &dyn Disk, boot: &[u64]) -> bool {
     boot != [0, 0] && boot == disk.boot()
 }
 
+/// Initializes the words of a new head. The magic comes last, because it makes them valid.
 fn fill(
     words: &HeadWords,
     boot: [u64; 2],
@@ -594,20 +628,17 @@ fn fill(
         words.store[n].store(id[n], SeqCst);
         words.boot[n].store(boot[n], SeqCst);
     }
-    words.format.store(
-        if committed.is_some() {
-            REPLICA_FORMAT
-        } else {
-            FORMAT
-        },
-        SeqCst,
-    );
+    let format = if committed.is_some() {
+        REPLICA_FORMAT
+    } else {
+        FORMAT
+    };
+    words.format.store(format, SeqCst);
     words.inode.store(inode, SeqCst);
     words.segment.store(end.segment.0, SeqCst);
     words.position.store(end.position, SeqCst);
-    for word in [&words.written, &words.durable] {
-        word.store(end.version.0, SeqCst);
-    }
+    words.written.store(end.version.0, SeqCst);
+    words.durable.store(end.version.0, SeqCst);
     let visible = committed.map_or(end.version, |committed| committed.version.min(end.version));
     words.visible.store(visible.0, SeqCst);
     if visible < end.version && committed.is_some_and(|committed| committed.unconfirmed) {
@@ -638,45 +669,52 @@ impl HeadFingerprint {
     /// Reads the fingerprint without opening the store. Returns `None` if `HEAD` cannot be read.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Option<HeadFingerprint> {
         let mut bytes = [0; 64];
-        disk.open(&head_path(dir), Open::Read)
-            .ok()?
-            .read_exact_at(&mut bytes, 0)
-            .ok()?;
+        let file = disk.open(&head_path(dir), Open::Read).ok()?;
+        file.read_exact_at(&mut bytes, 0).ok()?;
         Some(HeadFingerprint(bytes))
     }
 }
 
 /// Returns true if `HEAD` was created since the last boot, and is not a copy.
 pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
-    read_words(disk, dir).is_some_and(|(words, inode)| {
-        words.len() >= 7 && is_this_boot(disk, &words[4..6]) && words[6] == inode
-    })
+    let Some((words, inode)) = read_words(disk, dir) else {
+        return false;
+    };
+    words.len() > word::INODE
+        && is_this_boot(disk, &words[word::BOOT])
+        && words[word::INODE] == inode
 }
 
 /// Returns true if a build with another protocol version created this store's `HEAD`.
 pub(crate) fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
-    read_words(disk, dir).is_some_and(|(words, inode)| {
-        words.len() >= 7
-            && words[0] == MAGIC
-            && ![FORMAT, REPLICA_FORMAT].contains(&words[1])
-            && words[2..4] == store.halves()
-            && words[6] == inode
-    })
+    let Some((words, inode)) = read_words(disk, dir) else {
+        return false;
+    };
+    words.len() > word::INODE
+        && words[word::MAGIC] == MAGIC
+        && ![FORMAT, REPLICA_FORMAT].contains(&words[word::FORMAT])
+        && words[word::STORE] == store.halves()
+        && words[word::INODE] == inode
 }
 
 /// Reads this store's `HEAD`, even if it is copied or from an earlier boot.
 pub(crate) fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
-    let (words, inode) =
-        read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= COMMON_BYTES)?;
-    (words[0] == MAGIC && words[2..4] == store.halves()).then(|| StaleHead {
-        durable: Version(words[11]),
-        visible: Version(words[7]),
-        copied: words[6] != inode,
+    let (words, inode) = read_words(disk, dir)?;
+    if words.len() * 8 < COMMON_BYTES
+        || words[word::MAGIC] != MAGIC
+        || words[word::STORE] != store.halves()
+    {
+        return None;
+    }
+    Some(StaleHead {
+        durable: Version(words[word::DURABLE]),
+        visible: Version(words[word::VISIBLE]),
+        copied: words[word::INODE] != inode,
         end: LogEnd {
-            version: Version(words[8]),
-            segment: Version(words[9]),
-            position: words[10],
+            version: Version(words[word::WRITTEN]),
+            segment: Version(words[word::SEGMENT]),
+            position: words[word::POSITION],
         },
-        unconfirmed: words[12] as u32 & UNCONFIRMED != 0,
+        unconfirmed: words[word::APPENDING] as u32 & UNCONFIRMED != 0,
     })
 }

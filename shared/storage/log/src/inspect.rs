@@ -24,7 +24,7 @@ pub struct Inspected {
     pub end: Version,
 }
 
-/// Passes each problem in the segments of the store at `path` to `found`. The caller must prevent
+/// Passes each problem in the segments of the store at `path` to `report`. The caller must prevent
 /// concurrent purging.
 ///
 /// # Errors
@@ -33,7 +33,7 @@ pub fn inspect(
     disk: &dyn Disk,
     path: &Path,
     keys: Option<&dyn DataKeys>,
-    found: &mut dyn FnMut(LogError),
+    report: &mut dyn FnMut(LogError),
 ) -> Result<Inspected, LogError> {
     let mut segments = segment::list(disk, path)?;
     let mut inspected = Inspected::default();
@@ -46,7 +46,7 @@ pub fn inspect(
                 "{} missing between the segment before and this one",
                 versions(expected, first)
             );
-            found(LogError::corrupt(
+            report(LogError::corrupt(
                 &segment::segment_path(path, first),
                 0,
                 reason,
@@ -56,100 +56,99 @@ pub fn inspect(
         match Segment::open(disk, path, first, false, keys) {
             Ok(segment) => {
                 if *inspected.store.get_or_insert(segment.store) != segment.store {
-                    found(LogError::corrupt(
+                    report(LogError::corrupt(
                         segment.path(),
                         8,
                         "the segment belongs to another store than the first",
                     ));
                 }
                 let is_last = n == segments.len();
-                inspected.end = Reader {
+                let inspector = SegmentInspector {
                     disk,
                     path,
                     segment: &segment,
                     is_last,
-                }
-                .read(found)?;
+                };
+                inspected.end = inspector.inspect(report)?;
             }
             Err(error) => {
-                found(match error {
-                    LogError::NotAStore { .. } => LogError::corrupt(
-                        &segment::segment_path(path, first),
-                        0,
-                        "it has no segment header",
-                    ),
-                    error => error,
-                });
+                if let LogError::NotAStore { .. } = error {
+                    let segment = segment::segment_path(path, first);
+                    report(LogError::corrupt(&segment, 0, "it has no segment header"));
+                } else {
+                    report(error);
+                }
                 // Do not report this segment's versions again as a gap.
                 inspected.end = segments.get(n).map_or(first, |next| Version(next.0 - 1));
             }
         }
         if n == segments.len() {
             // Include the segments that were created meanwhile.
-            segments.extend(
-                segment::list(disk, path)?
-                    .into_iter()
-                    .filter(|later| *later > first),
-            );
+            let current = segment::list(disk, path)?;
+            segments.extend(current.into_iter().filter(|later| *later > first));
         }
     }
     Ok(inspected)
 }
 
-struct Reader<'a> {
+/// Checks one segment.
+struct SegmentInspector<'a> {
     disk: &'a dyn Disk,
     path: &'a Path,
     segment: &'a Segment,
     is_last: bool,
 }
 
-impl Reader<'_> {
+impl SegmentInspector<'_> {
     /// Checks the segment, and returns its last version.
-    fn read(&self, found: &mut dyn FnMut(LogError)) -> Result<Version, LogError> {
+    fn inspect(&self, report: &mut dyn FnMut(LogError)) -> Result<Version, LogError> {
         let segment = self.segment;
         let mut last = Version(self.segment.first.0 - 1);
         let mut offset = HEADER;
         let corrupt = |offset, reason: String| LogError::corrupt(segment.path(), offset, reason);
         if let Some(compressed) = segment.compressed_entries() {
-            self.check_compressed(compressed)
-                .unwrap_or_else(&mut *found);
+            if let Err(error) = self.check_compressed(compressed) {
+                report(error);
+            }
             return Ok(compressed.footer().last);
         }
         loop {
             let reason = match segment.check(offset)? {
                 Checked::Valid(header) if header.version == last.next() => {
-                    self.authenticate(offset, &header, found);
+                    self.authenticate(offset, &header, report);
                     last = header.version;
-                    offset = offset + header.length;
+                    offset += header.length;
                     continue;
                 }
                 Checked::Valid(header) => {
                     format!("version {} follows version {last}", header.version)
                 }
                 Checked::Newer(defect) => {
-                    found(defect.at(segment.path(), offset));
+                    report(defect.at(segment.path(), offset));
                     return Ok(last);
                 }
                 _ if !self.is_last && offset >= segment.file_length()? => return Ok(last),
                 _ => "an entry is corrupt".to_owned(),
             };
-            let is_later = |header: &Header| header.version > last.next();
-            let was_durable = |header: &Header| is_later(header) && header.durable_before() > last;
-            let wanted: &dyn Fn(&Header) -> bool = if self.is_last {
-                &was_durable
-            } else {
-                &is_later
+
+            // The expected entry is not here, so look for a later one. In the last segment, only an
+            // entry that proves this one to have been durable counts: the rest may be a torn tail.
+            let is_later = |header: &Header| {
+                header.version > last.next() && (!self.is_last || header.durable_before() > last)
             };
-            let later = segment.next_entry(offset + 8, wanted)?;
-            let durable = read_stale_head(self.disk, self.path, segment.store).unwrap_or_default();
-            // A writer may have completed the entry meanwhile.
-            if matches!(segment.check(offset)?, Checked::Valid(header) if header.version == last.next())
+            let later = segment.next_entry(offset + 8, &is_later)?;
+            let head = read_stale_head(self.disk, self.path, segment.store).unwrap_or_default();
+
+            // A writer may have completed the entry meanwhile, so check it once more.
+            if let Checked::Valid(header) = segment.check(offset)?
+                && header.version == last.next()
             {
                 continue;
             }
+
             match later {
                 Some((at, header)) => {
-                    found(corrupt(
+                    report(corrupt(
                         offset,
                         format!("{reason}: {} lost", versions(last.next(), header.version)),
                     ));
@@ -157,7 +156,7 @@ impl Reader<'_> {
                     offset = at;
                 }
                 None if !self.is_last => {
-                    found(corrupt(
+                    report(corrupt(
                         offset,
                         format!("{reason}, and nothing after it in this segment can be read"),
                     ));
@@ -166,10 +165,10 @@ impl Reader<'_> {
                 // A writer has started the next segment meanwhile.
                 None if segment::exists(self.disk, self.path, last.next()) => return Ok(last),
                 None => {
-                    let is_copy = durable.copied && segment.is_missing_from(offset)?;
-                    if durable.durable > last && !is_copy {
-                        let lost = versions(last.next(), durable.durable.next());
-                        found(corrupt(
+                    let is_copy = head.copied && segment.is_missing_from(offset)?;
+                    if head.durable > last && !is_copy {
+                        let lost = versions(last.next(), head.durable.next());
+                        report(corrupt(
                             offset,
                             format!(
                                 "the log ends here: {lost} lost, although the log was durable that far"
@@ -213,7 +212,7 @@ impl Reader<'_> {
     }
 
     /// Verifies the authentication tags of an encrypted entry.
-    fn authenticate(&self, offset: u64, header: &Header, found: &mut dyn FnMut(LogError)) {
+    fn authenticate(&self, offset: u64, header: &Header, report: &mut dyn FnMut(LogError)) {
         if !header.encrypted && !self.segment.is_encrypted() {
             return;
         }
@@ -224,7 +223,7 @@ impl Reader<'_> {
                 .map_err(|defect| defect.at(self.segment.path(), offset))
         });
         if let Err(error) = checked {
-            found(error);
+            report(error);
         }
     }
 }

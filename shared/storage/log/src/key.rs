@@ -102,12 +102,8 @@ pub(crate) fn master_id(disk: &dyn Disk, store: &Path) -> Result<Option<String>,
     let Some(bytes) = read(disk, store)? else {
         return Ok(None);
     };
-    Ok(Some(
-        Envelope::read(&bytes)
-            .map_err(LogError::unreadable(&path_of(store)))?
-            .master()
-            .to_string(),
-    ))
+    let envelope = Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(store)))?;
+    Ok(Some(envelope.master().to_string()))
 }
 
 fn random(disk: &dyn Disk, store: &Path) -> Result<u128, LogError> {
@@ -130,11 +126,8 @@ pub(crate) fn create(
     master: &MasterKey,
 ) -> Result<DataKey, LogError> {
     let data = DataKey::new(id.0, 0, random_key(disk, store)?);
-    write(
-        disk,
-        store,
-        &OpenEnvelope::new(data.clone(), master, random(disk, store)?),
-    )?;
+    let envelope = OpenEnvelope::new(data.clone(), master, random(disk, store)?);
+    write(disk, store, &envelope)?;
     Ok(data)
 }
 
@@ -150,13 +143,18 @@ fn write(disk: &dyn Disk, store: &Path, envelope: &OpenEnvelope) -> Result<(), L
 
 /// Copies a store's `KEY`, if it has one, to the directory `copy`.
 pub(crate) fn copy(disk: &dyn Disk, store: &Path, copy: &Path) -> Result<(), LogError> {
-    read(disk, store)?.map_or(Ok(()), |bytes| put(disk, copy, &bytes))
+    if let Some(bytes) = read(disk, store)? {
+        put(disk, copy, &bytes)?;
+    }
+    Ok(())
 }
 
+/// Replaces `KEY` with these bytes, atomically and durably.
 pub(crate) fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> {
     let path = path_of(store);
     let written = replace_whole(disk, &path, |file| {
-        file.write_all_at(bytes, 0).and_then(|()| file.sync_all())
+        file.write_all_at(bytes, 0)?;
+        file.sync_all()
     });
     written.map_err(LogError::io(&path, "write"))?;
     segment::sync_dir(disk, store)
@@ -207,10 +205,10 @@ impl KeySlot {
         let Some(number) = self.number else {
             return Ok(());
         };
-        let failed = |reason: String| {
+        let to_error = |reason: String| {
             LogError::io(store, "generate random bytes")(std::io::Error::other(reason))
         };
-        let recipient = Recipient::new().map_err(failed)?;
+        let recipient = Recipient::new().map_err(to_error)?;
         let path = store.join("LOCK");
         let file = disk
             .open(&path, Open::Write)
@@ -228,16 +226,16 @@ impl KeySlot {
             .open(&path, Open::Read)
             .map_err(LogError::io(&path, "open"))?;
         let slots = file.stat().map_err(LogError::io(&path, "stat"))?.length / SLOT_BYTES;
-        let mut found = Vec::new();
+        let mut public_keys = Vec::new();
         for n in 0..slots.min(MAX_SLOTS) {
             if self.lock.is_held_elsewhere(LockName::KeySlot(n))? {
                 let mut public = PublicKey::default();
                 file.read_exact_at(&mut public, n * SLOT_BYTES)
                     .map_err(LogError::io(&path, "read"))?;
-                found.push(public);
+                public_keys.push(public);
             }
         }
-        Ok(found)
+        Ok(public_keys)
     }
 
     /// Runs a closure while holding `LockName::Keys`.
@@ -246,9 +244,9 @@ impl KeySlot {
         run: impl FnOnce(&mut KeySlot) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         self.lock.lock(LockName::Keys)?;
-        let done = run(self);
+        let outcome = run(self);
         self.lock.unlock(LockName::Keys);
-        done
+        outcome
     }
 }
 
@@ -269,23 +267,23 @@ impl Keys {
         writable: bool,
     ) -> Result<Keys, LogError> {
         let read = || open(&**disk, store, Some(given));
-        let (found, slot) = if writable {
+        let (envelope, slot) = if writable {
             let lock = LockFile::open(&**disk, store)?;
             lock.lock(LockName::Keys)?;
             // Take the slot before reading `KEY`, so that no rotation is missed.
             let slot = KeySlot::take(&**disk, store, lock)?;
-            let found = read();
+            let envelope = read();
             slot.lock.unlock(LockName::Keys);
-            (found?, Some(slot))
+            (envelope?, Some(slot))
         } else {
             (read()?, None)
         };
-        let found = found.ok_or_else(|| corrupt(store)("it has been removed".into()))?;
+        let envelope = envelope.ok_or_else(|| corrupt(store)("it has been removed".into()))?;
         Ok(Keys {
             disk: disk.clone(),
             store: store.to_owned(),
             choice: given.choice.clone(),
-            open: RwLock::new(Arc::new(found)),
+            open: RwLock::new(Arc::new(envelope)),
             slot: Mutex::new(slot),
         })
     }
@@ -344,35 +342,38 @@ impl Keys {
             .ok_or_else(|| corrupt(&self.store)("it is missing".into()))?;
         let envelope =
             Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(&self.store)))?;
-        let before = self.envelope();
-        let mut opened = envelope.open_like(&before);
+
+        // Try the wrapping key that this process has, then the one that a rotation has handed over
+        // to its slot, and finally the source of the master key.
+        let previous = self.envelope();
+        let mut opened = envelope.open_like(&previous);
         if opened.is_none()
             && let Some(slot) = slot
             && let Some(recipient) = slot.recipient.take()
         {
-            opened = envelope.open_as(recipient, &before);
+            opened = envelope.open_as(recipient, &previous);
+            // A key pair can be used only once, so publish a new one.
             slot.publish_key(&*self.disk, &self.store)?;
         }
-        if opened.is_none() {
-            let found = self
-                .choice
-                .find()
-                .ok()
-                .flatten()
-                .filter(|found| found.key.id() == envelope.master());
-            opened = found.map(|found| envelope.open(&found.key));
+        if opened.is_none()
+            && let Ok(Some(given)) = self.choice.find()
+            && given.key.id() == envelope.master()
+        {
+            opened = Some(envelope.open(&given.key));
         }
-        let changed = || {
+
+        let Some(opened) = opened else {
             let key = envelope.master();
             let reason = format!(
                 "its key was changed to {key} meanwhile; close it, and open it again with that key"
             );
-            LogError::NoDataKey {
+            return Err(LogError::NoDataKey {
                 path: self.store.clone(),
                 reason,
-            }
+            });
         };
-        *self.open.write() = Arc::new(opened.ok_or_else(changed)?.map_err(corrupt(&self.store))?);
+        let opened = opened.map_err(corrupt(&self.store))?;
+        *self.open.write() = Arc::new(opened);
         Ok(())
     }
 
@@ -389,13 +390,13 @@ impl Keys {
             let others = slot.others(&*self.disk, &self.store)?;
             let salt = random(disk, &self.store)?;
             let key = random_key(disk, &self.store)?;
-            let failed = |reason| {
+            let to_error = |reason| {
                 LogError::io(&self.store, "change the key of")(std::io::Error::other(reason))
             };
             let new = self
                 .envelope()
                 .rekeyed(master, salt, key, &others)
-                .map_err(failed)?;
+                .map_err(to_error)?;
             write(disk, &self.store, &new)?;
             *self.open.write() = Arc::new(new);
             Ok(())
@@ -407,9 +408,12 @@ impl Keys {
     pub fn is_rotation_due(&self) -> bool {
         let open = self.open.read();
         let unused_since = open.unused_since_ms;
-        open.keys().len() > 1
-            && (unused_since == 0
-                || !(unused_since..unused_since + GRACE_PERIOD_MS).contains(&self.disk.now_ms()))
+        if open.keys().len() <= 1 {
+            return false;
+        }
+        // Zero means that the grace period has not begun.
+        unused_since == 0
+            || !(unused_since..unused_since + GRACE_PERIOD_MS).contains(&self.disk.now_ms())
     }
 
     /// Returns true if old data keys remain.
@@ -431,7 +435,9 @@ impl Keys {
             let unused_since = new.unused_since_ms;
             if new.keys().len() == 1 || (needed && unused_since == 0) {
                 return Ok(());
-            } else if needed {
+            }
+            if needed {
+                // An old key is in use again, so cancel the grace period.
                 new.unused_since_ms = 0;
             } else if unused_since == 0 || unused_since > now {
                 // Start the grace period, or restart it if the clock was set back.

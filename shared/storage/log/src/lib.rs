@@ -4,7 +4,9 @@
 //! and `Appender` (the append lock), which guards the `Tail` (writes and repairs). [`ReplicaLog`],
 //! [`LogRekeying`] and [`LogShipping`] build on these parts for Raft, key rotation and buckets.
 //!
-//! The log stores branch ids and pages, but does not interpret them.
+//! The log stores branch ids and pages, but does not interpret them: `maniac-store` builds
+//! snapshots, branches and checkpoints from the entries. The documentation of [`Log`] has an
+//! example that appends a [`Draft`], publishes it, and reads it back with a [`LogReader`].
 
 #![warn(missing_docs)]
 

@@ -84,7 +84,7 @@ impl LockFile {
         let locks = open(&path).map_err(LogError::io(&path, "open the lock file"))?;
         let file = LockFile { locks, path };
         match Claims::open(disk, &log_dir(store)) {
-            // The store is being created.
+            // The store is being created, so there are no claims to check yet.
             Err(error) if error.is_missing_file() => (),
             claims => claims?.check(SharedFile::Lock, file.inode()?)?,
         }

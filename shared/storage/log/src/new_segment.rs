@@ -13,14 +13,44 @@ use crate::segment::{Segment, header, log_dir, segment_path, sync_dir};
 
 const TEMPORARY_SUFFIX: &str = ".new";
 
+/// The encryption of a new segment.
+pub(crate) struct SegmentKey {
+    pub data_key: DataKey,
+    pub salt: [u8; 8],
+    /// Derived from the data key and the salt.
+    pub cipher: Cipher,
+}
+
+impl SegmentKey {
+    /// Chooses the newest data key and a random salt. `dir` is for the error message.
+    pub(crate) fn new(
+        disk: &dyn Disk,
+        dir: &Path,
+        keys: &dyn DataKeys,
+    ) -> Result<SegmentKey, LogError> {
+        let random = disk
+            .random()
+            .map_err(LogError::io(dir, "generate random bytes"))?;
+        let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
+        let salt = *nonce.first_chunk::<8>().expect("twelve bytes");
+        let data_key = keys.newest();
+        let cipher = data_key.cipher(Purpose::Segment, &salt);
+        Ok(SegmentKey {
+            data_key,
+            salt,
+            cipher,
+        })
+    }
+}
+
 /// A segment in a temporary file. It can be filled without holding the append lock.
 pub(crate) struct NewSegment {
     disk: Arc<dyn Disk>,
     store: PathBuf,
     path: PathBuf,
     file: Box<dyn File>,
-    /// The data key, salt and cipher, if the store is encrypted.
-    encrypted: Option<(DataKey, [u8; 8], Cipher)>,
+    /// `None` if the store is not encrypted.
+    key: Option<SegmentKey>,
     finished: bool,
 }
 
@@ -31,9 +61,10 @@ impl NewSegment {
         keys: Option<&dyn DataKeys>,
     ) -> Result<NewSegment, LogError> {
         let dir = log_dir(store);
-        let encrypted = keys
-            .map(|keys| new_cipher(&**disk, &dir, keys))
-            .transpose()?;
+        let key = match keys {
+            Some(keys) => Some(SegmentKey::new(&**disk, &dir, keys)?),
+            None => None,
+        };
         let created = disk.create_temporary(&dir, "segment-", TEMPORARY_SUFFIX);
         let (path, file) = created.map_err(LogError::io(&dir, "create a file in"))?;
         Ok(NewSegment {
@@ -41,7 +72,7 @@ impl NewSegment {
             store: store.to_owned(),
             path,
             file,
-            encrypted,
+            key,
             finished: false,
         })
     }
@@ -60,11 +91,11 @@ impl NewSegment {
 
     /// Returns the number of the data key, if the store is encrypted.
     pub(crate) fn key(&self) -> Option<u32> {
-        self.encrypted.as_ref().map(|(key, ..)| key.number())
+        self.key.as_ref().map(|key| key.data_key.number())
     }
 
     pub(crate) fn cipher(&self) -> Option<&Cipher> {
-        self.encrypted.as_ref().map(|(.., cipher)| cipher)
+        self.key.as_ref().map(|key| &key.cipher)
     }
 
     /// Returns the encryption context of an entry. `finish` must get the same `first` and
@@ -90,11 +121,7 @@ impl NewSegment {
         first: Version,
         created_ms: i64,
     ) -> Result<Segment, LogError> {
-        let encrypted = self
-            .encrypted
-            .as_ref()
-            .map(|(key, salt, _)| (key.number(), *salt));
-        self.write(&header(id, first, created_ms, encrypted), 0)?;
+        self.write(&header(id, first, created_ms, self.key.as_ref()), 0)?;
         let path = segment_path(&self.store, first);
         self.file
             .sync_all()
@@ -104,10 +131,7 @@ impl NewSegment {
             .map_err(LogError::io(&path, "rename into place"))?;
         self.finished = true;
         sync_dir(&*self.disk, &log_dir(&self.store))?;
-        let key = self
-            .encrypted
-            .as_ref()
-            .map(|(key, ..)| key as &dyn DataKeys);
+        let key = self.key.as_ref().map(|key| &key.data_key as &dyn DataKeys);
         Segment::open(&*self.disk, &self.store, first, true, key)
     }
 }
@@ -119,22 +143,6 @@ impl Drop for NewSegment {
             discard_temporary(&*self.disk, &self.path);
         }
     }
-}
-
-/// Returns the newest data key, a random salt, and the cipher derived from them.
-pub(crate) fn new_cipher(
-    disk: &dyn Disk,
-    dir: &Path,
-    keys: &dyn DataKeys,
-) -> Result<(DataKey, [u8; 8], Cipher), LogError> {
-    let random = disk
-        .random()
-        .map_err(LogError::io(dir, "generate random bytes"))?;
-    let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
-    let salt = *nonce.first_chunk::<8>().expect("twelve bytes");
-    let key = keys.newest();
-    let cipher = key.cipher(Purpose::Segment, &salt);
-    Ok((key, salt, cipher))
 }
 
 /// Removes the temporary files of crashed writers. No other process may have the store open.

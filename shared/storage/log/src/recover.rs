@@ -32,37 +32,49 @@ pub(crate) fn open_head(
 ) -> Result<Head, LogError> {
     let Some(lock) = lock else {
         if let Some(head) = existing_head(disk, path, id, false, claims, keys)? {
-            return head.claim(claims).map(|()| head);
+            head.claim(claims)?;
+            return Ok(head);
         }
         let end = find_end(&**disk, path, id, false, keys)?;
-        return Ok(Head::private(
-            disk,
-            id,
-            end,
-            committed(&**disk, path, id, end)?,
-        ));
+        let committed = committed(&**disk, path, id, end)?;
+        return Ok(Head::private(disk, id, end, committed));
     };
     lock.lock(LockName::Recover)?;
-    let opened = (|| {
-        if let Some(head) = existing_head(disk, path, id, true, claims, keys)? {
-            return head.claim(claims).map(|()| head);
-        }
-        // Builds with different protocols would overwrite each other's entries.
-        if is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
-            return Err(LogError::OtherBuild {
-                path: path.to_owned(),
-            });
-        }
-        if claims.is_in_use(SharedFile::Head)? {
-            return Err(claims.replaced(SharedFile::Head));
-        }
-        let end = find_end(&**disk, path, id, true, keys)?;
-        tracing::info!(store = %path.display(), version = %end.version, "rebuilding HEAD from the log");
-        let head = Head::create(disk, path, id, end, committed(&**disk, path, id, end)?)?;
-        head.claim(claims).map(|()| head)
-    })();
+    let opened = open_or_rebuild_head(disk, path, id, lock, claims, keys);
     lock.unlock(LockName::Recover);
     opened
+}
+
+/// Opens `HEAD` for writing, or rebuilds it from the log. The caller holds `LockName::Recover`.
+fn open_or_rebuild_head(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    id: StoreId,
+    lock: &LockFile,
+    claims: &Claims,
+    keys: Option<&dyn DataKeys>,
+) -> Result<Head, LogError> {
+    if let Some(head) = existing_head(disk, path, id, true, claims, keys)? {
+        head.claim(claims)?;
+        return Ok(head);
+    }
+
+    // Builds with different protocols would overwrite each other's entries, so refuse to share.
+    if is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
+        return Err(LogError::OtherBuild {
+            path: path.to_owned(),
+        });
+    }
+    if claims.is_in_use(SharedFile::Head)? {
+        return Err(claims.replaced(SharedFile::Head));
+    }
+
+    let end = find_end(&**disk, path, id, true, keys)?;
+    tracing::info!(store = %path.display(), version = %end.version, "rebuilding HEAD from the log");
+    let committed = committed(&**disk, path, id, end)?;
+    let head = Head::create(disk, path, id, end, committed)?;
+    head.claim(claims)?;
+    Ok(head)
 }
 
 /// Opens `HEAD` if it is valid, and not an older state of the file that was put back.
@@ -81,13 +93,19 @@ fn existing_head(
     if in_use || head.append_was_cut_short() {
         return Ok(Some(head));
     }
+
+    // The file is stale if the log continues after the end that it records.
     let end = head.end();
-    let is_stale = segment::list(&**disk, path)?.last() > Some(&end.segment)
-        || Segment::open(&**disk, path, end.segment, false, keys)
-            .and_then(|segment| has_entry_after(&**disk, path, &segment, end))
-            // Corruption is reported when the log is read.
-            .unwrap_or(false);
-    Ok((!is_stale).then_some(head))
+    if segment::list(&**disk, path)?.last() > Some(&end.segment) {
+        return Ok(None);
+    }
+    let continues = Segment::open(&**disk, path, end.segment, false, keys)
+        .and_then(|segment| has_entry_after(&**disk, path, &segment, end));
+    match continues {
+        Ok(true) => Ok(None),
+        // Ignore an error here. Corruption is reported when the log is read.
+        Ok(false) | Err(_) => Ok(Some(head)),
+    }
 }
 
 /// Returns true if the log continues after `end`, which lies in `segment`.
@@ -101,10 +119,9 @@ pub(crate) fn has_entry_after(
     match segment.read(end.position, &mut start) {
         Ok(()) => Ok(start != [0; 8] && matches!(segment.check(end.position)?, Checked::Valid(_))),
         Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::UnexpectedEof => {
-            Ok(
-                end.version.next() != end.segment
-                    && segment::exists(disk, path, end.version.next()),
-            )
+            // The file ends here, so the next entry would start a segment of its own.
+            let next = end.version.next();
+            Ok(next != end.segment && segment::exists(disk, path, next))
         }
         Err(error) => Err(error),
     }
@@ -121,15 +138,17 @@ fn committed(
         return Ok(None);
     };
     // The files of a copy may be from different moments, between which a leader replaced entries.
-    let left = read_stale_head(disk, path, id).filter(|left| !left.copied || left.end == end);
-    let unconfirmed = left.is_none_or(|left| left.copied || left.unconfirmed);
+    // So trust the `HEAD` of a copy only if it ends where the log does.
+    let old_head =
+        read_stale_head(disk, path, id).filter(|old_head| !old_head.copied || old_head.end == end);
+    let unconfirmed = old_head.is_none_or(|old_head| old_head.copied || old_head.unconfirmed);
     let purged = state.purged.map_or(Version(0), |purged| purged.version);
     // Only committed entries are ever purged.
     let start = segment::list(disk, path)?
         .first()
         .map_or(Version(0), |first| Version(first.0 - 1));
     Ok(Some(Committed {
-        version: left.unwrap_or_default().visible.max(purged).max(start),
+        version: old_head.unwrap_or_default().visible.max(purged).max(start),
         unconfirmed,
     }))
 }
@@ -161,6 +180,8 @@ fn find_end(
             "the segment belongs to another store",
         ));
     }
+
+    // Advance over whole atomic groups.
     let mut end = LogEnd {
         version: Version(last.0 - 1),
         segment: last,
@@ -179,10 +200,13 @@ fn find_end(
             };
         }
     }
-    let left = read_stale_head(disk, path, id).unwrap_or_default();
-    if !(left.copied && is_missing(&segment, end.position)?) {
-        check_no_data_loss(&segment, end, left.durable)?;
+
+    // Decide whether the rest is a torn tail, or lost data.
+    let old_head = read_stale_head(disk, path, id).unwrap_or_default();
+    if !(old_head.copied && is_missing(&segment, end.position)?) {
+        check_no_data_loss(&segment, end, old_head.durable)?;
     }
+
     if repair {
         if !segment.is_zero_from(end.position)? {
             tracing::warn!(segment = %segment.path().display(), offset = end.position, "truncating a torn tail");
@@ -253,14 +277,16 @@ fn valid_group(segment: &Segment, mut offset: u64) -> Result<Option<Vec<Header>>
 pub(crate) fn sync_directories(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     segment::sync_dir(disk, &segment::log_dir(store))?;
     segment::sync_dir(disk, store)?;
-    match store.parent().map(|parent| segment::sync_dir(disk, parent)) {
-        // A parent directory without read permission cannot be synced.
-        Some(Err(LogError::Io { source, .. }))
+    let Some(parent) = store.parent() else {
+        return Ok(());
+    };
+    match segment::sync_dir(disk, parent) {
+        // A parent directory without read permission cannot be synced, which is no error.
+        Err(LogError::Io { source, .. })
             if source.kind() == std::io::ErrorKind::PermissionDenied =>
         {
             Ok(())
         }
-        Some(synced) => synced,
-        None => Ok(()),
+        outcome => outcome,
     }
 }

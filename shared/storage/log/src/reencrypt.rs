@@ -13,7 +13,7 @@ use crate::compress::SegmentCompressor;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::Head;
-use crate::new_segment::new_cipher;
+use crate::new_segment::SegmentKey;
 use crate::segment::{self, HEADER};
 use crate::sync::Syncer;
 
@@ -64,7 +64,8 @@ impl<'a> LogRekeying<'a> {
             self.syncer
                 .durable_to(self.head.written(), self.head.truncations())?;
             self.head.begin_rekey();
-            keys.change(master).map(|()| true)
+            keys.change(master)?;
+            Ok(true)
         })
     }
 
@@ -77,15 +78,17 @@ impl<'a> LogRekeying<'a> {
             return Ok(Vec::new());
         };
         let newest = keys.newest_number();
-        let mut found = Vec::new();
+        let mut outdated = Vec::new();
         for first in self.files.list()? {
             match segment::key_of(&**self.files.disk(), self.files.path(), first) {
-                // The segment was purged concurrently.
-                Err(error) if error.is_missing_file() => (),
-                key => found.extend((key? < newest).then_some(first)),
+                Ok(key) if key < newest => outdated.push(first),
+                Ok(_) => {}
+                // The segment was purged concurrently, and needs no key any more.
+                Err(error) if error.is_missing_file() => {}
+                Err(error) => return Err(error),
             }
         }
-        Ok(found)
+        Ok(outdated)
     }
 
     /// Re-encrypts a segment with the newest data key. Returns false if it is the last segment, or
@@ -101,20 +104,20 @@ impl<'a> LogRekeying<'a> {
         if next.is_none_or(|next| next.0 - 1 > stable.0) {
             return Ok(false);
         }
+
         let old = self.files.open_segment(first, false)?;
-        if let Some(keys) = self
-            .files
-            .data_keys()
-            .filter(|_| old.compressed_entries().is_some())
+        if old.compressed_entries().is_some()
+            && let Some(keys) = self.files.data_keys()
         {
             // The entries keep their nonces, which is safe because the new salt gives a new key.
-            let (key, salt, _) = new_cipher(&**self.files.disk(), old.path(), keys)?;
-            let header =
-                segment::header(old.store, first, old.created_ms, Some((key.number(), salt)));
-            return SegmentCompressor::new(self.files.clone())
-                .reencrypt(&old, header.to_vec(), &key)
-                .map(|()| true);
+            let key = SegmentKey::new(&**self.files.disk(), old.path(), keys)?;
+            let header = segment::header(old.store, first, old.created_ms, Some(&key));
+            let compressor = SegmentCompressor::new(self.files.clone());
+            compressor.reencrypt(&old, header.to_vec(), &key.data_key)?;
+            return Ok(true);
         }
+
+        // Encrypt each entry again, at the same offset of a new file.
         let new = self.files.begin_segment()?;
         let end = old.file_length()?;
         let mut offset = HEADER;

@@ -16,7 +16,7 @@ use crate::head::{Head, LogEnd};
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{HEADER, sync_dir};
 use crate::sync::Syncer;
-use crate::tail::{AppendedRange, SMALL, end_of, zero};
+use crate::tail::{AppendedRange, PendingEntry, SMALL, end_of, zero};
 
 /// The operations by which Raft changes a log. See `Log::replica`.
 pub struct ReplicaLog<'a> {
@@ -136,10 +136,9 @@ impl<'a> ReplicaLog<'a> {
             self.files
                 .disk()
                 .remove(&path)
-                .map_err(LogError::io(&path, "remove"))
-        } else {
-            Ok(())
+                .map_err(LogError::io(&path, "remove"))?;
         }
+        Ok(())
     }
 
     /// Appends entries after version `last`, whose commit time is `last_ms`. They are not yet
@@ -165,6 +164,7 @@ impl<'a> ReplicaLog<'a> {
             if self.head.sync_has_failed() || start.version != last {
                 return Err(self.syncer.cannot_sync());
             }
+
             let mut version = last;
             let mut time_ms = last_ms;
             let mut entries = Vec::new();
@@ -190,14 +190,15 @@ impl<'a> ReplicaLog<'a> {
                 }
                 bytes += header.length;
                 // `unsynced` would differ between nodes, so it is stored as unknown.
-                entries.push((
-                    Header {
-                        unsynced: 0,
-                        ..header
-                    },
+                let header = Header {
+                    unsynced: 0,
+                    ..header
+                };
+                entries.push(PendingEntry {
+                    header,
                     draft,
-                    None,
-                ));
+                    prepared: None,
+                });
             }
             tail.write_with_headers(self.head.end(), entries)?;
             let end = self.head.end();
@@ -234,12 +235,14 @@ impl<'a> ReplicaLog<'a> {
                     "reset the log to an earlier version",
                 )(reason));
             }
-            let before = self.files.list()?;
+
+            // Close the active segment, and start an empty one after the gap.
+            let old_segments = self.files.list()?;
             let first = version.next();
             self.head.begin_append();
-            // Readers find the end of a closed segment by its file length.
+            // Readers find the end of a closed segment by its file length, so cut off its zeroes.
             self.syncer.active_segment()?.truncate(end.position)?;
-            if !before.contains(&first) {
+            if !old_segments.contains(&first) {
                 let now = self.files.disk().now_ms();
                 self.files.create_segment(first, now)?;
             }
@@ -250,8 +253,9 @@ impl<'a> ReplicaLog<'a> {
             });
             self.head.set_durable(version);
             self.head.publish(version);
+
             // Remove the oldest first, so that a crash leaves only the gap before the new segment.
-            for segment in before.into_iter().filter(|segment| *segment < first) {
+            for segment in old_segments.into_iter().filter(|segment| *segment < first) {
                 self.files.remove_segment(segment)?;
             }
             self.files.sync_directory()?;
@@ -280,26 +284,45 @@ impl<'a> ReplicaLog<'a> {
             }
             if version < self.head.visible() {
                 let seen = self.head.visible();
-                let reason = std::io::Error::other(format!("version {seen} is already visible to readers"));
+                let reason = format!("version {seen} is already visible to readers");
+                let reason = std::io::Error::other(reason);
                 return Err(LogError::io(self.files.path(), "truncate the log")(reason));
             }
+
+            // Find the new end, and record it durably.
             let segments = self.files.list()?;
-            let first = *segments.iter().rfind(|first| **first <= version.next()).unwrap_or(&end.segment);
+            let containing = segments.iter().rfind(|first| **first <= version.next());
+            let first = *containing.unwrap_or(&end.segment);
             let segment = self.files.open_segment(first, true)?;
             let position = end_of(&segment, version)?;
             self.head.begin_append();
-            self.head.cut(LogEnd { version, segment: first, position });
+            self.head.cut(LogEnd {
+                version,
+                segment: first,
+                position,
+            });
             self.head.sync(self.files.path())?;
-            for later in segments.into_iter().rev().take_while(|later| *later > first) {
+
+            // Remove the later segments, newest first, and erase the rest of this one.
+            for later in segments
+                .into_iter()
+                .rev()
+                .take_while(|later| *later > first)
+            {
                 self.files.remove_segment(later)?;
             }
             self.files.sync_directory()?;
             zero(&segment, position, segment.file_length()?)?;
             self.syncer.sync_segment(&segment)?;
             self.head.end_append(self.head.end());
+
             // Wake the threads that wait for a truncated version.
             self.head.notify();
-            tracing::info!(store = %self.files.path().display(), after = %version, "uncommitted entries truncated");
+            tracing::info!(
+                store = %self.files.path().display(),
+                after = %version,
+                "uncommitted entries truncated"
+            );
             Ok(())
         })
     }

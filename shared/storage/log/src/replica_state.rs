@@ -120,8 +120,8 @@ impl ReplicaState {
         let path = path_of(store);
         match read_whole(disk, &path, MAX_BYTES) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            bytes => ReplicaState::decode(&bytes.map_err(LogError::io(&path, "read"))?, id, &path)
-                .map(Some),
+            Err(error) => Err(LogError::io(&path, "read")(error)),
+            Ok(bytes) => ReplicaState::decode(&bytes, id, &path).map(Some),
         }
     }
 
@@ -134,13 +134,14 @@ impl ReplicaState {
         let end = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::NODES)
             .map_err(LogError::unreadable(path))?
             .len();
-        let middle = at::NODES + bytes.u32_at(at::LENGTHS) as usize;
-        if middle + bytes.u32_at(at::LENGTHS + 4) as usize != end {
+        let adopted_start = at::NODES + bytes.u32_at(at::LENGTHS) as usize;
+        if adopted_start + bytes.u32_at(at::LENGTHS + 4) as usize != end {
             return Err(corrupt(at::LENGTHS, "its length does not match its header"));
         }
         if bytes[at::STORE..][..16] != id.0.to_be_bytes() {
             return Err(corrupt(at::STORE, "the file belongs to another store"));
         }
+
         let has = |flag: u8| bytes[at::FLAGS] & flag != 0;
         let vote = Ballot {
             term: Term(bytes.u64_at(at::VOTE)),
@@ -150,12 +151,20 @@ impl ReplicaState {
         Ok(ReplicaState {
             vote: has(VOTED).then_some(vote),
             purged: has(PURGED).then(|| point(at::PURGED)),
-            membership: has(APPLIED)
-                .then(|| (point(at::MEMBERSHIP), bytes[at::NODES..middle].to_vec())),
+            membership: has(APPLIED).then(|| {
+                (
+                    point(at::MEMBERSHIP),
+                    bytes[at::NODES..adopted_start].to_vec(),
+                )
+            }),
             adopted: has(ADOPTED).then(|| Adopted {
                 last: point(at::ADOPTED),
-                membership: has(ADOPTED_MEMBERSHIP)
-                    .then(|| (point(at::ADOPTED_MEMBERSHIP), bytes[middle..end].to_vec())),
+                membership: has(ADOPTED_MEMBERSHIP).then(|| {
+                    (
+                        point(at::ADOPTED_MEMBERSHIP),
+                        bytes[adopted_start..end].to_vec(),
+                    )
+                }),
             }),
             joins: has(JOINS),
             cluster: bytes.u32_at(at::CLUSTER),
@@ -169,6 +178,7 @@ impl ReplicaState {
             .and_then(|adopted| adopted.membership.as_ref());
         let memberships = [self.membership.as_ref(), adopted];
         let nodes = memberships.map(|membership| membership.map_or(&[][..], |(_, nodes)| nodes));
+
         let mut out = vec![0; at::NODES];
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(at::MAGIC, &MAGIC);
@@ -177,7 +187,10 @@ impl ReplicaState {
         put(at::CLUSTER, &self.cluster.to_le_bytes());
         let mut flags = if self.joins { JOINS } else { 0 };
         if let Some(vote) = self.vote {
-            flags |= VOTED | if vote.elected { ELECTED } else { 0 };
+            flags |= VOTED;
+            if vote.elected {
+                flags |= ELECTED;
+            }
             put(at::VOTE, &vote.term.0.to_le_bytes());
             put(at::VOTE + 8, &vote.node.to_le_bytes());
         }
@@ -215,7 +228,8 @@ impl ReplicaState {
         let path = path_of(store);
         let bytes = self.encode(id);
         let written = replace_whole(disk, &path, |file| {
-            file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
+            file.write_all_at(&bytes, 0)?;
+            file.sync_all()
         });
         written.map_err(LogError::io(&path, "write"))?;
         sync_dir(disk, store)

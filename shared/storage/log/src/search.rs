@@ -25,28 +25,28 @@ impl Segment {
             for at in (from..end).step_by(BUFFER_BYTES as usize) {
                 let piece = &mut buffer[..(end - at).min(BUFFER_BYTES + 8) as usize];
                 self.read(at, piece)?;
-                if let Some(found) = find(at, piece)? {
-                    return Ok(Some(found));
+                if let Some(result) = find(at, piece)? {
+                    return Ok(Some(result));
                 }
             }
             Ok(None)
         })
     }
 
-    /// Returns the offset and header of the first valid, `wanted` entry at or after `offset`.
+    /// Returns the offset and header of the first valid entry at or after `offset` that `accepts`
+    /// returns true for.
     pub(crate) fn next_entry(
         &self,
         offset: u64,
-        wanted: &dyn Fn(&Header) -> bool,
+        accepts: &dyn Fn(&Header) -> bool,
     ) -> Result<Option<(u64, Header)>, LogError> {
         let magic = entry::MAGIC.to_le_bytes();
         self.search(offset.next_multiple_of(8), u64::MAX, |at, piece| {
-            for n in (0..piece.len().saturating_sub(3))
-                .step_by(8)
-                .filter(|n| piece[*n..*n + 4] == magic)
-            {
-                if let Checked::Valid(header) = self.check(at + n as u64)?
-                    && wanted(&header)
+            // Entries start at multiples of eight bytes.
+            for n in (0..piece.len().saturating_sub(3)).step_by(8) {
+                if piece[n..n + 4] == magic
+                    && let Checked::Valid(header) = self.check(at + n as u64)?
+                    && accepts(&header)
                 {
                     return Ok(Some((at + n as u64, header)));
                 }
@@ -60,17 +60,17 @@ impl Segment {
     }
 
     fn is_zero(&self, from: u64, to: u64) -> Result<bool, LogError> {
-        let other = self.search(from, to, |_, piece| {
+        let nonzero = self.search(from, to, |_, piece| {
             Ok(piece.iter().any(|byte| *byte != 0).then_some(()))
         })?;
-        Ok(other.is_none())
+        Ok(nonzero.is_none())
     }
 
     /// Returns true if the entry at `offset` is incomplete rather than altered: its missing bytes
     /// are zero, or past the end of the file.
     pub(crate) fn is_missing_from(&self, offset: u64) -> Result<bool, LogError> {
-        let page = (offset + 1).next_multiple_of(PAGE);
-        if self.is_zero(offset, page)? {
+        let next_page = (offset + 1).next_multiple_of(PAGE);
+        if self.is_zero(offset, next_page)? {
             return Ok(true);
         }
         if self.file_length()? < offset + entry::HEADER as u64 {
@@ -79,9 +79,8 @@ impl Segment {
         match self.check(offset)? {
             Checked::Truncated | Checked::Unwritten => Ok(true),
             // The header may continue in a page that was not yet written.
-            Checked::Corrupt => {
-                Ok(page < offset + entry::HEADER as u64 && self.is_zero(page, page + PAGE)?)
-            }
+            Checked::Corrupt => Ok(next_page < offset + entry::HEADER as u64
+                && self.is_zero(next_page, next_page + PAGE)?),
             Checked::Valid(_) | Checked::Newer(_) => Ok(false),
         }
     }

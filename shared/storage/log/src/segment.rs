@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
 use maniac_base::{LittleEndian, StoreId, Version, checksum, verify_file};
-use maniac_crypto::{Cipher, DataKey, DataKeys, NoKey, Purpose};
+use maniac_crypto::{Cipher, DataKey, DataKeys, NoKey, Nonce, Purpose};
 use maniac_disk::{Disk, File, Map, Open};
 use parking_lot::Mutex;
 
@@ -22,6 +22,7 @@ use crate::compressed::footer::Footer;
 use crate::entry::{self, Checked, Defect, EntryRef, FrameRef, check_frame};
 use crate::error::LogError;
 use crate::head::TruncationCount;
+use crate::new_segment::SegmentKey;
 
 /// The size of a segment's header in bytes. The first entry follows it.
 pub const HEADER: u64 = 64;
@@ -75,9 +76,9 @@ pub(crate) fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogErr
             .filter(|stem| stem.len() == 16)?;
         u64::from_str_radix(stem, 16).ok().map(Version)
     };
-    let mut found: Vec<Version> = names.iter().filter_map(first).collect();
-    found.sort();
-    Ok(found)
+    let mut segments: Vec<Version> = names.iter().filter_map(first).collect();
+    segments.sort();
+    Ok(segments)
 }
 
 pub(crate) fn exists(disk: &dyn Disk, store: &Path, first: Version) -> bool {
@@ -122,8 +123,8 @@ impl Segment {
     pub fn is_in_place(&self, disk: &dyn Disk) -> bool {
         // The inode of an open file cannot be reused.
         let open = self.file.stat();
-        let there = disk.stat(&self.path);
-        there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
+        let at_path = disk.stat(&self.path);
+        matches!((open, at_path), (Ok(open), Ok(at_path)) if open.identity == at_path.identity)
     }
 
     /// Opens a segment and verifies its header. An encrypted store passes `keys`.
@@ -156,6 +157,8 @@ impl Segment {
         let how = if writable { Open::Write } else { Open::Read };
         let file = disk.open(&path, how).map_err(LogError::io(&path, "open"))?;
         let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
+
+        // Read and validate the header.
         if length < HEADER {
             return Err(LogError::corrupt(
                 &path,
@@ -175,16 +178,14 @@ impl Segment {
         verify_file(&header, MAGIC, FORMAT..=FORMAT, 0).map_err(LogError::unreadable(&path))?;
         let features = header.u64_at(at::FEATURES);
         let encrypted = features & ENCRYPTED != 0;
-        let known = COMPRESSED
-            | if encrypted {
-                ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT
-            } else {
-                0
-            };
-        if features & !known != 0 {
+        let mut supported = COMPRESSED;
+        if encrypted {
+            supported |= ENCRYPTED | (u64::from(u32::MAX) << KEY_SHIFT);
+        }
+        if features & !supported != 0 {
             return Err(LogError::NewerFeatures {
                 path: store.to_owned(),
-                features: features & !known,
+                features: features & !supported,
             });
         }
         if header.u64_at(at::FIRST) != first.0 {
@@ -194,6 +195,8 @@ impl Segment {
             );
             return Err(LogError::corrupt(&path, at::FIRST as u64, reason));
         }
+
+        // Find the data key that the header names.
         if encrypted != keys.is_some() {
             let (is, store_is) = if encrypted {
                 ("encrypted", "not")
@@ -205,40 +208,48 @@ impl Segment {
             );
             return Err(LogError::corrupt(&path, at::FEATURES as u64, reason));
         }
-        let key = keys
-            .map(|keys| keys.numbered((features >> KEY_SHIFT) as u32))
-            .transpose();
-        let key = key.map_err(|no_key| match no_key {
-            NoKey::Unknown(_) => LogError::corrupt(&path, at::FEATURES as u64, no_key.to_string()),
-            NoKey::Changed(reason) => LogError::NoDataKey {
-                path: store.to_owned(),
-                reason,
-            },
-        })?;
+        let key = match keys.map(|keys| keys.numbered((features >> KEY_SHIFT) as u32)) {
+            None => None,
+            Some(Ok(key)) => Some(key),
+            Some(Err(no_key @ NoKey::Unknown(_))) => {
+                return Err(LogError::corrupt(
+                    &path,
+                    at::FEATURES as u64,
+                    no_key.to_string(),
+                ));
+            }
+            Some(Err(NoKey::Changed(reason))) => {
+                return Err(LogError::NoDataKey {
+                    path: store.to_owned(),
+                    reason,
+                });
+            }
+        };
         let cipher = key
             .as_ref()
             .map(|key| key.cipher(Purpose::Segment, &header[at::SALT..][..8]));
-        let id = StoreId(u128::from_be_bytes(header.array_at(at::STORE)));
+
+        // Map the contents.
         let map = |length: u64| {
             file.map(length as usize)
                 .map_err(LogError::io(&path, "map"))
         };
-        let contents = match features & COMPRESSED {
-            0 => Contents::Plain(map(length.max(GROWING_MAP))?),
-            _ if writable => {
-                return Err(LogError::corrupt(
-                    &path,
-                    length,
-                    "the segments after this one are missing",
-                ));
-            }
-            _ => {
-                let entries = CompressedEntries::open(map(length)?, &header, key.as_ref(), cache);
-                Contents::Compressed(Box::new(
-                    entries.map_err(|defect| defect.at(&path, length))?,
-                ))
-            }
+        let contents = if features & COMPRESSED == 0 {
+            Contents::Plain(map(length.max(GROWING_MAP))?)
+        } else if writable {
+            // Only a closed segment is compressed, so this one cannot be the end of the log.
+            return Err(LogError::corrupt(
+                &path,
+                length,
+                "the segments after this one are missing",
+            ));
+        } else {
+            let entries = CompressedEntries::open(map(length)?, &header, key.as_ref(), cache)
+                .map_err(|defect| defect.at(&path, length))?;
+            Contents::Compressed(Box::new(entries))
         };
+
+        let id = StoreId(u128::from_be_bytes(header.array_at(at::STORE)));
         let created_ms = header.u64_at(at::CREATED_MS) as i64;
         Ok(Segment {
             first,
@@ -307,14 +318,14 @@ impl Segment {
     /// Returns the length of a closed segment. It can change only after a truncation of the log.
     pub(crate) fn full_length(&self, truncations: TruncationCount) -> Result<u64, LogError> {
         let mut full = self.full.lock();
-        match *full {
-            Some((then, length)) if then == truncations => Ok(length),
-            _ => {
-                let length = self.file_length()?;
-                *full = Some((truncations, length));
-                Ok(length)
-            }
+        if let Some((cached_at, length)) = *full
+            && cached_at == truncations
+        {
+            return Ok(length);
         }
+        let length = self.file_length()?;
+        *full = Some((truncations, length));
+        Ok(length)
     }
 
     /// Returns mapped bytes, which must lie before the end of the log.
@@ -331,19 +342,9 @@ impl Segment {
             unreachable!("only an uncompressed segment is sliced")
         };
         let map = if end <= map.length() as u64 {
-            map
+            &**map
         } else {
-            match self.whole.get() {
-                Some(map) => map,
-                None => {
-                    let length = self.length.load(Acquire) as usize;
-                    let map = self
-                        .file
-                        .map(length)
-                        .map_err(LogError::io(&self.path, "map"))?;
-                    self.whole.get_or_init(|| map)
-                }
-            }
+            self.whole_map()?
         };
         if end > map.length() as u64 {
             return Err(LogError::corrupt(
@@ -355,6 +356,19 @@ impl Segment {
         Ok(map.slice(offset as usize, length as usize))
     }
 
+    /// Returns a mapping of the file's cached length, which is created on first use.
+    fn whole_map(&self) -> Result<&dyn Map, LogError> {
+        if let Some(map) = self.whole.get() {
+            return Ok(&**map);
+        }
+        let length = self.length.load(Acquire) as usize;
+        let map = self
+            .file
+            .map(length)
+            .map_err(LogError::io(&self.path, "map"))?;
+        Ok(&**self.whole.get_or_init(|| map))
+    }
+
     /// Reads the header, as an uncompressed file has it.
     ///
     /// # Errors
@@ -364,11 +378,10 @@ impl Segment {
         self.file
             .read_exact_at(&mut header, 0)
             .map_err(LogError::io(&self.path, "read"))?;
-        Ok(if self.compressed_entries().is_some() {
-            with_compression(header, false)
-        } else {
-            header
-        })
+        if self.compressed_entries().is_some() {
+            return Ok(with_compression(header, false));
+        }
+        Ok(header)
     }
 
     /// Drops the mapped pages from the process's resident memory.
@@ -434,9 +447,8 @@ impl Segment {
         }
         let mut offset = range.start.max(HEADER);
         while offset < range.end {
-            match entry::check(range.end - offset, &mut |at, buffer| {
-                self.read(offset + at, buffer)
-            })? {
+            let mut read = |at: u64, buffer: &mut [u8]| self.read(offset + at, buffer);
+            match entry::check(range.end - offset, &mut read)? {
                 Checked::Valid(header) => offset += header.length,
                 Checked::Newer(defect) => return Err(defect.at(&self.path, offset)),
                 _ => {
@@ -461,7 +473,7 @@ impl Segment {
             let length = self.file_length()?;
             match read(length) {
                 Err(_) if self.file_length()? < length => (),
-                done => return done,
+                outcome => return outcome,
             }
         }
     }
@@ -501,6 +513,8 @@ impl Segment {
                 std::io::ErrorKind::UnexpectedEof.into(),
             ));
         }
+
+        // Whole entries are encoded again, and `sink` gets the part of them that is in the range.
         let mut clipped = |bytes: &[u8], at: u64| {
             let from = range.start.max(at);
             let to = range.end.min(at + bytes.len() as u64);
@@ -518,14 +532,17 @@ impl Segment {
         let first = entries
             .partition_point(|entry| entry.offset <= range.start)
             .saturating_sub(1);
-        for offset in entries[first..]
-            .iter()
-            .map(|entry| entry.offset)
-            .take_while(|offset| *offset < range.end)
-        {
+        for offset in entries[first..].iter().map(|entry| entry.offset) {
+            if offset >= range.end {
+                break;
+            }
             let entry = self.entry(offset)?;
             let mut at = offset;
-            let mut write = |bytes: &[u8]| clipped(bytes, at).map(|()| at += bytes.len() as u64);
+            let mut write = |bytes: &[u8]| -> Result<(), LogError> {
+                clipped(bytes, at)?;
+                at += bytes.len() as u64;
+                Ok(())
+            };
             entry.encode(
                 self.context_at(offset).zip(entry.nonce()),
                 &|defect| defect.at(&self.path, offset),
@@ -541,24 +558,22 @@ impl Segment {
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn stored(&self, entry: u64, frame: &FrameRef) -> Result<Cow<'_, [u8]>, LogError> {
         let offset = entry + frame.offset;
-        let failed = |defect: Defect| defect.at(&self.path, offset);
+        let corrupt = |defect: Defect| defect.at(&self.path, offset);
         if let Some(entries) = self.compressed_entries() {
             return entries
                 .entry(entry)
                 .and_then(|entry| entry.frame(frame))
-                .map_err(failed);
+                .map_err(corrupt);
         }
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
-        let stored = check_frame(bytes, frame.stored).map_err(failed)?;
+        let stored = check_frame(bytes, frame.stored).map_err(corrupt)?;
         let Some(cipher) = &self.cipher else {
             return Ok(Cow::Borrowed(stored));
         };
-        let nonce = self
-            .bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?
-            .array_at(0);
+        let nonce = self.nonce_of(entry)?;
         entry::decrypt_frame(&EntryCipher { cipher, nonce }, frame, stored)
             .map(Cow::Owned)
-            .map_err(failed)
+            .map_err(corrupt)
     }
 
     /// Verifies and decrypts a frame that holds a full page into `page`.
@@ -572,24 +587,27 @@ impl Segment {
         page: &mut [u8],
     ) -> Result<(), LogError> {
         if self.compressed_entries().is_some() {
-            return self
-                .stored(entry, frame)
-                .map(|image| page.copy_from_slice(&image));
+            page.copy_from_slice(&self.stored(entry, frame)?);
+            return Ok(());
         }
         let offset = entry + frame.offset;
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
-        let failed = |defect: Defect| defect.at(&self.path, offset);
+        let corrupt = |defect: Defect| defect.at(&self.path, offset);
         let Some(cipher) = &self.cipher else {
-            page.copy_from_slice(check_frame(bytes, frame.stored).map_err(failed)?);
+            page.copy_from_slice(check_frame(bytes, frame.stored).map_err(corrupt)?);
             return Ok(());
         };
-        let nonce = self
-            .bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?
-            .array_at(0);
+        let nonce = self.nonce_of(entry)?;
         let encrypted = &bytes[..frame.stored.bytes() as usize];
         // The tag suffices. If it fails, the checksum distinguishes corruption from tampering.
         entry::decrypt_image(&EntryCipher { cipher, nonce }, frame, encrypted, page)
-            .map_err(|altered| failed(check_frame(bytes, frame.stored).err().unwrap_or(altered)))
+            .map_err(|altered| corrupt(check_frame(bytes, frame.stored).err().unwrap_or(altered)))
+    }
+
+    /// Returns the nonce of the encrypted entry at offset `entry`.
+    fn nonce_of(&self, entry: u64) -> Result<Nonce, LogError> {
+        let (offset, length) = entry::NONCE_AT;
+        Ok(self.bytes(entry + offset, length)?.array_at(0))
     }
 
     /// Returns true if the cached file length is at least `length`.
@@ -634,12 +652,15 @@ pub(crate) fn open_first<T>(
     store: &Path,
     open: impl Fn(Version) -> Result<T, LogError>,
 ) -> Result<Option<T>, LogError> {
-    let first = || list(disk, store).ok()?.first().copied();
+    let oldest = || list(disk, store).ok()?.first().copied();
     loop {
-        let listed = first();
-        match listed.map(&open).transpose() {
-            Err(error) if error.is_missing_file() && first() != listed => (),
-            opened => return opened,
+        let Some(first) = oldest() else {
+            return Ok(None);
+        };
+        match open(first) {
+            Ok(opened) => return Ok(Some(opened)),
+            Err(error) if error.is_missing_file() && oldest() != Some(first) => {}
+            Err(error) => return Err(error),
         }
     }
 }
@@ -682,18 +703,21 @@ impl SegmentInfo {
             .open(&path, Open::Read)
             .map_err(LogError::io(&path, "open"))?;
         let mut header = [0; HEADER as usize];
-        Ok(file
-            .read_exact_at(&mut header, 0)
-            .ok()
-            .and_then(|()| SegmentInfo::decode(&header)))
+        if file.read_exact_at(&mut header, 0).is_err() {
+            return Ok(None);
+        }
+        Ok(SegmentInfo::decode(&header))
     }
 }
 
 /// Returns the footer of a segment file, or `None` unless the file is compressed and complete. No
 /// key is needed.
 pub fn footer_of(file: &[u8]) -> Option<Footer> {
-    SegmentInfo::decode(file).filter(|info| info.is_compressed)?;
-    Some(Footer::decode(file, HEADER).ok()?.0)
+    if !SegmentInfo::decode(file)?.is_compressed {
+        return None;
+    }
+    let (footer, _) = Footer::decode(file, HEADER).ok()?;
+    Some(footer)
 }
 
 /// Returns true if two files start with the header of the same segment, whether compressed or not.
@@ -728,19 +752,22 @@ pub(crate) fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u3
 
 /// Returns a header that differs only in whether it announces a compressed segment.
 pub(crate) fn with_compression(mut header: Vec<u8>, is_compressed: bool) -> Vec<u8> {
-    header[at::FEATURES] = header[at::FEATURES] & !(COMPRESSED as u8)
-        | if is_compressed { COMPRESSED as u8 } else { 0 };
+    if is_compressed {
+        header[at::FEATURES] |= COMPRESSED as u8;
+    } else {
+        header[at::FEATURES] &= !(COMPRESSED as u8);
+    }
     let sum = checksum(&header[..at::CHECKSUM]);
     header[at::CHECKSUM..].copy_from_slice(&sum.to_le_bytes());
     header
 }
 
-/// Encodes a header. An encrypted segment passes the number of its data key, and its salt.
+/// Encodes a header. An encrypted segment passes its key.
 pub(crate) fn header(
     id: StoreId,
     first: Version,
     created_ms: i64,
-    encrypted: Option<(u32, [u8; 8])>,
+    key: Option<&SegmentKey>,
 ) -> [u8; HEADER as usize] {
     let mut header = [0; HEADER as usize];
     header[at::MAGIC..][..4].copy_from_slice(&MAGIC);
@@ -748,10 +775,10 @@ pub(crate) fn header(
     header[at::STORE..][..16].copy_from_slice(&id.0.to_be_bytes());
     header[at::FIRST..][..8].copy_from_slice(&first.0.to_le_bytes());
     header[at::CREATED_MS..][..8].copy_from_slice(&created_ms.to_le_bytes());
-    if let Some((key, salt)) = encrypted {
-        let features = ENCRYPTED | u64::from(key) << KEY_SHIFT;
+    if let Some(key) = key {
+        let features = ENCRYPTED | (u64::from(key.data_key.number()) << KEY_SHIFT);
         header[at::FEATURES..][..8].copy_from_slice(&features.to_le_bytes());
-        header[at::SALT..][..8].copy_from_slice(&salt);
+        header[at::SALT..][..8].copy_from_slice(&key.salt);
     }
     let sum = checksum(&header[..at::CHECKSUM]);
     header[at::CHECKSUM..].copy_from_slice(&sum.to_le_bytes());

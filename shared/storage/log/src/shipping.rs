@@ -14,7 +14,7 @@ use crate::entry::{Checked, Defect};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
-use crate::new_segment::new_cipher;
+use crate::new_segment::SegmentKey;
 use crate::segment::{self, HEADER, Segment, log_dir, segment_path};
 use crate::sync::Syncer;
 use crate::tail::Tail;
@@ -52,35 +52,33 @@ impl<'a> LogShipping<'a> {
         let oldest = old.entry(offsets.start)?.header;
         let first = oldest.version;
         let created_ms = oldest.time_ms;
-        let encrypted = self
-            .files
-            .data_keys()
-            .map(|keys| new_cipher(&**self.files.disk(), &log_dir(self.files.path()), keys))
-            .transpose()?;
-        let key = encrypted
-            .as_ref()
-            .map(|(key, salt, _)| (key.number(), *salt));
-        let mut file = segment::header(self.files.id(), first, created_ms, key).to_vec();
+        let key = match self.files.data_keys() {
+            Some(keys) => Some(SegmentKey::new(
+                &**self.files.disk(),
+                &log_dir(self.files.path()),
+                keys,
+            )?),
+            None => None,
+        };
+
+        let mut file = segment::header(self.files.id(), first, created_ms, key.as_ref()).to_vec();
         let mut offset = offsets.start;
         while offset < offsets.end {
             let entry = old.entry(offset)?;
-            let failed = |defect: Defect| defect.at(old.path(), offset);
+            let corrupt = |defect: Defect| defect.at(old.path(), offset);
             // An encrypted entry is bound to its position, so it must be re-encrypted.
             let position = file.len() as u64;
-            let context = encrypted.as_ref().map(|(.., cipher)| EntryContext {
-                cipher,
+            let context = key.as_ref().map(|key| EntryContext {
+                cipher: &key.cipher,
                 first,
                 created_ms,
                 offset: position,
             });
-            entry.encode(
-                context.zip(self.files.nonce_for(&entry.header)?),
-                &failed,
-                &mut |bytes| {
-                    file.extend_from_slice(bytes);
-                    Ok(())
-                },
-            )?;
+            let nonce = self.files.nonce_for(&entry.header)?;
+            entry.encode(context.zip(nonce), &corrupt, &mut |bytes| {
+                file.extend_from_slice(bytes);
+                Ok(())
+            })?;
             offset += entry.header.length;
         }
         Ok(file)
@@ -127,8 +125,10 @@ impl<'a> LogShipping<'a> {
         self.appender.with_lock(|tail| {
             tail.repair()?;
             let start = self.head.end();
-            let begins = first == start.version.next() && offset == 0 && first != start.segment;
-            if !begins && (first, offset) != (start.segment, start.position) {
+            let starts_segment =
+                first == start.version.next() && offset == 0 && first != start.segment;
+            let continues_segment = first == start.segment && offset == start.position;
+            if !starts_segment && !continues_segment {
                 let reason = format!(
                     "the log ends with version {} at byte {}",
                     start.version, start.position
@@ -140,14 +140,14 @@ impl<'a> LogShipping<'a> {
                 )
                 .into());
             }
+
             self.head.begin_append();
-            let downloaded = if begins {
+            let downloaded = if starts_segment {
                 self.download_segment(tail, first, start, download)
             } else {
                 download(&segment_path(self.files.path(), first))
             };
-            let end = tail
-                .finish_append(downloaded.and_then(|()| Ok(self.checked_end(first, start, to)?)))?;
+            let end = self.finish_download(tail, downloaded, first, start, to)?;
             self.head.publish(end.version);
             Ok(())
         })
@@ -177,14 +177,14 @@ impl<'a> LogShipping<'a> {
                     LogError::corrupt(&segment_path(self.files.path(), first), 0, reason).into(),
                 );
             }
+
             self.head.begin_append();
             let start = LogEnd {
                 version: Version(first.0 - 1),
                 ..end
             };
             let downloaded = self.download_segment(tail, first, end, download);
-            let end = tail
-                .finish_append(downloaded.and_then(|()| Ok(self.checked_end(first, start, to)?)))?;
+            let end = self.finish_download(tail, downloaded, first, start, to)?;
             self.head.set_durable(start.version);
             self.head.publish(end.version);
             Ok(())
@@ -205,11 +205,28 @@ impl<'a> LogShipping<'a> {
         let (partial, _) = created.map_err(LogError::io(&dir, "create a file in"))?;
         download(&partial)?;
         let path = segment_path(self.files.path(), first);
-        Ok(self
-            .files
+        self.files
             .disk()
             .rename(&partial, &path)
-            .map_err(LogError::io(&path, "rename into place"))?)
+            .map_err(LogError::io(&path, "rename into place"))?;
+        Ok(())
+    }
+
+    /// Ends the append. Returns the new end of the log, or discards the downloaded bytes if they
+    /// are incomplete or invalid.
+    fn finish_download<E: From<LogError>>(
+        &self,
+        tail: &Tail,
+        downloaded: Result<(), E>,
+        first: Version,
+        start: LogEnd,
+        to: u64,
+    ) -> Result<LogEnd, E> {
+        let end = match downloaded {
+            Ok(()) => self.checked_end(first, start, to).map_err(E::from),
+            Err(error) => Err(error),
+        };
+        tail.finish_append(end)
     }
 
     /// Verifies the new entries up to offset `to`, and returns the new end of the log.

@@ -23,19 +23,14 @@ fn open_compressed(
     else {
         return Ok(None);
     };
-    let key = key.filter(|_| info.key.is_some());
+    let key = if info.key.is_some() { key } else { None };
     key::open(&**disk, store, key)?;
-    let keys = key
-        .map(|key| Keys::begin(disk, store, key, false))
-        .transpose()?;
-    Segment::open(
-        &**disk,
-        store,
-        first,
-        false,
-        keys.as_ref().map(|keys| keys as &dyn DataKeys),
-    )
-    .map(Some)
+    let keys = match key {
+        Some(key) => Some(Keys::begin(disk, store, key, false)?),
+        None => None,
+    };
+    let keys = keys.as_ref().map(|keys| keys as &dyn DataKeys);
+    Segment::open(&**disk, store, first, false, keys).map(Some)
 }
 
 /// Passes the header of each entry of a segment to `visit`.
@@ -54,7 +49,8 @@ pub fn visit_headers(
             visit(header);
             true
         };
-        return shorten(disk, (store, key), first, keep_all).map(drop);
+        shorten(disk, (store, key), first, keep_all)?;
+        return Ok(());
     };
     let mut offset = HEADER;
     let end = segment.file_length()?;
@@ -76,13 +72,17 @@ fn decompress(disk: &dyn Disk, store: &Path, segment: &Segment) -> Result<(), Lo
         file.write_all_at(bytes, at)
             .map_err(LogError::io(&path, "write"))
     };
-    segment
-        .decompress(0..segment.file_length()?, &mut write)
-        .and_then(|()| {
-            disk.rename(&path, segment.path())
-                .map_err(LogError::io(segment.path(), "rename into place"))
-        })
-        .inspect_err(|_| discard_temporary(disk, &path))
+    let length = segment.file_length()?;
+    let mut replace = || {
+        segment.decompress(0..length, &mut write)?;
+        disk.rename(&path, segment.path())
+            .map_err(LogError::io(segment.path(), "rename into place"))
+    };
+    let outcome = replace();
+    if outcome.is_err() {
+        discard_temporary(disk, &path);
+    }
+    outcome
 }
 
 /// Truncates the last segment of a log before the first atomic group with an entry that `keep`
@@ -104,6 +104,8 @@ pub fn shorten(
         .open(&path, Open::Write)
         .map_err(LogError::io(&path, "open"))?;
     let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
+
+    // `end` and `last` advance only after the last entry of an atomic group.
     let mut at = HEADER;
     let mut end = HEADER;
     let mut last = Version(segment.0 - 1);
@@ -129,8 +131,8 @@ pub fn shorten(
         }
     }
     file.set_length(end)
-        .and_then(|()| file.sync_all())
         .map_err(LogError::io(&path, "truncate"))?;
+    file.sync_all().map_err(LogError::io(&path, "truncate"))?;
     Ok(last)
 }
 

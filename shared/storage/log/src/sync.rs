@@ -83,7 +83,9 @@ impl Syncer {
     pub(crate) fn set_suspended(&self, is_suspended: bool) {
         let mut state = self.state.lock();
         state.is_suspended = is_suspended;
-        state.scheduled_flush.take_if(|_| is_suspended);
+        if is_suspended {
+            state.scheduled_flush = None;
+        }
     }
 
     /// Returns the segment that entries are appended to, opened for writing.
@@ -91,9 +93,9 @@ impl Syncer {
         let truncations = self.head.truncations();
         let first = self.head.end().segment;
         let mut active = self.active.lock();
-        if let Some((_, segment)) = active
-            .as_ref()
-            .filter(|(then, segment)| *then == truncations && segment.first == first)
+        if let Some((opened_at, segment)) = &*active
+            && *opened_at == truncations
+            && segment.first == first
         {
             return Ok(segment.clone());
         }
@@ -123,6 +125,8 @@ impl Syncer {
                 self.done.wait(&mut state);
                 continue;
             }
+
+            // No thread of this process is syncing, so this one does it for all of them.
             state.running = true;
             drop(state);
             let leading = SyncLeader(self);
@@ -157,8 +161,8 @@ impl Syncer {
         LogError::io(self.files.path(), "make the log durable")(reason)
     }
 
-    /// Reads the durable version before checking for truncation, because version numbers are
-    /// reused.
+    /// Returns true if `version` is synced, and fails if it was truncated. The durable version is
+    /// read before the check for a truncation, because version numbers are reused.
     fn is_durable(&self, version: Version, truncations: TruncationCount) -> Result<bool, LogError> {
         let durable = self.head.durable() >= version;
         if self.head.is_lost(version, truncations) {
@@ -173,29 +177,30 @@ impl Syncer {
     /// Runs one fsync, or waits briefly for the fsync of another process.
     fn sync_for_all(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
         let lock = self.sync_lock()?;
-        if !lock.try_lock(LockName::Sync)? {
-            if self.is_other_sync_stalled() && lock.try_lock(LockName::SpareSync)? {
-                let outcome = self.sync_up_to(self.head.written());
-                lock.unlock(LockName::SpareSync);
-                self.head.notify_synced();
-                return outcome;
-            }
-            // The timeout is needed because that process may die without waking its waiters.
-            let done = || {
-                self.is_durable(version, truncations).unwrap_or(true) || self.head.sync_has_failed()
-            };
-            self.head.wait_for_sync(version, SYNC_TIMEOUT, || {
-                done()
-                    || lock
-                        .is_held_elsewhere(LockName::Sync)
-                        .is_ok_and(|held| !held)
-            });
-            return Ok(());
+        if lock.try_lock(LockName::Sync)? {
+            let outcome = self.sync_written(version, truncations);
+            lock.unlock(LockName::Sync);
+            self.head.notify_synced();
+            return outcome;
         }
-        let outcome = self.sync_written(version, truncations);
-        lock.unlock(LockName::Sync);
-        self.head.notify_synced();
-        outcome
+
+        // The process that holds the lock may be suspended, so sync beside it after a while.
+        if self.is_other_sync_stalled() && lock.try_lock(LockName::SpareSync)? {
+            let outcome = self.sync_up_to(self.head.written());
+            lock.unlock(LockName::SpareSync);
+            self.head.notify_synced();
+            return outcome;
+        }
+
+        // Wait with a timeout, because that process may die without waking its waiters. An error
+        // also ends the wait, and the caller's next check reports it.
+        let is_over = || {
+            self.is_durable(version, truncations).unwrap_or(true)
+                || self.head.sync_has_failed()
+                || matches!(lock.is_held_elsewhere(LockName::Sync), Ok(false))
+        };
+        self.head.wait_for_sync(version, SYNC_TIMEOUT, is_over);
+        Ok(())
     }
 
     /// Returns true if no fsync has begun under the lock since this process began to wait, and that
@@ -212,6 +217,8 @@ impl Syncer {
         Duration::from_nanos(now_ns - awaited.since_ns) >= STALLED_SYNC
     }
 
+    /// Syncs all written entries, unless `version` no longer needs that. The caller holds
+    /// `LockName::Sync`.
     fn sync_written(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
         if self.is_durable(version, truncations)? || self.head.sync_has_failed() {
             return Ok(());
@@ -221,19 +228,22 @@ impl Syncer {
         self.sync_up_to(written)
     }
 
-    /// The caller has read `written` while it holds a lock that excludes truncations.
+    /// Syncs the active segment, and marks `written` as durable. The caller has read that version
+    /// while holding a lock that excludes truncations.
     fn sync_up_to(&self, written: Version) -> Result<(), LogError> {
         // Earlier segments were synced when they were closed.
         let segment = self.active_segment()?;
         let started = self.files.disk().monotonic_ns();
         self.sync_segment(&segment)?;
-        let took = self.files.disk().monotonic_ns() - started;
-        let known = self.sync_ns.load(Ordering::Relaxed);
-        self.sync_ns.store(
-            took.min(known.saturating_add(known / 8 + 1)),
-            Ordering::Relaxed,
-        );
-        // A failed fsync in another process may have marked these pages clean.
+
+        // The estimate falls at once, but rises by at most an eighth.
+        let took_ns = self.files.disk().monotonic_ns() - started;
+        let estimate_ns = self.sync_ns.load(Ordering::Relaxed);
+        let limit_ns = estimate_ns.saturating_add(estimate_ns / 8 + 1);
+        self.sync_ns.store(took_ns.min(limit_ns), Ordering::Relaxed);
+
+        // A failed fsync in another process may have marked these pages clean, and then this one
+        // proves nothing.
         if !self.head.sync_has_failed() {
             self.head.set_durable(written);
         }
@@ -272,10 +282,12 @@ impl Syncer {
     /// Syncs a segment, and records a failure in `HEAD`. Linux marks the pages clean even after a
     /// failure, so a retry would falsely succeed.
     pub(crate) fn sync_segment(&self, segment: &Segment) -> Result<(), LogError> {
-        segment.sync().inspect_err(|error| {
+        let outcome = segment.sync();
+        if let Err(error) = &outcome {
             self.head.set_sync_failed(true);
             tracing::error!(%error, "fsync of the log failed");
-        })
+        }
+        outcome
     }
 
     /// Rewrites and syncs the active segment after a failed fsync. The caller holds the append
@@ -357,7 +369,7 @@ impl ScheduledFlush {
 impl Drop for ScheduledFlush {
     fn drop(&mut self) {
         self.cancelled.store(1, Ordering::Relaxed);
-        // A simulated disk starts no thread.
+        // A simulated disk starts no thread, and then there is none to wake.
         if Arc::strong_count(&self.cancelled) > 1 {
             self.disk.wake(&self.cancelled, 1);
         }

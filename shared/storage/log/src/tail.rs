@@ -46,6 +46,13 @@ pub struct Proposal<'a> {
     pub time_ms: i64,
 }
 
+/// An entry whose header is assigned, and that is about to be written.
+pub(crate) struct PendingEntry<'a> {
+    pub header: Header,
+    pub draft: Draft<'a>,
+    pub prepared: Option<Box<Prepared>>,
+}
+
 /// The result of an append.
 #[derive(Clone, Copy, Debug)]
 pub struct AppendedRange {
@@ -93,7 +100,9 @@ impl Tail {
             self.syncer.rewrite()?;
         }
         // Until the active segment has the new key, only this flag announces a rotation.
-        if let Some(keys) = self.files.keys().filter(|_| self.head.is_rekeying()) {
+        if self.head.is_rekeying()
+            && let Some(keys) = self.files.keys()
+        {
             keys.reload()?;
             if self.syncer.active_segment()?.key() == Some(keys.newest_number()) {
                 self.head.end_rekey();
@@ -102,6 +111,8 @@ impl Tail {
         Ok(())
     }
 
+    /// Assigns versions to a proposal's entries and writes them. They are visible at once, unless
+    /// they or earlier entries wait for an fsync.
     pub(crate) fn append(
         &self,
         durability: Durability,
@@ -111,21 +122,20 @@ impl Tail {
         let time_ms = proposal.time_ms;
         let durable = self.head.durable();
         let count = proposal.drafts.len();
-        let entries = proposal
-            .drafts
-            .into_iter()
-            .enumerate()
-            .map(|(n, (draft, prepared))| {
-                let header = draft.header(
-                    Version(start.version.0 + 1 + n as u64),
-                    time_ms,
-                    durable,
-                    n + 1 < count,
-                    self.files.keys().is_some(),
-                );
-                (header, draft, prepared)
+        let is_encrypted = self.files.keys().is_some();
+        let mut entries = Vec::with_capacity(count);
+        for (n, (draft, prepared)) in proposal.drafts.into_iter().enumerate() {
+            let version = Version(start.version.0 + 1 + n as u64);
+            let has_successor = n + 1 < count;
+            let header = draft.header(version, time_ms, durable, has_successor, is_encrypted);
+            entries.push(PendingEntry {
+                header,
+                draft,
+                prepared,
             });
-        let end = self.write_with_headers(start, entries.collect())?;
+        }
+        let end = self.write_with_headers(start, entries)?;
+
         // Visible entries are never truncated, so none may follow an entry that still can be.
         let published = durability != Durability::Full && self.head.full() <= self.head.durable();
         if published {
@@ -145,7 +155,7 @@ impl Tail {
     pub(crate) fn write_with_headers(
         &self,
         start: LogEnd,
-        entries: Vec<(Header, Draft<'_>, Option<Box<Prepared>>)>,
+        entries: Vec<PendingEntry<'_>>,
     ) -> Result<LogEnd, LogError> {
         self.begin_append()?;
         self.finish_append(self.write_entries(start, entries))
@@ -154,10 +164,11 @@ impl Tail {
     /// Marks the start of an append. Fails if `HEAD` was overwritten by an older state of itself,
     /// because the append would then destroy commits.
     pub(crate) fn begin_append(&self) -> Result<(), LogError> {
+        let segment = self.syncer.active_segment()?;
         if has_entry_after(
             &**self.files.disk(),
             self.files.path(),
-            &*self.syncer.active_segment()?,
+            &segment,
             self.head.end(),
         )? {
             return Err(self.claims.replaced(SharedFile::Head));
@@ -187,54 +198,48 @@ impl Tail {
     fn write_entries(
         &self,
         start: LogEnd,
-        entries: Vec<(Header, Draft<'_>, Option<Box<Prepared>>)>,
+        entries: Vec<PendingEntry<'_>>,
     ) -> Result<LogEnd, LogError> {
         let mut segment = self.syncer.active_segment()?;
         let mut end = start;
-        let bytes = entries
-            .iter()
-            .map(|(header, ..)| header.length)
-            .sum::<u64>();
+        let bytes: u64 = entries.iter().map(|entry| entry.header.length).sum();
+
         // A segment is named after its first version, so an empty one cannot have a successor.
-        let empty = start.position == segment::HEADER;
+        let is_empty = start.position == segment::HEADER;
         let is_single = entries.len() == 1;
         let newest_key = self.files.keys().map(|keys| keys.newest_number());
-        let old_key = segment.key() < newest_key;
-        let full = !empty && (old_key || start.position + bytes > TARGET_BYTES);
+        let has_old_key = segment.key() < newest_key;
+        let needs_new_segment = !is_empty && (has_old_key || start.position + bytes > TARGET_BYTES);
+
         // Several small entries are combined into one write.
         let gathered = (!is_single && bytes <= SMALL)
             .then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
-        for (header, draft, prepared) in entries {
+        for PendingEntry {
+            header,
+            draft,
+            prepared,
+        } in entries
+        {
             // A prepared body is unusable if the key has been rotated since it was written.
             let prepared = prepared
-                .filter(|prepared| is_single && !empty && prepared.segment.key() >= newest_key);
-            if end == start && (full || prepared.is_some()) {
+                .filter(|prepared| is_single && !is_empty && prepared.segment.key() >= newest_key);
+
+            // An atomic group never spans segments, so only its first entry can start one.
+            if end == start && (needs_new_segment || prepared.is_some()) {
                 self.close_segment(&segment, start)?;
+                if let Some(prepared) = prepared {
+                    return self.finish_prepared(*prepared, &header, &draft);
+                }
                 end = LogEnd {
                     version: start.version,
                     segment: header.version,
                     position: segment::HEADER,
                 };
-                if let Some(prepared) = prepared {
-                    let Prepared {
-                        segment: new,
-                        nonce,
-                    } = *prepared;
-                    let context = new.context_at(header.version, header.time_ms, segment::HEADER);
-                    let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
-                    new.write(&head, segment::HEADER)?;
-                    new.finish(self.files.id(), header.version, header.time_ms)?;
-                    return Ok(LogEnd {
-                        version: header.version,
-                        position: end.position + header.length,
-                        ..end
-                    });
-                }
-
                 segment = Arc::new(self.files.create_segment(header.version, header.time_ms)?);
             } else if header.length <= SMALL {
                 preallocate(&segment, end.position, header.length)?;
             }
+
             let write = |bytes: &[u8], offset| match &gathered {
                 Some(gathered) => {
                     gathered.borrow_mut().extend_from_slice(bytes);
@@ -258,9 +263,29 @@ impl Tail {
         Ok(end)
     }
 
+    /// Writes the head of an entry whose body is prepared, and makes its file the active segment.
+    fn finish_prepared(
+        &self,
+        prepared: Prepared,
+        header: &Header,
+        draft: &Draft<'_>,
+    ) -> Result<LogEnd, LogError> {
+        let Prepared { segment, nonce } = prepared;
+        let context = segment.context_at(header.version, header.time_ms, segment::HEADER);
+        let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
+        segment.write(&head, segment::HEADER)?;
+        segment.finish(self.files.id(), header.version, header.time_ms)?;
+        Ok(LogEnd {
+            version: header.version,
+            segment: header.version,
+            position: segment::HEADER + header.length,
+        })
+    }
+
     /// Truncates the active segment to `end` and syncs it, before its successor is created.
     pub(crate) fn close_segment(&self, segment: &Segment, end: LogEnd) -> Result<(), LogError> {
-        // After a failed fsync, another one would succeed without writing the lost pages.
+        // After a failed fsync, another one would succeed without writing the lost pages. So check
+        // for a failure while no other fsync can run.
         let _syncs_stopped = self.syncer.stop_syncs()?;
         if self.head.sync_has_failed() {
             return Err(self.syncer.cannot_sync());
@@ -324,19 +349,18 @@ pub(crate) fn end_of(segment: &Segment, version: Version) -> Result<u64, LogErro
     while last < version {
         let entry = segment.entry(position)?;
         last = entry.header.version;
-        position = position + entry.header.length;
+        position += entry.header.length;
     }
     Ok(position)
 }
 
 /// Overwrites the bytes `from..to` with zeroes.
 pub(crate) fn zero(segment: &Segment, from: u64, to: u64) -> Result<(), LogError> {
-    (from..to).step_by(BUFFER_BYTES).try_for_each(|at| {
-        segment.write(
-            &[0; BUFFER_BYTES][..(to - at).min(BUFFER_BYTES as u64) as usize],
-            at,
-        )
-    })
+    for at in (from..to).step_by(BUFFER_BYTES) {
+        let length = (to - at).min(BUFFER_BYTES as u64) as usize;
+        segment.write(&[0; BUFFER_BYTES][..length], at)?;
+    }
+    Ok(())
 }
 
 /// The size of each write of zeroes. Linux caches a write as one folio, and every later write into
@@ -349,18 +373,21 @@ fn preallocate(segment: &Segment, position: u64, length: u64) -> Result<(), LogE
     if segment.reaches(position + length) {
         return Ok(());
     }
-    let have = segment.file_length()?;
-    if position + length > have {
-        let more = position
-            .clamp(64 << 10, 256 << 10)
-            .max(position / 16)
-            .max(length);
-        let start = have.max(position);
-        let zeroes = [0; BUFFER_BYTES];
-        // A nearly full disk may still have space for the entry itself.
-        let mut pieces = (start..start + more).step_by(BUFFER_BYTES);
-        if let Err(error) = pieces.try_for_each(|at| segment.write(&zeroes, at)) {
+    let file_length = segment.file_length()?;
+    if position + length <= file_length {
+        return Ok(());
+    }
+    let extension = position
+        .clamp(64 << 10, 256 << 10)
+        .max(position / 16)
+        .max(length);
+    let start = file_length.max(position);
+    let zeroes = [0; BUFFER_BYTES];
+    for at in (start..start + extension).step_by(BUFFER_BYTES) {
+        // A nearly full disk may still have space for the entry itself, so a failure is no error.
+        if let Err(error) = segment.write(&zeroes, at) {
             tracing::debug!(%error, "cannot preallocate the segment");
+            break;
         }
     }
     Ok(())

@@ -73,7 +73,7 @@ fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
             header.term.0,
             entry.bytes().unwrap()[header.frames_start() as usize],
         ));
-        cursor.offset = cursor.offset + header.length;
+        cursor.offset += header.length;
         last = header.version;
     }
     found

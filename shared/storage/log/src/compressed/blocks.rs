@@ -61,6 +61,7 @@ impl<'a, E> BlockWriter<'a, E> {
         }
     }
 
+    /// Appends bytes to the stream, and writes each block that they fill.
     pub(crate) fn push(&mut self, mut bytes: &[u8]) -> Result<(), E> {
         while let Some(fitting) = bytes.split_off(..BLOCK_BYTES as usize - self.buffer.len()) {
             self.buffer.extend_from_slice(fitting);
@@ -70,6 +71,7 @@ impl<'a, E> BlockWriter<'a, E> {
         Ok(())
     }
 
+    /// Compresses, encrypts and writes the buffer as one block.
     fn flush(&mut self) -> Result<(), E> {
         let mut stored = Vec::with_capacity(zstd_safe::compress_bound(self.buffer.len()));
         self.zstd
@@ -126,7 +128,8 @@ pub(crate) struct BlockReader {
 impl BlockReader {
     pub(crate) fn new(
         map: Box<dyn Map>,
-        (footer, blocks): (&Footer, Vec<StoredBlock>),
+        footer: &Footer,
+        blocks: Vec<StoredBlock>,
         cipher: Option<BlockCipher>,
         cache: Arc<BlockCache>,
     ) -> BlockReader {
@@ -163,23 +166,22 @@ impl BlockReader {
 
     /// Verifies every block. An error includes the block's offset in the file.
     pub(crate) fn check(&self) -> Result<(), (u64, Defect)> {
-        let check = |n: usize| {
+        for (n, block) in self.blocks.iter().enumerate() {
             self.decompress(n)
-                .map(drop)
-                .map_err(|defect| (self.blocks[n].offset, defect))
-        };
-        (0..self.blocks.len()).try_for_each(check)
+                .map_err(|defect| (block.offset, defect))?;
+        }
+        Ok(())
     }
 
     /// Frees the cached blocks and the mapped pages.
     pub(crate) fn release(&self) {
         if let Some(cached) = &mut *self.cache.blocks.lock() {
-            let own: Vec<_> = cached
+            let keys: Vec<_> = cached
                 .iter()
                 .map(|(key, _)| *key)
                 .filter(|(reader, _)| *reader == self.id)
                 .collect();
-            for key in own.iter() {
+            for key in keys.iter() {
                 drop(cached.pop(key));
             }
         }
@@ -187,15 +189,12 @@ impl BlockReader {
     }
 
     fn block(&self, n: usize) -> Result<Arc<Vec<u8>>, Defect> {
-        if let Some(block) = self
-            .cache
-            .blocks
-            .lock()
-            .as_mut()
-            .and_then(|cached| cached.get(&(self.id, n)))
+        if let Some(cached) = &mut *self.cache.blocks.lock()
+            && let Some(block) = cached.get(&(self.id, n))
         {
             return Ok(block.clone());
         }
+        // The cache is not locked during the decompression, so that other readers can use it.
         let block = Arc::new(self.decompress(n)?);
         self.cache
             .blocks
@@ -217,13 +216,19 @@ impl BlockReader {
                 "a compressed block does not match its checksum",
             ));
         }
-        let decrypt = |BlockCipher { cipher, context }: &BlockCipher| {
-            cipher.decrypt(counter_nonce(n as u64), context, stored)
+
+        let decrypted = match &self.cipher {
+            Some(BlockCipher { cipher, context }) => {
+                let plaintext = cipher
+                    .decrypt(counter_nonce(n as u64), context, stored)
+                    .map_err(|_| {
+                        Defect::Corrupt("a compressed block has been altered, or belongs elsewhere")
+                    })?;
+                Some(plaintext)
+            }
+            None => None,
         };
-        let decrypted = self.cipher.as_ref().map(decrypt).transpose();
-        let decrypted = decrypted.map_err(|_| {
-            Defect::Corrupt("a compressed block has been altered, or belongs elsewhere")
-        })?;
+
         let expected = (self.content_bytes - n as u64 * BLOCK_BYTES).min(BLOCK_BYTES) as usize;
         let mut block = Vec::with_capacity(expected);
         match zstd_safe::decompress(&mut block, decrypted.as_deref().unwrap_or(stored)) {

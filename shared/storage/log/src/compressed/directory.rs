@@ -49,6 +49,8 @@ impl Directory {
         let mut head = 0;
         let mut offset = start;
         let mut content = footer.head_bytes;
+
+        // The parts follow the heads in log order.
         while head < heads.len() {
             let entry = EntryRef::of_head(&heads[head..], is_encrypted)?;
             entries.push(EntryPosition {
@@ -57,38 +59,34 @@ impl Directory {
                 parts: content,
                 first_frame: frames.len(),
             });
-            let position = |(page, length)| FramePosition {
-                page,
-                length,
+            frames.extend(entry.frames().map(|frame| FramePosition {
+                page: frame.page,
+                length: frame.stored.decrypted().bytes(),
                 offset: 0,
-            };
-            frames.extend(
-                entry
-                    .frames()
-                    .map(|frame| position((frame.page, frame.stored.decrypted().bytes()))),
-            );
+            }));
             head += entry.header.head_bytes();
             offset = offset.checked_add(entry.header.length).ok_or(INVALID)?;
             content = content
                 .checked_add(entry.header.plain_part_lengths().iter().sum())
                 .ok_or(INVALID)?;
         }
+
+        // The frames follow the parts in another order, so their offsets are known only now.
         for n in frame_order(frames.iter().map(|frame| frame.page)) {
             frames[n].offset = content;
             content = content
                 .checked_add(frames[n].length.into())
                 .ok_or(INVALID)?;
         }
-        let is_complete = (offset, content) == (footer.original_bytes, footer.content_bytes);
-        if is_complete {
-            Ok(Directory {
-                heads,
-                entries,
-                frames,
-            })
-        } else {
-            Err(INVALID)
+
+        if offset != footer.original_bytes || content != footer.content_bytes {
+            return Err(INVALID);
         }
+        Ok(Directory {
+            heads,
+            entries,
+            frames,
+        })
     }
 
     pub(crate) fn entries(&self) -> &[EntryPosition] {
@@ -97,10 +95,9 @@ impl Directory {
 
     /// Returns the number of the entry that started at `offset` before compression.
     pub(crate) fn find(&self, offset: u64) -> Result<usize, Defect> {
-        let found = self
-            .entries
-            .binary_search_by_key(&offset, |entry| entry.offset);
-        found.map_err(|_| Defect::Corrupt("no entry starts here"))
+        self.entries
+            .binary_search_by_key(&offset, |entry| entry.offset)
+            .map_err(|_| Defect::Corrupt("no entry starts here"))
     }
 
     /// Returns the header of an entry, and its head.
@@ -117,8 +114,10 @@ impl Directory {
             .get(entry + 1)
             .map_or(self.frames.len(), |next| next.first_frame);
         let frames = &self.frames[self.entries[entry].first_frame..end];
-        let found = frames.binary_search_by_key(&page, |frame| frame.page);
-        let frame = frames[found.map_err(|_| Defect::Corrupt("an entry lacks a page"))?];
+        let index = frames
+            .binary_search_by_key(&page, |frame| frame.page)
+            .map_err(|_| Defect::Corrupt("an entry lacks a page"))?;
+        let frame = frames[index];
         Ok((frame.offset, frame.length.into()))
     }
 }

@@ -12,6 +12,16 @@ const FOOTER: usize = 56;
 const ITEM: usize = 12;
 const CHECKSUM: usize = 8;
 
+/// Offsets of the footer's fields.
+mod at {
+    pub(super) const SALT: usize = 0;
+    pub(super) const ORIGINAL_BYTES: usize = 16;
+    pub(super) const HEAD_BYTES: usize = 24;
+    pub(super) const CONTENT_BYTES: usize = 32;
+    pub(super) const LAST: usize = 40;
+    pub(super) const TIME_MS: usize = 48;
+}
+
 /// The summary of a compressed segment. It is not encrypted, but every block authenticates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Footer {
@@ -67,36 +77,39 @@ impl Footer {
         let (rest, sum) = file.split_last_chunk::<CHECKSUM>().ok_or(INVALID)?;
         let (before, fields) = rest.split_last_chunk::<FOOTER>().ok_or(INVALID)?;
         let footer = Footer {
-            salt: fields.array_at(0),
-            original_bytes: fields.u64_at(16),
-            head_bytes: fields.u64_at(24),
-            content_bytes: fields.u64_at(32),
-            last: Version(fields.u64_at(40)),
-            time_ms: fields.u64_at(48) as i64,
+            salt: fields.array_at(at::SALT),
+            original_bytes: fields.u64_at(at::ORIGINAL_BYTES),
+            head_bytes: fields.u64_at(at::HEAD_BYTES),
+            content_bytes: fields.u64_at(at::CONTENT_BYTES),
+            last: Version(fields.u64_at(at::LAST)),
+            time_ms: fields.u64_at(at::TIME_MS) as i64,
         };
+
+        // The block table precedes the footer, and one checksum covers both.
         let table_bytes = footer.content_bytes.div_ceil(BLOCK_BYTES) as usize * ITEM;
-        let table = before.len().checked_sub(table_bytes).ok_or(INVALID)?;
-        if checksum(&rest[table..]) != u64::from_le_bytes(*sum)
+        let table_start = before.len().checked_sub(table_bytes).ok_or(INVALID)?;
+        if checksum(&rest[table_start..]) != u64::from_le_bytes(*sum)
             || footer.head_bytes > footer.content_bytes
         {
             return Err(INVALID);
         }
-        let mut end = start;
-        let blocks = before[table..].as_chunks::<ITEM>().0.iter().map(|item| {
+
+        // The blocks are contiguous, and must end where the table starts.
+        let (items, _) = before[table_start..].as_chunks::<ITEM>();
+        let mut blocks = Vec::with_capacity(items.len());
+        let mut offset = start;
+        for item in items {
             let length = item.u32_at(0);
-            let offset = end;
-            end += u64::from(length);
-            StoredBlock {
+            blocks.push(StoredBlock {
                 offset,
                 length,
                 checksum: item.u64_at(4),
-            }
-        });
-        let blocks = blocks.collect();
-        if end == table as u64 {
-            Ok((footer, blocks))
-        } else {
-            Err(INVALID)
+            });
+            offset += u64::from(length);
         }
+        if offset != table_start as u64 {
+            return Err(INVALID);
+        }
+        Ok((footer, blocks))
     }
 }

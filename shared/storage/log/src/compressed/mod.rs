@@ -46,7 +46,7 @@ impl CompressedEntries {
         let start = header.len() as u64;
         let (footer, blocks) = Footer::decode(map.slice(0, map.length()), start)?;
         let cipher = key.map(|key| BlockCipher::new(key, header, &footer));
-        let blocks = BlockReader::new(map, (&footer, blocks), cipher, cache);
+        let blocks = BlockReader::new(map, &footer, blocks, cipher, cache);
         Ok(CompressedEntries {
             footer,
             blocks,

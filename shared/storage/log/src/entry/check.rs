@@ -10,6 +10,7 @@ use crate::error::LogError;
 /// Reads bytes of the entry, from an offset in it.
 pub(crate) type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), LogError> + 'a;
 
+/// The result of verifying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Checked {
     /// All checksums match.
@@ -28,6 +29,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// Verifies an entry that starts `available` bytes before the end of the file.
 pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError> {
+    // The head: the header and the frame list.
     if available < HEADER as u64 {
         return Ok(Checked::Truncated);
     }
@@ -43,11 +45,13 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     read(0, &mut head)?;
     let (head, sum) = head.split_at(head.len() - CHECKSUM);
     if checksum(head) != sum.u64_at(0) {
-        return Ok(broken(sum));
+        return Ok(classify_mismatch(sum));
     }
     if let Err(defect) = header.check_understood(head) {
         return Ok(Checked::Newer(defect));
     }
+
+    // The frames. Each has a checksum, which is also part of the body checksum.
     let mut body = Checksum::default();
     let mut offset = header.frames_start();
     let mut frame = Vec::new();
@@ -67,7 +71,7 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
         read(offset, &mut frame)?;
         let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
         if checksum(bytes) != sum.u64_at(0) {
-            return Ok(broken(sum));
+            return Ok(classify_mismatch(sum));
         }
         body.with(sum);
         offset += frame.len() as u64;
@@ -75,6 +79,8 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     if offset != header.parts_start() {
         return Ok(Checked::Corrupt);
     }
+
+    // The changesets and the note, which may be too large to read at once.
     let mut piece = vec![0; header.length.min(BUFFER_BYTES as u64) as usize];
     while offset < header.body_end() {
         let piece = &mut piece[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
@@ -84,15 +90,14 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     }
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;
-    Ok(if body.value() == u64::from_le_bytes(sum) {
-        Checked::Valid(header)
-    } else {
-        broken(&sum)
-    })
+    if body.value() != u64::from_le_bytes(sum) {
+        return Ok(classify_mismatch(&sum));
+    }
+    Ok(Checked::Valid(header))
 }
 
 /// Classifies a checksum mismatch by the stored checksum.
-fn broken(sum: &[u8]) -> Checked {
+fn classify_mismatch(sum: &[u8]) -> Checked {
     if sum.u64_at(0) == 0 {
         Checked::Unwritten
     } else {

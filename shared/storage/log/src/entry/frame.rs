@@ -26,29 +26,34 @@ pub enum Form {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Stored(u32);
 
-const BYTES: u32 = 0x00FF_FFFF;
+const LENGTH_MASK: u32 = 0x00FF_FFFF;
+const FORM_SHIFT: u32 = 24;
 
 impl Stored {
     /// Combines a form and a length in bytes, which must be below 16 MiB.
     pub fn new(form: Form, bytes: usize) -> Stored {
-        assert!(bytes <= BYTES as usize, "{bytes} bytes of one page");
-        Stored((form as u32) << 24 | bytes as u32)
+        assert!(bytes <= LENGTH_MASK as usize, "{bytes} bytes of one page");
+        Stored(((form as u32) << FORM_SHIFT) | bytes as u32)
+    }
+
+    /// Returns the number of the form, which a newer build may have defined.
+    fn form(self) -> u8 {
+        (self.0 >> FORM_SHIFT) as u8
     }
 
     /// Returns the stored length in bytes, including any authentication tag.
     pub fn bytes(self) -> u32 {
-        self.0 & BYTES
+        self.0 & LENGTH_MASK
     }
 
     /// Returns true if the frame holds a full page, not a delta.
     pub fn is_image(self) -> bool {
-        self.0 >> 24 == Form::Image as u32 || self.0 >> 24 == Form::EncryptedImage as u32
+        self.form() == Form::Image as u8 || self.form() == Form::EncryptedImage as u8
     }
 
     /// Returns true if the frame is encrypted.
     pub fn is_encrypted(self) -> bool {
-        self.0 >> 24 == Form::EncryptedImage as u32
-            || self.0 >> 24 == Form::EncryptedDifference as u32
+        self.form() == Form::EncryptedImage as u8 || self.form() == Form::EncryptedDifference as u8
     }
 
     /// Returns the form and length after encryption.
@@ -68,23 +73,23 @@ impl Stored {
         } else {
             Form::Difference
         };
-        Stored::new(
-            form,
-            self.bytes() as usize - if self.is_encrypted() { TAG } else { 0 },
-        )
+        let tag = if self.is_encrypted() { TAG } else { 0 };
+        Stored::new(form, self.bytes() as usize - tag)
     }
 
     /// Checks that the form is known, and that the length is valid for it.
     pub(super) fn check(self, page_size: u32) -> Result<(), Defect> {
-        let form = (self.0 >> 24) as u8;
-        let fits = match form {
-            _ if form == Form::Image as u8 => self.bytes() == page_size,
-            _ if form == Form::Difference as u8 => (1..=page_size).contains(&self.bytes()),
-            _ if form == Form::EncryptedImage as u8 => self.bytes() == page_size + TAG as u32,
-            _ if form == Form::EncryptedDifference as u8 => {
-                (1..=page_size).contains(&self.bytes().wrapping_sub(TAG as u32))
-            }
-            _ => return Err(Defect::Newer("a page of form", form)),
+        let form = self.form();
+        let fits = if form == Form::Image as u8 {
+            self.bytes() == page_size
+        } else if form == Form::Difference as u8 {
+            (1..=page_size).contains(&self.bytes())
+        } else if form == Form::EncryptedImage as u8 {
+            self.bytes() == page_size + TAG as u32
+        } else if form == Form::EncryptedDifference as u8 {
+            (1..=page_size).contains(&self.bytes().wrapping_sub(TAG as u32))
+        } else {
+            return Err(Defect::Newer("a page of form", form));
         };
         if fits {
             Ok(())

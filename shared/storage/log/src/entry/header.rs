@@ -24,6 +24,8 @@ const FAST_FORWARD: u8 = 16;
 const ENCRYPTED_PART: u8 = 1;
 /// Up to this size, the buffer for the whole entry is allocated at once.
 const SMALL: u64 = 64 << 10;
+/// The largest accepted value of a 64-bit length. Sums of such lengths cannot overflow.
+const MAX_LENGTH: u64 = 1 << 48;
 
 /// Offsets of the header's fields.
 mod at {
@@ -239,19 +241,7 @@ impl Header {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(at::MAGIC, &MAGIC.to_le_bytes());
         put(at::KIND, &[self.kind.map_or(0, |kind| kind as u8)]);
-        let flags = [
-            (self.derived, DERIVED),
-            (self.more, MORE),
-            (self.encrypted, ENCRYPTED),
-            (self.fast_forward, FAST_FORWARD),
-        ];
-        put(
-            at::FLAGS,
-            &[flags
-                .iter()
-                .filter(|(set, _)| *set)
-                .fold(FORMS, |flags, (_, flag)| flags | flag)],
-        );
+        put(at::FLAGS, &[self.flags()]);
         put(at::UNSYNCED, &self.unsynced.to_le_bytes());
         put(at::LENGTH, &self.length.to_le_bytes());
         put(at::VERSION, &self.version.0.to_le_bytes());
@@ -268,6 +258,21 @@ impl Header {
         put(at::FRAME_BYTES, &self.frame_bytes.to_le_bytes());
         put(at::PART_FORMS, &self.part_forms());
         out
+    }
+
+    fn flags(&self) -> u8 {
+        let mut flags = FORMS;
+        for (is_set, flag) in [
+            (self.derived, DERIVED),
+            (self.more, MORE),
+            (self.encrypted, ENCRYPTED),
+            (self.fast_forward, FAST_FORWARD),
+        ] {
+            if is_set {
+                flags |= flag;
+            }
+        }
+        flags
     }
 
     /// Returns the forms of the schema changeset, the row changeset and the note.
@@ -335,16 +340,17 @@ impl Header {
             more: flags & MORE != 0,
             unsynced: u16::from_le_bytes(bytes.array_at(at::UNSYNCED)),
         };
+
         // Validate the geometry before adding it up: the two long lengths could overflow the sums
         // below.
-        let size_ok =
+        let is_page_size_valid =
             header.page_size.is_power_of_two() && (512..=65536).contains(&header.page_size);
-        if !size_ok && header.frames > 0 {
+        if !is_page_size_valid && header.frames > 0 {
             return Err(Defect::Corrupt(
                 "an entry's page size is not a power of two from 512 to 65536",
             ));
         }
-        if header.changeset_len.max(header.frame_bytes) > 1 << 48
+        if header.changeset_len.max(header.frame_bytes) > MAX_LENGTH
             || header.body_end() + CHECKSUM as u64 != header.length
         {
             return Err(Defect::Corrupt(
@@ -361,19 +367,17 @@ impl Header {
             Ok(None) => return Ok(()),
             Ok(Some(_)) => (),
         }
-        let flags = bytes[at::FLAGS] & !(DERIVED | MORE | FORMS | ENCRYPTED | FAST_FORWARD);
-        if flags != 0 {
-            return Err(Defect::Newer("an entry with flags", flags));
+        let unknown_flags = bytes[at::FLAGS] & !(DERIVED | MORE | FORMS | ENCRYPTED | FAST_FORWARD);
+        if unknown_flags != 0 {
+            return Err(Defect::Newer("an entry with flags", unknown_flags));
         }
         let [schema, changeset, note] = self.part_forms();
         let expected = [schema, changeset, note, 0, 0, 0, 0, 0];
-        match bytes[at::PART_FORMS..HEADER]
-            .iter()
-            .zip(expected)
-            .find(|(form, expected)| *form != expected)
-        {
-            Some((form, _)) => Err(Defect::Newer("a part of an entry of form", *form)),
-            None => Ok(()),
+        for (&form, expected) in bytes[at::PART_FORMS..HEADER].iter().zip(expected) {
+            if form != expected {
+                return Err(Defect::Newer("a part of an entry of form", form));
+            }
         }
+        Ok(())
     }
 }

@@ -145,6 +145,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
+    /// Checks that the frame list agrees with the header.
     fn with_valid_frames(self) -> Result<EntryRef<'a>, Defect> {
         let header = &self.header;
         let mut total = 0;
@@ -189,6 +190,7 @@ impl<'a> EntryRef<'a> {
     /// `Defect::Corrupt` if the body checksum does not match.
     pub fn check_body(&self) -> Result<(), Defect> {
         if matches!(self.body, Body::Detached(..)) {
+            // A compressed segment verifies each block when it reads it.
             return Ok(());
         }
         let mut sum = Checksum::default();
@@ -217,19 +219,21 @@ impl<'a> EntryRef<'a> {
         for part in [Part::Schema, Part::Changeset, Part::Note] {
             self.part(part)?;
         }
-        self.frames()
-            .try_for_each(|frame| self.frame(&frame).map(drop))
+        for frame in self.frames() {
+            self.frame(&frame)?;
+        }
+        Ok(())
     }
 
-    /// Writes the entry to `sink` in the layout of an uncompressed segment. An encrypted entry needs
-    /// `cipher`, which may have another key or position than before.
+    /// Writes the entry to `sink` in the layout of an uncompressed segment. An encrypted entry
+    /// needs `cipher`, which may have another key or position than before.
     pub(crate) fn encode<E>(
         &self,
         cipher: Option<(EntryContext<'_>, Nonce)>,
-        failed: &dyn Fn(Defect) -> E,
+        to_error: &dyn Fn(Defect) -> E,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.check_body().map_err(failed)?;
+        self.check_body().map_err(to_error)?;
         let pieces = cipher.map(|(context, nonce)| EntryCipher {
             cipher: context.cipher,
             nonce,
@@ -239,13 +243,13 @@ impl<'a> EntryRef<'a> {
             .finish_head(self.bytes[..self.header.head_bytes()].to_vec(), cipher);
         let mut writer = BodyWriter::new(head, sink);
         for frame in self.frames() {
-            let page = self.frame(&frame).map_err(failed)?;
+            let page = self.frame(&frame).map_err(to_error)?;
             writer.page(|buffer| match pieces {
                 Some(pieces) => pieces.append(buffer, Piece::Page(frame.page), frame.offset, &page),
                 None => buffer.extend_from_slice(&page),
             })?;
         }
-        let parts = self.parts().map_err(failed)?;
+        let parts = self.parts().map_err(to_error)?;
         writer.finish(&self.header, parts.each_ref().map(|part| &**part), pieces)
     }
 
@@ -254,6 +258,7 @@ impl<'a> EntryRef<'a> {
         Ok([self.schema()?, self.changeset()?, self.note()?])
     }
 
+    /// Returns the cipher for the pieces of an entry whose body is inline and encrypted.
     fn pieces(&self) -> Option<EntryCipher<'a>> {
         let Body::Inline(Some(cipher)) = self.body else {
             return None;
@@ -313,11 +318,12 @@ impl<'a> EntryRef<'a> {
 
     /// Returns [`TransactionNote::checkpoint`], if the entry is an intact bulk transaction.
     pub fn bulk_checkpoint(&self) -> Option<maniac_base::Version> {
-        let is_candidate =
-            self.header.fast_forward && self.header.frames == 0 && self.check_body().is_ok();
-        is_candidate
-            .then(|| TransactionNote::decode(&self.note().ok()?)?.checkpoint)
-            .flatten()
+        if !self.header.fast_forward || self.header.frames != 0 {
+            return None;
+        }
+        self.check_body().ok()?;
+        let note = self.note().ok()?;
+        TransactionNote::decode(&note)?.checkpoint
     }
 
     /// Returns the note, whose meaning depends on the entry's kind.
@@ -331,12 +337,9 @@ impl<'a> EntryRef<'a> {
     fn part(&self, part: Part) -> Result<Cow<'a, [u8]>, Defect> {
         if let Body::Detached(bodies, number) = self.body {
             let lengths = self.header.plain_part_lengths();
+            let offset = lengths[..part as usize].iter().sum();
             return bodies
-                .parts(
-                    number,
-                    lengths[..part as usize].iter().sum(),
-                    lengths[part as usize],
-                )
+                .parts(number, offset, lengths[part as usize])
                 .map(Cow::Owned);
         }
         let (start, length) = self.header.part(part);

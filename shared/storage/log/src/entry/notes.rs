@@ -2,6 +2,8 @@
 
 use maniac_base::{BranchId, Version};
 
+/// The byte that stands for [`TransactionNote::is_resync`].
+const RESYNC: u8 = 1;
 /// The first byte of a note that has [`TransactionNote::restored`].
 const RESTORED: u8 = 2;
 
@@ -34,23 +36,26 @@ impl TransactionNote {
             out.extend(branch.0.to_le_bytes());
             out.extend(version.0.to_le_bytes());
         }
-        out.extend(self.is_resync.then_some(1));
+        if self.is_resync {
+            out.push(RESYNC);
+        }
         if let Some(version) = self.restored {
             out.push(RESTORED);
             out.extend(version.0.to_le_bytes());
         }
-        out.extend(
-            self.checkpoint
-                .into_iter()
-                .flat_map(|version| version.0.to_le_bytes()),
-        );
-        out.extend(self.identity.into_iter().flat_map(u128::to_le_bytes));
+        if let Some(version) = self.checkpoint {
+            out.extend(version.0.to_le_bytes());
+        }
+        if let Some(identity) = self.identity {
+            out.extend(identity.to_le_bytes());
+        }
         out
     }
 
     /// Decodes a note. Returns `None` if it is malformed.
     pub fn decode(note: &[u8]) -> Option<TransactionNote> {
-        // Only these notes and those of a resync have an odd length.
+        // Only a note with a restored version and that of a resync have an odd length, so the first
+        // byte distinguishes them.
         if note.len() % 2 == 1 && note[0] == RESTORED {
             let (version, rest) = note[1..].split_first_chunk()?;
             return Some(TransactionNote {
@@ -58,9 +63,12 @@ impl TransactionNote {
                 ..TransactionNote::decode(rest)?
             });
         }
+
+        // The other fields have no tags. Their sizes make the length of each combination unique:
+        // 1 for a resync, 8 for a checkpoint, 12 for a merge and 16 for an identity.
         let (merged, identity) = match note.len() {
             0 | 12 => (note, None),
-            1 if note == [1] => {
+            1 if note == [RESYNC] => {
                 return Some(TransactionNote {
                     is_resync: true,
                     ..TransactionNote::default()
@@ -74,25 +82,26 @@ impl TransactionNote {
                     ..TransactionNote::decode(rest)?
                 });
             }
-            16 | 28 => note
-                .split_last_chunk()
-                .map(|(merged, identity)| (merged, Some(u128::from_le_bytes(*identity))))?,
+            16 | 28 => {
+                let (merged, identity) = note.split_last_chunk()?;
+                (merged, Some(u128::from_le_bytes(*identity)))
+            }
             _ => return None,
         };
-        let merged = merged
-            .split_first_chunk::<4>()
-            .and_then(|(branch, version)| {
-                Some((
-                    BranchId(u32::from_le_bytes(*branch)),
-                    Version(u64::from_le_bytes(version.try_into().ok()?)),
-                ))
-            });
         Some(TransactionNote {
-            merged,
+            merged: decode_merged(merged),
             identity,
             ..TransactionNote::default()
         })
     }
+}
+
+/// Decodes [`TransactionNote::merged`]. Returns `None` for an empty field.
+fn decode_merged(field: &[u8]) -> Option<(BranchId, Version)> {
+    let (branch, version) = field.split_first_chunk::<4>()?;
+    let branch = BranchId(u32::from_le_bytes(*branch));
+    let version = Version(u64::from_le_bytes(version.try_into().ok()?));
+    Some((branch, version))
 }
 
 /// The note of a `BranchCreated` entry: parent (u32), fork version (u64), name (UTF-8).

@@ -18,6 +18,7 @@ pub(crate) struct BodyWriter<'a, E> {
     buffer: Vec<u8>,
     /// Covers the checksums of all frames except the last, which is added together with the parts.
     sum: Checksum,
+    /// The offset in `buffer` of the first byte that `sum` must cover but does not yet.
     last: usize,
 }
 
@@ -41,6 +42,7 @@ impl<'a, E> BodyWriter<'a, E> {
             (self.sink)(&self.buffer)?;
             self.buffer.clear();
         }
+
         let start = self.buffer.len();
         put(&mut self.buffer);
         self.last = start + (self.buffer.len() - start).next_multiple_of(CHECKSUM);
@@ -61,20 +63,16 @@ impl<'a, E> BodyWriter<'a, E> {
             .into_iter()
             .zip(parts)
         {
-            match cipher.filter(|_| !bytes.is_empty()) {
-                Some(cipher) => cipher.append(
-                    &mut self.buffer,
-                    Piece::Part(part as usize),
-                    header.part(part).0,
-                    bytes,
-                ),
-                None => self.buffer.extend_from_slice(bytes),
+            match cipher {
+                Some(cipher) if !bytes.is_empty() => {
+                    let (offset, _) = header.part(part);
+                    cipher.append(&mut self.buffer, Piece::Part(part as usize), offset, bytes);
+                }
+                _ => self.buffer.extend_from_slice(bytes),
             }
         }
-        self.buffer.resize(
-            self.buffer.len() + (header.body_end() - header.parts_end()) as usize,
-            0,
-        );
+        let padding = (header.body_end() - header.parts_end()) as usize;
+        self.buffer.resize(self.buffer.len() + padding, 0);
         let sum = self.sum.with(&self.buffer[self.last..]).value();
         self.buffer.extend_from_slice(&sum.to_le_bytes());
         (self.sink)(&self.buffer)

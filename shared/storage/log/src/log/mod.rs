@@ -201,12 +201,13 @@ impl Log {
     /// # Errors
     /// `NotAStore` if there is no segment; `Io` if the directory cannot be listed.
     pub fn start(&self) -> Result<Version, LogError> {
-        let first = self.list()?.first().copied();
-        let none = || LogError::NotAStore {
-            path: self.path().to_owned(),
-            reason: "its log is empty".into(),
+        let Some(&first) = self.list()?.first() else {
+            return Err(LogError::NotAStore {
+                path: self.path().to_owned(),
+                reason: "its log is empty".into(),
+            });
         };
-        Ok(Version(first.ok_or_else(none)?.0 - 1))
+        Ok(Version(first.0 - 1))
     }
 
     /// Returns the creation time of the segment that was oldest when the log was opened, in
@@ -221,16 +222,15 @@ impl Log {
     /// `Io` if the operating system reports an error.
     pub fn size(&self) -> Result<(usize, u64), LogError> {
         let segments = self.list()?;
-        let length = |first: &Version| match self
-            .disk()
-            .stat(&segment::segment_path(self.path(), *first))
-        {
-            Ok(stat) => Ok(stat.length),
-            // The segment was purged concurrently.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(LogError::io(self.path(), "stat a segment of")(error)),
-        };
-        let bytes = segments.iter().map(length).sum::<Result<u64, _>>()?;
+        let mut bytes = 0;
+        for first in &segments {
+            match self.disk().stat(&segment_path(self.path(), *first)) {
+                Ok(stat) => bytes += stat.length,
+                // The segment was purged concurrently, and counts as empty.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) => return Err(LogError::io(self.path(), "stat a segment of")(error)),
+            }
+        }
         Ok((segments.len(), bytes))
     }
 
@@ -238,8 +238,8 @@ impl Log {
     /// opened.
     pub fn is_in_place(&self) -> bool {
         let open = self.directory.stat();
-        let there = self.disk().stat(&segment::log_dir(self.path()));
-        there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
+        let at_path = self.disk().stat(&segment::log_dir(self.path()));
+        matches!((open, at_path), (Ok(open), Ok(at_path)) if open.identity == at_path.identity)
     }
 
     /// Closes the segment to which this process has last written, which may have been deleted
@@ -333,6 +333,8 @@ impl Log {
             self.head.publish(version);
             return Ok(());
         };
+
+        // The fsync has failed. Discard the entries that it should have covered.
         let discarded = self.appender.with_lock(|tail| {
             if self.head.sync_has_failed() {
                 tail.discard_unsynced()
@@ -361,8 +363,10 @@ impl Log {
         &self,
         run: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
-        self.appender
-            .with_lock(|tail| tail.repair().map_err(E::from).and_then(|()| run()))
+        self.appender.with_lock(|tail| {
+            tail.repair()?;
+            run()
+        })
     }
 
     /// Works like [`Log::with_appends_blocked`], but returns `None` if the log is read-only, if
@@ -428,39 +432,39 @@ impl Log {
             let open = self.appender.with_lock(|_| self.unlink_some(version))?;
             removed += open.len();
             if open.len() < PURGE_BATCH {
-                return self.files.sync_directory().map(|()| removed);
+                self.files.sync_directory()?;
+                return Ok(removed);
             }
         }
     }
 
     /// Unlinks one batch of segments, and returns them open. The caller holds the append lock.
     fn unlink_some(&self, version: Version) -> Result<Vec<Box<dyn File>>, LogError> {
-        let version = version.min(self.head.visible().min(self.head.durable()).next());
+        let mut keep_from = version.min(self.head.visible().min(self.head.durable()).next());
         // Keep the entries that Raft has not purged: a follower may still need them.
-        let version = match self.files.replica_state()? {
-            Some(state) => version.min(
-                state
-                    .purged
-                    .map_or(Version(0), |purged| purged.version)
-                    .next(),
-            ),
-            None => version,
-        };
+        if let Some(state) = self.files.replica_state()? {
+            let purged = state.purged.map_or(Version(0), |purged| purged.version);
+            keep_from = keep_from.min(purged.next());
+        }
+
+        // A segment ends where its successor begins, so the last one is never removed.
         let segments = self.list()?;
-        let unlink = |pair: &[Version]| {
-            let path = segment_path(self.path(), pair[0]);
+        let mut unlinked = Vec::new();
+        for pair in segments.windows(2).take(PURGE_BATCH) {
+            let first = pair[0];
+            let successor = pair[1];
+            if successor > keep_from {
+                break;
+            }
+            let path = segment_path(self.path(), first);
             let file = self
                 .disk()
                 .open(&path, Open::Read)
                 .map_err(LogError::io(&path, "open"))?;
-            self.files.remove_segment(pair[0]).map(|()| file)
-        };
-        segments
-            .windows(2)
-            .take_while(|pair| pair[1] <= version)
-            .take(PURGE_BATCH)
-            .map(unlink)
-            .collect()
+            self.files.remove_segment(first)?;
+            unlinked.push(file);
+        }
+        Ok(unlinked)
     }
 
     /// Starts a new segment if the active one has entries and at least `bytes` bytes, so that it

@@ -61,23 +61,26 @@ impl Log {
             return Err(empty(&path));
         }
         // A file system or directory that this process may not write to can still be read.
-        let lock = match matches!(how, Open::Write)
-            .then(|| LockFile::open(&*disk, &path))
-            .transpose()
-        {
-            Ok(lock) => lock,
-            Err(LogError::Io { source, .. }) if is_read_only(&source) => None,
-            Err(error) => return Err(error),
+        let lock = if matches!(how, Open::Write) {
+            match LockFile::open(&*disk, &path) {
+                Ok(lock) => Some(lock),
+                Err(LogError::Io { source, .. }) if is_read_only(&source) => None,
+                Err(error) => return Err(error),
+            }
+        } else {
+            None
         };
         let claims = Claims::open(&*disk, &segment::log_dir(&path))?;
         if let Some(lock) = &lock {
             claims.claim(SharedFile::Lock, lock.inode()?)?;
             lock.share(LockName::Open)?;
         }
-        let given = key.filter(|_| is_encrypted);
-        let keys = given
-            .map(|given| Keys::begin(&disk, &path, given, lock.is_some()).map(Arc::new))
-            .transpose()?;
+        let keys = match key {
+            Some(given) if is_encrypted => {
+                Some(Arc::new(Keys::begin(&disk, &path, given, lock.is_some())?))
+            }
+            _ => None,
+        };
         Log::open_with_keys(disk, path, lock, claims, keys)
     }
 
@@ -96,6 +99,7 @@ impl Log {
         )
     }
 
+    /// Opens or recovers `HEAD`, and assembles the log. It is writable if there is a `lock`.
     fn open_with_keys(
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -115,16 +119,19 @@ impl Log {
                 "the file belongs to another store",
             ));
         }
+
         let head = open_head(&disk, &path, first.store, lock.as_ref(), &claims, data_keys)?;
         let is_joining = || head.written() == Version(0) && disk.stat(&joining_path(&path)).is_ok();
         let is_fenced = || disk.stat(&fenced_path(&path)).is_ok();
-        // A process may have been killed between writing `RAFT` and updating `HEAD`.
+        // A process may have been killed between writing `RAFT` and updating `HEAD`, so complete
+        // that update.
         if lock.is_some()
             && !head.is_replica()
             && (ReplicaState::is_at(&*disk, &path) || is_joining() || is_fenced())
         {
             head.set_replica();
         }
+
         let dir = segment::log_dir(&path);
         let directory = disk
             .open(&dir, Open::Read)
@@ -133,13 +140,14 @@ impl Log {
         let head = Arc::new(head);
         let claims = Arc::new(claims);
         let syncer = Arc::new(Syncer::new(files.clone(), head.clone()));
-        let lock = lock.map(|lock| AppendLock::new(lock, &head)).transpose()?;
-        let writer = lock.map(|lock| {
-            (
-                lock,
-                Tail::new(files.clone(), head.clone(), claims.clone(), syncer.clone()),
-            )
-        });
+        let writer = match lock {
+            Some(lock) => {
+                let lock = AppendLock::new(lock, &head)?;
+                let tail = Tail::new(files.clone(), head.clone(), claims.clone(), syncer.clone());
+                Some((lock, tail))
+            }
+            None => None,
+        };
         let appender = Appender::new(files.clone(), head.clone(), writer);
         Ok(Log {
             files,
@@ -182,9 +190,10 @@ impl Log {
                 .map_err(LogError::io(&dir, "remove"));
             let keys = |_| put_keys(&**disk, path, keys);
             let replaced = removed.and_then(|()| create_with(disk, path, &lock, Some(id), keys));
-            // Make appends fail in processes that still have the old log open.
+            // Make appends fail in processes that still have the old log open, even after an error.
             self.head.set_replica();
-            replaced.map(|()| true)
+            replaced?;
+            Ok(true)
         })
     }
 
@@ -201,11 +210,11 @@ impl Log {
     /// # Errors
     /// `WrongKey` or `NotEncrypted` if the key does not suit the store.
     pub fn check_key(&self, given: Option<&GivenKey>) -> Result<(), LogError> {
-        match given {
-            // No key is needed: this process has already unlocked the store.
-            None => Ok(()),
-            Some(given) => key::open(&**self.disk(), self.path(), Some(given)).map(drop),
+        // Without a key there is nothing to check: this process has already unlocked the store.
+        if given.is_some() {
+            key::open(&**self.disk(), self.path(), given)?;
         }
+        Ok(())
     }
 
     /// Adds `KEY` and `HEAD` to a copy of the log that ends at `end`, and syncs its directories.

@@ -45,13 +45,11 @@ impl Log {
     ) -> Result<(LogReader, Cursor), LogError> {
         let segments = boxcar::Vec::new();
         segments.push(self.files.shared_segment(first)?);
-        Ok((
-            LogReader {
-                log: self.clone(),
-                segments,
-            },
-            Cursor { segment: 0, offset },
-        ))
+        let reader = LogReader {
+            log: self.clone(),
+            segments,
+        };
+        Ok((reader, Cursor { segment: 0, offset }))
     }
 }
 
@@ -82,18 +80,23 @@ impl LogReader {
             if segment.first == next {
                 return Err(purged());
             }
-            let is_there = || segment::exists(&**log.disk(), log.path(), next);
-            let opened = log
-                .files
-                .shared_segment(next)
-                .map_err(|error| if is_there() { error } else { purged() })?;
-            // The pages that were scanned would otherwise stay resident.
+            let opened = match log.files.shared_segment(next) {
+                Ok(opened) => opened,
+                Err(error) if segment::exists(&**log.disk(), log.path(), next) => {
+                    return Err(error);
+                }
+                Err(_) => return Err(purged()),
+            };
+            // Release the finished segment, whose scanned pages would otherwise stay resident.
             segment.release();
-            let known = self
+            let existing = self
                 .segments
                 .iter()
                 .find(|(_, segment)| Arc::ptr_eq(segment, &opened));
-            let n = known.map_or_else(|| self.segments.push(opened.clone()), |(n, _)| n);
+            let n = match existing {
+                Some((n, _)) => n,
+                None => self.segments.push(opened),
+            };
             *cursor = Cursor {
                 segment: n as u32,
                 offset: HEADER,

@@ -76,17 +76,19 @@ impl SuspendedLog {
         let log = &self.log;
         log.appender
             .with_lock_file(|lock| lock.share(LockName::Open))?;
-        key::open(&**log.disk(), log.path(), key).map(drop)?;
+        key::open(&**log.disk(), log.path(), key)?;
         // Claim the files before checking them, so that no other opener replaces them in between.
         for (file, inode) in self.inodes {
             log.claims.claim(file, inode)?;
         }
+
         let [(_, lock_inode), (_, head_inode)] = self.inodes;
         let lock = stat(log, &log.path().join("LOCK"))?;
         let head = stat(log, &log.path().join("HEAD"))?;
         let is_valid = stat(log, &log_dir(log.path()))? == self.directory
-            && (lock.identity.1, head.identity.1, head.length)
-                == (lock_inode, head_inode, HEAD_BYTES as u64)
+            && lock.identity.1 == lock_inode
+            && head.identity.1 == head_inode
+            && head.length == HEAD_BYTES as u64
             && log.head.belongs_to(log.id(), head_inode)
             && log.head.boot() == self.boot
             && !log.head.is_replica()
@@ -96,16 +98,13 @@ impl SuspendedLog {
         Ok(is_valid)
     }
 
-    /// Returns true if `HEAD` was overwritten by an older state of itself. While another process has
-    /// the log open, an entry after the recorded end is only a concurrent append.
+    /// Returns true if `HEAD` was overwritten by an older state of itself. While another process
+    /// has the log open, an entry after the recorded end is only a concurrent append.
     fn is_head_stale(&self) -> Result<bool, LogError> {
         let log = &self.log;
-        Ok(has_entry_after(
-            &**log.disk(),
-            log.path(),
-            &*log.syncer.active_segment()?,
-            log.head.end(),
-        )? && !log.claims.is_in_use(SharedFile::Head)?)
+        let segment = log.syncer.active_segment()?;
+        let continues = has_entry_after(&**log.disk(), log.path(), &segment, log.head.end())?;
+        Ok(continues && !log.claims.is_in_use(SharedFile::Head)?)
     }
 }
 
