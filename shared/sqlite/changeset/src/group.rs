@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use crate::record::{Field, Record};
 use crate::{Change, ChangesetError, Item, Op, Reader, TableHeader, Writer};
 
+/// The net change of one row.
 struct Entry {
     op: Op,
     indirect: bool,
@@ -27,6 +28,7 @@ struct TableGroup {
     key: Vec<u8>,
     /// One entry per row, in order of first appearance; `None` if the row's changes cancelled out.
     entries: Vec<Option<Entry>>,
+    /// The index in `entries` of each encoded key.
     by_key: HashMap<Vec<u8>, usize>,
 }
 
@@ -62,18 +64,19 @@ impl Group {
         Ok(())
     }
 
+    /// Returns the index of a table's group, which is added if the table is new.
     fn table(&mut self, header: &TableHeader<'_>) -> Result<usize, ChangesetError> {
-        let known = self
+        let existing = self
             .tables
             .iter()
             .position(|table| table.name.eq_ignore_ascii_case(header.name));
-        if let Some(i) = known {
-            if self.tables[i].key != header.key {
+        if let Some(index) = existing {
+            if self.tables[index].key != header.key {
                 return Err(ChangesetError::ShapeChanged {
                     table: header.name.to_string(),
                 });
             }
-            return Ok(i);
+            return Ok(index);
         }
         self.tables.push(TableGroup {
             name: header.name.to_string(),
@@ -97,12 +100,8 @@ impl Group {
                 key: &table.key,
             });
             for op in [Op::Delete, Op::Update, Op::Insert] {
-                for entry in table
-                    .entries
-                    .iter()
-                    .flatten()
-                    .filter(|entry| entry.op == op)
-                {
+                let entries = table.entries.iter().flatten();
+                for entry in entries.filter(|entry| entry.op == op) {
                     writer.raw(entry.op, entry.indirect, &[&entry.old, &entry.new]);
                 }
             }
@@ -116,7 +115,7 @@ impl TableGroup {
         let bytes = |record: Option<Record<'_>>| {
             record.map_or_else(Vec::new, |record| record.bytes().to_vec())
         };
-        let fresh = Entry {
+        let next = Entry {
             op: change.op,
             indirect: change.indirect,
             old: bytes(change.old),
@@ -126,12 +125,12 @@ impl TableGroup {
         match self.by_key.get(&key) {
             None => {
                 self.by_key.insert(key, self.entries.len());
-                self.entries.push(Some(fresh));
+                self.entries.push(Some(next));
             }
-            Some(&i) => {
-                self.entries[i] = match self.entries[i].take() {
-                    None => Some(fresh),
-                    Some(known) => known.then(fresh, header),
+            Some(&index) => {
+                self.entries[index] = match self.entries[index].take() {
+                    None => Some(next),
+                    Some(previous) => previous.followed_by(next, header),
                 }
             }
         }
@@ -139,7 +138,8 @@ impl TableGroup {
 }
 
 impl Entry {
-    fn then(self, next: Entry, header: &TableHeader<'_>) -> Option<Entry> {
+    /// Combines two changes of a row, by the table in the module's documentation.
+    fn followed_by(self, next: Entry, header: &TableHeader<'_>) -> Option<Entry> {
         let indirect = self.indirect && next.indirect;
         let columns = header.columns();
         match (self.op, next.op) {
@@ -186,6 +186,7 @@ fn overlay(columns: usize, below: &[u8], above: &[u8]) -> Vec<u8> {
     kept.flat_map(|field| field.bytes()).copied().collect()
 }
 
+/// Returns the update between two records, or `None` if they differ in no column outside the key.
 fn update(header: &TableHeader<'_>, indirect: bool, old: &[u8], new: &[u8]) -> Option<Entry> {
     let mut entry = Entry {
         op: Op::Update,
@@ -199,17 +200,18 @@ fn update(header: &TableHeader<'_>, indirect: bool, old: &[u8], new: &[u8]) -> O
         let differs = old != new;
         let is_key = header.is_key(i);
         changed |= differs && !is_key;
-        let undefined = Field::UNDEFINED;
-        entry.old.extend_from_slice(if differs || is_key {
-            old.bytes()
+        let old = if differs || is_key {
+            old
         } else {
-            undefined.bytes()
-        });
-        entry.new.extend_from_slice(if differs && !is_key {
-            new.bytes()
+            Field::UNDEFINED
+        };
+        let new = if differs && !is_key {
+            new
         } else {
-            undefined.bytes()
-        });
+            Field::UNDEFINED
+        };
+        entry.old.extend_from_slice(old.bytes());
+        entry.new.extend_from_slice(new.bytes());
     }
     changed.then_some(entry)
 }

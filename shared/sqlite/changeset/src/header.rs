@@ -2,6 +2,9 @@
 
 use maniac_base::write_varint;
 
+/// The first byte of a table header in a changeset.
+pub(crate) const TABLE_MARKER: u8 = b'T';
+
 /// The kind of a row change. The values are SQLite's operation codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -65,7 +68,7 @@ impl TableHeader<'_> {
 
     /// Appends the encoded header to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        out.push(b'T');
+        out.push(TABLE_MARKER);
         write_varint(out, self.key.len() as u64);
         out.extend_from_slice(self.key);
         out.extend_from_slice(self.name.as_bytes());

@@ -40,15 +40,16 @@ fn swap<'c>(
     old: impl Iterator<Item = Field<'c>>,
     new: impl Iterator<Item = Field<'c>>,
 ) -> (Vec<u8>, Vec<u8>) {
-    let mut swapped = (Vec::new(), Vec::new());
-    for (i, (old, new)) in old.zip(new).enumerate() {
-        let (first, second) = if header.is_key(i) {
-            (old, new)
+    let mut inverted_old = Vec::new();
+    let mut inverted_new = Vec::new();
+    for (column, (old, new)) in old.zip(new).enumerate() {
+        if header.is_key(column) {
+            inverted_old.extend_from_slice(old.bytes());
+            inverted_new.extend_from_slice(new.bytes());
         } else {
-            (new, old)
-        };
-        swapped.0.extend_from_slice(first.bytes());
-        swapped.1.extend_from_slice(second.bytes());
+            inverted_old.extend_from_slice(new.bytes());
+            inverted_new.extend_from_slice(old.bytes());
+        }
     }
-    swapped
+    (inverted_old, inverted_new)
 }

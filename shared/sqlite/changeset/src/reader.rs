@@ -2,8 +2,12 @@
 
 use maniac_base::read_varint;
 
-use crate::record::{Field, Record};
+use crate::header::TABLE_MARKER;
+use crate::record::Record;
 use crate::{ChangesetError, Op, TableHeader};
+
+/// The first byte of a table header in a patchset.
+const PATCHSET_MARKER: u8 = b'P';
 
 /// One changed row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,14 +104,15 @@ impl<'c> Reader<'c> {
         let Some(&first) = self.bytes.get(start) else {
             return Ok(None);
         };
-        if first == b'T' {
+        if first == TABLE_MARKER {
             let header = self.header()?;
             self.table = Some(header);
             return Ok(Some(Item::Table(header)));
         }
-        if first == b'P' {
+        if first == PATCHSET_MARKER {
             return self.error(start, "a patchset, which lacks the old values of rows");
         }
+
         let Some(op) = Op::from_byte(first) else {
             return self.error(start, "neither a table nor a change");
         };
@@ -131,17 +136,10 @@ impl<'c> Reader<'c> {
         } else {
             Some(self.record(&table, op)?)
         };
-        if let (Some(old), Some(new)) = (old, new) {
-            let mut pairs = old.fields().zip(new.fields()).enumerate();
-            if pairs.any(|(i, (old, new))| {
-                if table.is_key(i) {
-                    !old.is_defined()
-                } else {
-                    old.is_defined() != new.is_defined()
-                }
-            }) {
-                return self.error(start, "an update's two records don't match");
-            }
+        if let (Some(old), Some(new)) = (old, new)
+            && !is_valid_update(&table, old, new)
+        {
+            return self.error(start, "an update's two records don't match");
         }
         Ok(Some(Item::Change(Change {
             op,
@@ -154,10 +152,10 @@ impl<'c> Reader<'c> {
     fn header(&mut self) -> Result<TableHeader<'c>, ChangesetError> {
         let start = self.at;
         let bytes = self.bytes;
-        let Some((columns, n)) = bytes.get(start + 1..).and_then(read_varint) else {
+        let Some((columns, varint_bytes)) = bytes.get(start + 1..).and_then(read_varint) else {
             return self.error(start, "a table header is truncated");
         };
-        let key_start = start + 1 + n;
+        let key_start = start + 1 + varint_bytes;
         let columns = usize::try_from(columns)
             .ok()
             .filter(|&columns| columns <= bytes.len() - key_start);
@@ -181,17 +179,28 @@ impl<'c> Reader<'c> {
 
     fn record(&mut self, table: &TableHeader<'_>, op: Op) -> Result<Record<'c>, ChangesetError> {
         let start = self.at;
-        let record = Record::parse(&self.bytes[start..], table.columns());
-        let record = match record {
+        let record = match Record::parse(&self.bytes[start..], table.columns()) {
             Ok(record) => record,
             Err((at, what)) => return self.error(start + at, what),
         };
-        if op != Op::Update && record.fields().any(|field| !Field::is_defined(&field)) {
+        if op != Op::Update && record.fields().any(|field| !field.is_defined()) {
             return self.error(start, "an inserted or deleted row has an undefined column");
         }
         self.at = start + record.bytes().len();
         Ok(record)
     }
+}
+
+/// Returns true if the old record has the whole key, and both define the same other columns.
+fn is_valid_update(table: &TableHeader<'_>, old: Record<'_>, new: Record<'_>) -> bool {
+    let mut pairs = old.fields().zip(new.fields()).enumerate();
+    pairs.all(|(column, (old, new))| {
+        if table.is_key(column) {
+            old.is_defined()
+        } else {
+            old.is_defined() == new.is_defined()
+        }
+    })
 }
 
 impl<'c> Iterator for Reader<'c> {

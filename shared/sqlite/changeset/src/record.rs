@@ -70,7 +70,7 @@ impl<'c> Field<'c> {
     pub fn value(&self) -> Option<Value<'c>> {
         let word = || <[u8; 8]>::try_from(&self.0[1..]).unwrap_or_default();
         let tail = || {
-            let start = read_varint(&self.0[1..]).map_or(0, |(_, n)| n);
+            let start = read_varint(&self.0[1..]).map_or(0, |(_, varint_bytes)| varint_bytes);
             Cow::Borrowed(&self.0[1 + start..])
         };
         match self.0[0] {
@@ -88,11 +88,12 @@ impl<'c> Field<'c> {
 pub(crate) fn field_len(bytes: &[u8]) -> Result<usize, &'static str> {
     let len = match bytes.first() {
         Some(&(UNDEFINED | NULL)) => 1,
-        Some(&(INTEGER | REAL)) => 9,
+        Some(&(INTEGER | REAL)) => 1 + size_of::<u64>(),
         Some(&(TEXT | BLOB)) => {
-            let (len, n) = read_varint(&bytes[1..]).ok_or("a value is truncated")?;
+            let (len, varint_bytes) = read_varint(&bytes[1..]).ok_or("a value is truncated")?;
             let len = usize::try_from(len).map_err(|_| "a value is truncated")?;
-            len.checked_add(1 + n).ok_or("a value is truncated")?
+            len.checked_add(1 + varint_bytes)
+                .ok_or("a value is truncated")?
         }
         Some(_) => return Err("a value has an unknown type"),
         None => return Err("a record is truncated"),

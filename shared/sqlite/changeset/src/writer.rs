@@ -69,27 +69,31 @@ impl Writer {
     pub fn update(&mut self, header: &TableHeader<'_>, old: Record<'_>, new: Record<'_>) -> bool {
         let start = self.out.len();
         self.start(Op::Update, false);
+
+        // The old record has the key and the changed columns.
         let mut changed = false;
         for (i, (old, new)) in old.fields().zip(new.fields()).enumerate() {
             changed |= old != new && !header.is_key(i);
-            let keep = old != new || header.is_key(i);
-            self.out.extend_from_slice(if keep {
-                old.bytes()
+            let field = if old != new || header.is_key(i) {
+                old
             } else {
-                Field::UNDEFINED.bytes()
-            });
+                Field::UNDEFINED
+            };
+            self.out.extend_from_slice(field.bytes());
         }
         if !changed {
             self.out.truncate(start);
             return false;
         }
+
+        // The new record has only the changed columns.
         for (i, (old, new)) in old.fields().zip(new.fields()).enumerate() {
-            let keep = old != new && !header.is_key(i);
-            self.out.extend_from_slice(if keep {
-                new.bytes()
+            let field = if old != new && !header.is_key(i) {
+                new
             } else {
-                Field::UNDEFINED.bytes()
-            });
+                Field::UNDEFINED
+            };
+            self.out.extend_from_slice(field.bytes());
         }
         true
     }
@@ -102,6 +106,7 @@ impl Writer {
         }
     }
 
+    /// Appends a change whose records are already encoded.
     pub(crate) fn raw(&mut self, op: Op, indirect: bool, records: &[&[u8]]) {
         self.start(op, indirect);
         for record in records.iter() {
