@@ -139,10 +139,15 @@ impl BranchWriter {
         let mut cookie = page_one::cookie_of(&first);
         if self.head.page_count() > 0 {
             page_one::copy_counters(&self.head.page(FIRST)?, &mut first);
-            let is_same = page_one::has_same_schema(content, &self.head);
-            // A merge takes a step of one as proof that a single statement has changed the schema.
-            cookie =
-                cookie.max(page_one::cookie_of(&first).wrapping_add(if is_same { 0 } else { 2 }));
+            // A merge takes a step of one as proof that a single statement has changed the schema,
+            // so another schema advances the cookie by at least two.
+            let step = if page_one::has_same_schema(content, &self.head) {
+                0
+            } else {
+                2
+            };
+            let branch_cookie = page_one::cookie_of(&first);
+            cookie = cookie.max(branch_cookie.wrapping_add(step));
         }
         page_one::stamp(&mut first, content.page_count(), cookie);
         file_attributes::set_label(&mut first, self.label);
@@ -167,16 +172,14 @@ impl BranchWriter {
         } else {
             durability
         };
-        Ok(store.commit(
-            &[Commit {
-                transaction,
-                lock,
-                changed,
-                payload,
-            }],
-            durability,
-            &mut |_, _| (),
-        )?[0])
+        let commit = Commit {
+            transaction,
+            lock,
+            changed,
+            payload,
+        };
+        let versions = store.commit(&[commit], durability, &mut |_, _| ())?;
+        Ok(versions[0])
     }
 }
 
@@ -191,11 +194,10 @@ impl Drop for BranchWriter {
 /// # Errors
 /// `Page` if page 1 cannot be read.
 pub fn label_of(snapshot: &Snapshot) -> Result<Label, ConnectionError> {
-    Ok(if snapshot.page_count() > 0 {
-        file_attributes::label(&snapshot.page(FIRST)?)
-    } else {
-        Label::default()
-    })
+    if snapshot.page_count() == 0 {
+        return Ok(Label::default());
+    }
+    Ok(file_attributes::label(&snapshot.page(FIRST)?))
 }
 
 /// Returns true if two snapshots of a store are equal, apart from the header's counters and label.
@@ -208,12 +210,13 @@ pub fn has_same_pages(one: &Snapshot, other: &Snapshot) -> Result<bool, Connecti
     }
     for no in one.differing_pages(other)? {
         let page = one.page(no)?;
-        let mut other = other.page(no)?;
+        let mut other_page = other.page(no)?;
         if no == FIRST {
-            page_one::copy_counters(&page, other.to_mut());
-            other.to_mut()[file_attributes::BYTES].copy_from_slice(&page[file_attributes::BYTES]);
+            page_one::copy_counters(&page, other_page.to_mut());
+            other_page.to_mut()[file_attributes::BYTES]
+                .copy_from_slice(&page[file_attributes::BYTES]);
         }
-        if page != other {
+        if page != other_page {
             return Ok(false);
         }
     }

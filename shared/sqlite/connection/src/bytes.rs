@@ -27,9 +27,9 @@ pub fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool,
             return Ok(false);
         }
         let start = (at % size as u64) as usize;
-        let n = (out.len() - done).min(size - start);
-        pages.read(PageNo(page as u32), start, &mut out[done..done + n])?;
-        done += n;
+        let chunk = (out.len() - done).min(size - start);
+        pages.read(PageNo(page as u32), start, &mut out[done..done + chunk])?;
+        done += chunk;
     }
     Ok(true)
 }

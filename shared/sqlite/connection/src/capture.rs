@@ -20,10 +20,12 @@ impl Captures {
     /// Returns the capture for a new connection to a branch.
     pub(crate) fn of(&self, branch: BranchId) -> Arc<Capture> {
         let mut captures = self.0.lock();
-        let known = captures
+        let existing = captures
             .iter()
-            .position(|(known, _)| *known == branch)
+            .position(|(id, _)| *id == branch)
             .map(|index| captures.remove(index).1);
+
+        // Evict the oldest captures that only this list refers to, until few enough remain.
         let mut unused = captures
             .iter()
             .filter(|(_, capture)| Arc::strong_count(capture) == 1)
@@ -33,7 +35,8 @@ impl Captures {
             unused -= usize::from(is_evicted);
             !is_evicted
         });
-        let capture = known.unwrap_or_default();
+
+        let capture = existing.unwrap_or_default();
         captures.push((branch, capture.clone()));
         capture
     }
@@ -63,7 +66,25 @@ struct CachedTracker {
 pub(crate) struct Captured {
     pub payload: Payload,
     /// `None` if readers will derive the changeset from the pages.
-    pub follow: Option<(Box<CommitTracker>, TrackerUpdate)>,
+    pub tracker_update: Option<(Box<CommitTracker>, TrackerUpdate)>,
+}
+
+impl Captured {
+    /// Marks a transaction whose changes are left to its readers. The tracker is not advanced.
+    fn derived() -> Captured {
+        Captured {
+            payload: derived_payload(),
+            tracker_update: None,
+        }
+    }
+}
+
+/// Returns the payload of an entry whose readers derive the changeset from its pages.
+fn derived_payload() -> Payload {
+    Payload {
+        derived: true,
+        ..Payload::default()
+    }
 }
 
 impl Capture {
@@ -82,19 +103,12 @@ impl Capture {
             .take()
             .filter(|cached| !base.store().is_lost(cached.version, cached.truncations));
         if Transaction::is_large(changed) {
-            let payload = Payload {
-                derived: true,
-                ..Payload::default()
-            };
-            return Ok(Captured {
-                payload,
-                follow: None,
-            });
+            return Ok(Captured::derived());
         }
+
         let captured = tracker_at(base, cached).and_then(|mut tracker| {
-            tracker
-                .capture(&transaction.before(), transaction, changed, hints)
-                .map(|captured| (tracker, captured))
+            let captured = tracker.capture(&transaction.before(), transaction, changed, hints)?;
+            Ok((tracker, captured))
         });
         let (tracker, (captured, references)) = match captured {
             Ok(captured) => captured,
@@ -104,17 +118,11 @@ impl Capture {
                 warn(&format!(
                     "it cannot be determined which rows a transaction changed: {error}"
                 ));
-                let payload = Payload {
-                    derived: true,
-                    ..Payload::default()
-                };
-                return Ok(Captured {
-                    payload,
-                    follow: None,
-                });
+                return Ok(Captured::derived());
             }
             Err(error) => return Err(ConnectionError::Unreadable(error)),
         };
+
         let payload = match references {
             Some(references) if references.row_bytes() <= MAX_CHANGES as u64 => Payload {
                 changeset: references.into_bytes(),
@@ -126,25 +134,22 @@ impl Capture {
                 changeset: captured.changeset,
                 ..Payload::default()
             },
-            _ => Payload {
-                derived: true,
-                ..Payload::default()
-            },
+            _ => derived_payload(),
         };
         Ok(Captured {
             payload,
-            follow: Some((tracker, captured.update)),
+            tracker_update: Some((tracker, captured.update)),
         })
     }
 
     /// Advances the cached tracker to a version that has been logged.
-    pub(crate) fn follow(
+    pub(crate) fn advance(
         &self,
-        follow: Option<(Box<CommitTracker>, TrackerUpdate)>,
+        tracker_update: Option<(Box<CommitTracker>, TrackerUpdate)>,
         version: Version,
         truncations: TruncationCount,
     ) {
-        if let Some((mut tracker, update)) = follow {
+        if let Some((mut tracker, update)) = tracker_update {
             tracker.advance(update);
             *self.0.lock() = Some(CachedTracker {
                 version,
@@ -174,7 +179,8 @@ fn tracker_at(
         if version == base.version() {
             return Ok(tracker);
         }
-        // A new tracker is cheaper than reading the log from before the newest checkpoint.
+        // A new tracker is cheaper than reading the log from before the newest checkpoint, so catch
+        // up only from a recent version.
         if base.store().recent_commit_time(version).is_some()
             && let Ok(from) = base.store().local_snapshot(base.branch(), version)
             && let Ok(pages) = from.differing_pages(base)

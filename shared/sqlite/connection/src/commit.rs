@@ -11,7 +11,7 @@ use crate::error::ConnectionError;
 use crate::group::{Member, commit_together};
 use crate::page_one::{self, schema_cookie};
 use crate::peers::Joining;
-use crate::state::{Joined, State, Step, WriteState, Writing, finish};
+use crate::state::{ConnectionState, Joined, Transition, WriteState, Writing, finish};
 
 impl Database {
     /// Commits the transaction after the host has written all its pages, or prepares it to commit
@@ -26,8 +26,8 @@ impl Database {
     /// does.
     pub fn commit(&mut self, group: Option<&[u8]>) -> Result<(), ConnectionError> {
         self.transition(|state, database| match state {
-            State::Writing(writing) => database.propose(writing, group),
-            State::Broken => (State::Broken, Err(ConnectionError::Broken)),
+            ConnectionState::Writing(writing) => database.propose(writing, group),
+            ConnectionState::Broken => (ConnectionState::Broken, Err(ConnectionError::Broken)),
             other => (other, Ok(())),
         })
     }
@@ -37,9 +37,9 @@ impl Database {
     /// # Errors
     /// Fails if a deferred commit fails, or if a version that the transaction read was lost.
     pub fn finish_commit(&mut self) -> Result<(), ConnectionError> {
-        let over = self.transition(|state, database| match state {
-            State::Joined(joined) => joined.finish(&mut database.view),
-            State::Broken => (State::Broken, Err(ConnectionError::Broken)),
+        let outcome = self.transition(|state, database| match state {
+            ConnectionState::Joined(joined) => joined.finish(&mut database.view),
+            ConnectionState::Broken => (ConnectionState::Broken, Err(ConnectionError::Broken)),
             // This database is unchanged, but the version that it read must still be committed.
             other => {
                 let published = other.await_reads_published(Duration::MAX);
@@ -49,22 +49,24 @@ impl Database {
         if let Some(write_state) = self.state.write_state() {
             write_state.shortened = None;
         }
-        over
+        outcome
     }
 
-    fn propose(&mut self, mut writing: Writing, group: Option<&[u8]>) -> Step {
+    /// Commits a transaction, or makes it wait for the other databases that commit with it.
+    fn propose(&mut self, mut writing: Writing, group: Option<&[u8]>) -> Transition {
         // The comparison with the base version is valid only under the write lock.
         if let Err(error) = writing.hold_lock() {
             return match writing.transaction.is_undone() {
                 Ok(true) => (writing.undone(), Ok(())),
-                _ => (State::Writing(writing), Err(error)),
+                _ => (ConnectionState::Writing(writing), Err(error)),
             };
         }
         let (changed, captured) = match self.prepare(&mut writing) {
             Ok(Some(ready)) => ready,
             Ok(None) => return (writing.undone(), Ok(())),
-            Err(error) => return (State::Writing(writing), Err(error)),
+            Err(error) => return (ConnectionState::Writing(writing), Err(error)),
         };
+
         let Writing {
             transaction,
             lock,
@@ -74,6 +76,7 @@ impl Database {
         let capture = self.capture.clone();
         let committer = self.committer.clone();
         // A cluster may lose an uncommitted entry, and SQLite would keep using its cached schema.
+        // So a schema change is never acknowledged early.
         let is_at_risk =
             self.store().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
         let durability = if is_at_risk {
@@ -91,6 +94,7 @@ impl Database {
             committer,
             version: None,
         };
+
         // In exclusive locking mode this may be a rollback. A rollback has no second phase, so it
         // must not wait for other databases.
         let may_be_rollback = write_state.committed && group.is_none() && changes_nothing(&member);
@@ -103,36 +107,32 @@ impl Database {
             Joining::Alone(mut member) => match commit_together(&mut [&mut member]) {
                 Ok(()) => finish(member, write_state, &mut self.view),
                 Err(error) => {
-                    let Member {
-                        transaction, lock, ..
-                    } = member;
-                    (
-                        State::Writing(Writing {
-                            transaction,
-                            lock,
-                            write_state,
-                        }),
-                        Err(error),
-                    )
+                    let writing = Writing {
+                        transaction: member.transaction,
+                        lock: member.lock,
+                        write_state,
+                    };
+                    (ConnectionState::Writing(writing), Err(error))
                 }
             },
             Joining::Waits(member) => (
-                State::Joined(Joined::new(member, snapshot, write_state)),
+                ConnectionState::Joined(Joined::new(member, snapshot, write_state)),
                 Ok(()),
             ),
-            Joining::Last(member, all) => {
-                let outcome = write_state
-                    .registration
-                    .as_ref()
-                    .map_or(Ok(()), |registration| registration.commit(&all));
+            Joining::Last(member, members) => {
+                let outcome = match &write_state.registration {
+                    Some(registration) => registration.commit(&members),
+                    None => Ok(()),
+                };
                 (
-                    State::Joined(Joined::new(member, snapshot, write_state)),
+                    ConnectionState::Joined(Joined::new(member, snapshot, write_state)),
                     outcome,
                 )
             }
         }
     }
 
+    /// Adds a member to the named group if that exists, and otherwise to its connection's writers.
     fn join(&self, member: Member, write_state: &WriteState, group: Option<&[u8]>) -> Joining {
         let member = match group {
             Some(name) => match self.process.groups.join(name, member) {
@@ -158,26 +158,28 @@ impl Database {
             ..
         } = writing;
         // SQLite truncates a file only after the commit, so its rollback assumes that the pages
-        // after the new end still exist.
-        if let Some(before) = write_state
-            .shortened
-            .as_ref()
-            .filter(|before| before.page_count() == transaction.page_count())
+        // after the new end still exist. Put them back if the old size returns.
+        if let Some(before) = &write_state.shortened
+            && before.page_count() == transaction.page_count()
         {
             for no in (transaction.base().page_count() + 1..=before.page_count()).map(PageNo) {
                 transaction.write(no, &before.page(no)?)?;
             }
         }
+
         if write_state.committed && !transaction.changed()?.is_empty() {
             page_one::count_change(transaction)?;
         }
         page_one::fit_to_header(transaction)?;
+
+        // Every commit modifies page 1, so a transaction that leaves it unchanged is a rollback.
         let changed = transaction.changed()?;
         let rolled_back =
             changed.first() != Some(&PageNo(1)) && transaction.base().page_count() > 0;
         if rolled_back || transaction.is_empty() {
             return Ok(None);
         }
+
         let mut captured =
             self.capture
                 .decode(transaction, &changed, &mut self.hints, self.process.warn)?;
@@ -188,20 +190,15 @@ impl Database {
 }
 
 /// Returns true if rows, schema and settings are unchanged, although pages differ.
-fn changes_nothing(
-    Member {
-        transaction,
-        captured,
-        ..
-    }: &Member,
-) -> bool {
+fn changes_nothing(member: &Member) -> bool {
+    let transaction = &member.transaction;
     let Payload {
         schema,
         changeset,
         derived,
         merged,
         ..
-    } = &captured.payload;
+    } = &member.captured.payload;
     schema.is_empty()
         && changeset.is_empty()
         && !derived

@@ -45,10 +45,7 @@ impl Committer for StoreCommitter {
         let Some(first) = commits.first() else {
             return Ok(Vec::new());
         };
-        Ok(first
-            .transaction
-            .base()
-            .store()
-            .commit(commits, durability, written)?)
+        let store = first.transaction.base().store();
+        Ok(store.commit(commits, durability, written)?)
     }
 }

@@ -24,7 +24,7 @@ use crate::freshness::{LockPurpose, ReadLevel};
 use crate::page_one;
 use crate::peers::{ConnectionId, Journalled, WriterRegistration};
 use crate::process::Process;
-use crate::state::{Level, State, Step};
+use crate::state::{ConnectionState, Level, Transition};
 use crate::view::View;
 
 /// An open branch of a store, with the operations that SQLite performs on a database file.
@@ -45,8 +45,8 @@ pub struct Database {
     pub(crate) restored: Option<Version>,
     journalled: Journalled,
     /// True if the host's page cache may be stale.
-    reread: bool,
-    pub(crate) state: State,
+    must_reread: bool,
+    pub(crate) state: ConnectionState,
 }
 
 /// The branch and version to open.
@@ -84,8 +84,8 @@ impl Database {
             restored: None,
             hints: PageHints::default(),
             journalled: Journalled::default(),
-            reread: false,
-            state: State::Unlocked(None),
+            must_reread: false,
+            state: ConnectionState::Unlocked(None),
         }
     }
 
@@ -180,10 +180,10 @@ impl Database {
     ) -> Result<(), ConnectionError> {
         self.store().check_process()?;
         if level >= Level::Shared && self.level() == Level::Unlocked {
-            self.reread |= self.view.was_truncated();
+            self.must_reread |= self.view.was_truncated();
             self.transition(|state, database| state.pin(&mut database.view, purpose))?;
             // Pinning may have waited through an election, which can truncate the log.
-            self.reread |= self.view.was_truncated();
+            self.must_reread |= self.view.was_truncated();
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
             self.view.check_not_followed()?;
@@ -196,8 +196,9 @@ impl Database {
         }
         if let Some(write_state) = self.state.write_state() {
             write_state.level = write_state.level.max(level);
-            if let (Level::Exclusive, Some(connection), None) =
-                (level, connection, &write_state.registration)
+            if level == Level::Exclusive
+                && write_state.registration.is_none()
+                && let Some(connection) = connection
             {
                 let writers = self.process.writers.clone();
                 let journalled = self.journalled.clone();
@@ -210,15 +211,15 @@ impl Database {
 
     /// Downgrades to `Shared` and discards uncommitted writes.
     pub fn stop_writing(&mut self) {
-        self.state = mem::replace(&mut self.state, State::Broken).stop_writing();
+        self.state = mem::replace(&mut self.state, ConnectionState::Broken).stop_writing();
     }
 
     /// Releases all locks. If the write lock was just refused, returns the queue ticket on which
     /// the caller waits before it retries.
     pub fn unlock(&mut self) -> Option<Arc<QueueTicket>> {
-        let (state, turn) = mem::replace(&mut self.state, State::Broken).unlock();
+        let (state, ticket) = mem::replace(&mut self.state, ConnectionState::Broken).unlock();
         self.state = state;
-        turn
+        ticket
     }
 
     /// Begins a write transaction on the head of the branch. Writers are served in arrival order.
@@ -230,18 +231,20 @@ impl Database {
         timeout: Duration,
         stop: &dyn Fn() -> bool,
     ) -> Result<(), ConnectionError> {
-        let mut left = timeout;
+        let mut time_left = timeout;
         loop {
-            let refused = match self.lock(Level::Reserved, None) {
+            let refusal = match self.lock(Level::Reserved, None) {
                 Err(error) if error.is_busy() => error,
                 outcome => return outcome,
             };
-            match self.unlock() {
-                Some(turn) if !left.is_zero() && !stop() => {
-                    left = left.saturating_sub(turn.wait(left, stop))
-                }
-                _ => return Err(refused),
+            let Some(ticket) = self.unlock() else {
+                return Err(refusal);
+            };
+            if time_left.is_zero() || stop() {
+                return Err(refusal);
             }
+            let waited = ticket.wait(time_left, stop);
+            time_left = time_left.saturating_sub(waited);
         }
     }
 
@@ -262,34 +265,44 @@ impl Database {
     /// # Errors
     /// Fails if a page is unavailable or corrupt.
     pub fn read(&mut self, out: &mut [u8], offset: u64) -> Result<bool, ConnectionError> {
-        let whole = match self.state.pages()? {
+        let outcome = match self.state.pages()? {
             Some(pages) => bytes::read(pages, out, offset),
             None => bytes::read(&self.view.newest()?, out, offset),
         };
-        let whole = whole
-            .map_err(ConnectionError::from)
-            .inspect_err(|error| self.view.note_failure(error))?;
-        if whole
+        let is_complete = match outcome {
+            Ok(is_complete) => is_complete,
+            Err(error) => {
+                let error = ConnectionError::from(error);
+                self.view.note_failure(&error);
+                return Err(error);
+            }
+        };
+
+        // Remember what was read from the start of a page, for a commit that may follow.
+        if is_complete
             && !self.read_only
-            && let Some(size) = self.state.pages()?.map(PageSource::page_size)
-            && offset.checked_rem(size as u64) == Some(0)
+            && let Some(page_size) = self.state.pages()?.map(PageSource::page_size)
+            && offset.checked_rem(page_size as u64) == Some(0)
         {
-            let no = PageNo((offset / size as u64 + 1) as u32);
-            // SQLite may read only the start of an overflow page.
+            let no = PageNo((offset / page_size as u64 + 1) as u32);
+            // SQLite may read only the start of an overflow page, so a part of a page counts too.
             self.hints.record_read(no, out);
-            if let Some(verified) = self.state.verified_pages().filter(|_| out.len() == size) {
+            if out.len() == page_size
+                && let Some(verified) = self.state.verified_pages()
+            {
                 verified.keep(no, out);
             }
         }
-        if offset == page_one::CHANGE_COUNTER as u64
-            && out.len() == 16
-            && mem::take(&mut self.reread)
-        {
-            // SQLite validates its cache against the change counter, so an altered value
-            // invalidates the cache.
+
+        // SQLite validates its cache against the change counter, so an altered value invalidates
+        // the cache.
+        let is_cache_check =
+            offset == page_one::CHANGE_COUNTER as u64 && out.len() == page_one::CACHE_CHECK_BYTES;
+        if is_cache_check && self.must_reread {
+            self.must_reread = false;
             out[0] ^= 0x80;
         }
-        Ok(whole)
+        Ok(is_complete)
     }
 
     /// Replaces the page at byte `offset`.
@@ -306,7 +319,8 @@ impl Database {
         if page == 1 {
             page_one::check_page_size(bytes)?;
             if let Some(bytes) = page_one::without_wal(bytes) {
-                self.reread = true;
+                // The stored page differs from the one in SQLite's cache.
+                self.must_reread = true;
                 return Ok(self.transaction()?.write(PageNo(page), &bytes)?);
             }
         }
@@ -319,18 +333,16 @@ impl Database {
     /// # Errors
     /// Returns `ReadOnly` without the write lock.
     pub fn truncate(&mut self, size: u64) -> Result<(), ConnectionError> {
-        if !matches!(self.state, State::Writing(_)) && size >= self.size()? {
+        if !matches!(self.state, ConnectionState::Writing(_)) && size >= self.size()? {
             // The preceding commit has already truncated the database to the size in its header.
             return Ok(());
         }
         let transaction = self.transaction()?;
-        match transaction.page_size() as u64 {
-            0 => Ok(()),
-            page_size => {
-                transaction.truncate(size.div_ceil(page_size) as u32);
-                Ok(())
-            }
+        let page_size = transaction.page_size() as u64;
+        if page_size != 0 {
+            transaction.truncate(size.div_ceil(page_size) as u32);
         }
+        Ok(())
     }
 
     /// Returns the write transaction, which the first write starts. A write after `commit` belongs
@@ -339,12 +351,12 @@ impl Database {
         if self.read_only {
             return Err(ConnectionError::ReadOnly);
         }
-        if !matches!(self.state, State::Writing(_)) {
-            self.state = mem::replace(&mut self.state, State::Broken).begin();
+        if !matches!(self.state, ConnectionState::Writing(_)) {
+            self.state = mem::replace(&mut self.state, ConnectionState::Broken).begin();
         }
         match &mut self.state {
-            State::Writing(writing) => Ok(&mut writing.transaction),
-            State::Broken => Err(ConnectionError::Broken),
+            ConnectionState::Writing(writing) => Ok(&mut writing.transaction),
+            ConnectionState::Broken => Err(ConnectionError::Broken),
             _ => Err(ConnectionError::ReadOnly),
         }
     }
@@ -352,10 +364,10 @@ impl Database {
     /// Applies a state transition.
     pub(crate) fn transition<T>(
         &mut self,
-        transition: impl FnOnce(State, &mut Database) -> Step<T>,
+        transition: impl FnOnce(ConnectionState, &mut Database) -> Transition<T>,
     ) -> Result<T, ConnectionError> {
         // A panic in the transition leaves the state `Broken`.
-        let state = mem::replace(&mut self.state, State::Broken);
+        let state = mem::replace(&mut self.state, ConnectionState::Broken);
         let (state, outcome) = transition(state, self);
         self.state = state;
         outcome

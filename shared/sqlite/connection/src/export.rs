@@ -8,6 +8,7 @@ use maniac_disk::os::{NewFile, blocked_bits, limit_by_directories};
 use maniac_store::{Snapshot, StoreError};
 
 use crate::error::ConnectionError;
+use crate::file_attributes::RecordedAccess;
 use crate::{file_attributes, page_checksum, page_one};
 
 /// The size of one write.
@@ -39,16 +40,19 @@ pub fn export(
         chunk.resize(start + snapshot.page_size(), 0);
         let page = &mut chunk[start..];
         snapshot.read(PageNo(no), 0, page)?;
+
+        // Turn the store's header into that of a plain file.
         if no == 1 && page_one::is_plain(page) {
             has_checksums = page_checksum::length(page) > 0;
             if file_attributes::has_wal(page) {
-                page[page_one::FORMAT_VERSIONS].fill(2);
+                page[page_one::FORMAT_VERSIONS].fill(page_one::WAL_FORMAT);
             }
             page[file_attributes::BYTES].fill(0);
         }
         if has_checksums {
             page_checksum::update(page);
         }
+
         if chunk.len() >= CHUNK_BYTES || no == snapshot.page_count() {
             target
                 .file()
@@ -58,7 +62,8 @@ pub fn export(
             chunk.clear();
             if !should_continue(written, total) {
                 return Err(StoreError::Interrupted { what: "the export" }.into());
-            } else if written.is_multiple_of(RELEASE_BYTES) {
+            }
+            if written.is_multiple_of(RELEASE_BYTES) {
                 snapshot.release();
             }
         }
@@ -69,32 +74,36 @@ pub fn export(
     Ok(total)
 }
 
-/// The newest access counts for all versions, because a file may have become private.
+/// Returns the owner and the mode for an exported file. The newest access counts for all versions,
+/// because a file may have become private.
 fn access_for(snapshot: &Snapshot, path: &Path) -> Result<Access, ConnectionError> {
     let store = snapshot.store();
     let (_, main) = store.newest_snapshot(BranchId::MAIN)?;
-    // An intact version can be exported even if the newest one is corrupt.
-    let first = (main.page_count() > 0)
-        .then(|| main.page(PageNo(1)).ok())
-        .flatten();
-    Ok(
-        match first
-            .filter(|page| page_one::is_plain(page))
-            .and_then(|page| file_attributes::access(&page))
-        {
-            Some((access, blocked)) => match store
-                .followed_file()
-                .path()?
-                .filter(|file| store.disk().stat(file).is_ok())
-            {
-                Some(file) => limit_by_directories(access, &file, path),
-                // The mode must exclude the users whom only the original directories have excluded.
-                None => Access {
-                    mode: access.mode & !(blocked & !blocked_bits(access, path)),
-                    ..access
-                },
-            },
-            None => store.permissions().access()?.private(),
-        },
-    )
+    let Some(RecordedAccess { access, blocked }) = recorded_access(&main) else {
+        return Ok(store.permissions().access()?.private());
+    };
+    if let Some(file) = store.followed_file().path()?
+        && store.disk().stat(&file).is_ok()
+    {
+        return Ok(limit_by_directories(access, &file, path));
+    }
+    // The mode must exclude the users whom only the original directories have excluded.
+    let no_longer_blocked = blocked & !blocked_bits(access, path);
+    Ok(Access {
+        mode: access.mode & !no_longer_blocked,
+        ..access
+    })
+}
+
+/// Returns the access of the followed file, if the snapshot's header has it.
+fn recorded_access(snapshot: &Snapshot) -> Option<RecordedAccess> {
+    if snapshot.page_count() == 0 {
+        return None;
+    }
+    // Ignore a failed read: an intact version can be exported even if the newest one is corrupt.
+    let page = snapshot.page(PageNo(1)).ok()?;
+    if !page_one::is_plain(&page) {
+        return None;
+    }
+    file_attributes::access(&page)
 }

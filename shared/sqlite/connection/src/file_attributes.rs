@@ -21,28 +21,39 @@ const FLAGS: usize = LABEL.end;
 const HAS_ACCESS: u8 = 1;
 const HAS_WAL: u8 = 2;
 
-/// Returns the file's access and its blocked bits, unless another writer than the capture has
-/// committed this version.
-pub(crate) fn access(page: &[u8]) -> Option<(Access, u32)> {
+/// Who could use a followed file when a version was captured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RecordedAccess {
+    pub access: Access,
+    /// The bits of the mode that the file's directories block.
+    pub blocked: u32,
+}
+
+/// Returns the file's access, unless another writer than the capture has committed this version.
+pub(crate) fn access(page: &[u8]) -> Option<RecordedAccess> {
     let [user, group, mode, counter] =
         [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
     let is_valid = page[FLAGS] & HAS_ACCESS != 0 && counter == u32_at(page, CHANGE_COUNTER);
-    is_valid.then_some((
-        Access {
+    if !is_valid {
+        return None;
+    }
+    Some(RecordedAccess {
+        access: Access {
             user,
             group,
             mode: mode & 0o777,
         },
-        mode >> 16,
-    ))
+        blocked: mode >> 16,
+    })
 }
 
 /// Records the file's access in a page that has its final change counter.
-pub(crate) fn set_access(page: &mut [u8], (Access { user, group, mode }, blocked): (Access, u32)) {
+pub(crate) fn set_access(page: &mut [u8], recorded: RecordedAccess) {
+    let RecordedAccess { access, blocked } = recorded;
     let fields = [
-        user,
-        group,
-        blocked << 16 | mode,
+        access.user,
+        access.group,
+        (blocked << 16) | access.mode,
         u32_at(page, CHANGE_COUNTER),
     ]
     .map(u32::to_be_bytes);
@@ -55,7 +66,11 @@ pub(crate) fn has_wal(page: &[u8]) -> bool {
 }
 
 pub(crate) fn set_wal(page: &mut [u8], has_wal: bool) {
-    page[FLAGS] = page[FLAGS] & !HAS_WAL | if has_wal { HAS_WAL } else { 0 };
+    if has_wal {
+        page[FLAGS] |= HAS_WAL;
+    } else {
+        page[FLAGS] &= !HAS_WAL;
+    }
 }
 
 /// Returns the label of a tracking branch, or zeroes.

@@ -103,7 +103,7 @@ impl Freshness {
         match purpose() {
             LockPurpose::Schema if self.level == ReadLevel::Bounded => {
                 if !self.has_failed && store.cluster_node().is_expected() {
-                    // The statement reports the failure, if it reads the database.
+                    // Ignore a failure here. The statement reports it, if it reads the database.
                     drop(self.catch_up(store));
                 }
                 Ok(())
@@ -113,6 +113,8 @@ impl Freshness {
         }
     }
 
+    /// Catches up for a statement that writes. A failure that may pass becomes `NoLeader`, and is
+    /// remembered so that the statement's retries do not wait again.
     fn before_write(
         &mut self,
         store: &Arc<Store>,
@@ -177,7 +179,8 @@ impl Freshness {
                 is_final: false,
                 ..
             }) => Err(StoreError::NoLeader { reason }),
-            outcome => outcome.map(|()| true),
+            Err(error) => Err(error),
+            Ok(()) => Ok(true),
         }
     }
 }

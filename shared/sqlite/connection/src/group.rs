@@ -61,7 +61,10 @@ impl Groups {
 
     pub(crate) fn commit(&self, name: &[u8]) -> Result<(), ConnectionError> {
         let members = self.0.lock().remove(name);
-        members.map_or(Ok(()), |members| commit_all(&members))
+        match members {
+            Some(members) => commit_all(&members),
+            None => Ok(()),
+        }
     }
 }
 
@@ -69,30 +72,33 @@ impl Groups {
 pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError> {
     let mut members: Vec<_> = members.iter().map(|member| member.lock()).collect();
     // A database that rolled back has removed its member.
-    let mut left: Vec<&mut Member> = members
+    let mut remaining: Vec<&mut Member> = members
         .iter_mut()
         .filter_map(|member| member.as_mut())
         .collect();
     // Cluster stores commit first, because they can still report a write conflict.
-    left.sort_by_key(|member| !member.transaction.base().store().is_replica());
-    let mut committed = None;
-    while let Some(store) = left
-        .first()
-        .map(|member| member.transaction.base().store().clone())
-    {
-        let (mut ours, others): (Vec<_>, Vec<_>) = left
+    remaining.sort_by_key(|member| !member.transaction.base().store().is_replica());
+
+    let mut committed_store = None;
+    while let Some(first) = remaining.first() {
+        let store = first.transaction.base().store().clone();
+        let (mut of_store, others): (Vec<_>, Vec<_>) = remaining
             .into_iter()
             .partition(|member| Arc::ptr_eq(member.transaction.base().store(), &store));
-        commit_together(&mut ours).map_err(|error| match committed.take() {
+        if let Err(error) = commit_together(&mut of_store) {
             // After a partial commit, the error must not invite a retry.
-            Some(committed) if error.is_busy() => ConnectionError::PartialCommit {
-                committed,
-                cause: Box::new(error),
-            },
-            _ => error,
-        })?;
-        committed = Some(store.path().to_owned());
-        left = others;
+            if let Some(committed) = committed_store
+                && error.is_busy()
+            {
+                return Err(ConnectionError::PartialCommit {
+                    committed,
+                    cause: Box::new(error),
+                });
+            }
+            return Err(error);
+        }
+        committed_store = Some(store.path().to_owned());
+        remaining = others;
     }
     Ok(())
 }
@@ -104,7 +110,12 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
     };
     let mut trackers: SmallVec<[_; 1]> = members
         .iter_mut()
-        .map(|member| (member.capture.clone(), member.captured.follow.take()))
+        .map(|member| {
+            (
+                member.capture.clone(),
+                member.captured.tracker_update.take(),
+            )
+        })
         .collect();
     let commits: SmallVec<[_; 1]> = members
         .iter()
@@ -115,21 +126,17 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
             payload: &member.captured.payload,
         })
         .collect();
-    let strictest = |a: Durability, b: Durability| {
-        if a == Durability::Full || b == Durability::Off {
-            a
-        } else {
-            b
-        }
-    };
     let durability = members
         .iter()
         .map(|member| member.durability)
-        .reduce(strictest)
+        .reduce(stricter)
         .unwrap_or_default();
+
+    // Advance the trackers as soon as the versions are assigned, because the locks may then pass to
+    // the next writer.
     let versions = committer.commit(&commits, durability, &mut |versions, truncations| {
         for ((capture, tracker), version) in trackers.iter_mut().zip(versions) {
-            capture.follow(tracker.take(), *version, truncations);
+            capture.advance(tracker.take(), *version, truncations);
         }
     })?;
     drop(commits);
@@ -137,4 +144,12 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
         member.version = Some(version);
     }
     Ok(())
+}
+
+fn stricter(one: Durability, other: Durability) -> Durability {
+    if one == Durability::Full || other == Durability::Off {
+        one
+    } else {
+        other
+    }
 }

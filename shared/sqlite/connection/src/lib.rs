@@ -4,7 +4,13 @@
 //!   host ──lock, read, write, commit──> Database ──> Committer ──> the store's log or cluster
 //! ```
 //!
-//! The crate knows SQLite's lock levels and database header, but not its C API.
+//! The crate knows SQLite's lock levels and database header, but not its C API, which is left to
+//! the extension. The log and the snapshots belong to `maniac-store`, and the decoding of pages
+//! into rows to `maniac-diff`.
+//!
+//! Start with [`Database`], whose methods are the calls that SQLite makes on a file. Two writers
+//! work without a host: [`BranchWriter`] gives a branch other pages in one commit, and
+//! [`PageWriter`] records the pages of a followed file. [`export()`] writes a plain SQLite file.
 
 #![warn(missing_docs)]
 mod branch_writer;

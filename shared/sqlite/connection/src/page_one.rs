@@ -18,8 +18,10 @@ use maniac_store::{StoreError, Transaction};
 
 use crate::error::ConnectionError;
 
-/// The offset of the change counter. SQLite reads 16 bytes here when it takes a SHARED lock.
+/// The offset of the change counter.
 pub(crate) const CHANGE_COUNTER: usize = 24;
+/// SQLite reads this many bytes from the change counter on when it takes a SHARED lock.
+pub(crate) const CACHE_CHECK_BYTES: usize = 16;
 const PAGE_COUNT: usize = 28;
 const SCHEMA_COOKIE: usize = 40;
 pub(crate) const LABEL: Range<usize> = 72..88;
@@ -44,33 +46,39 @@ pub(crate) fn is_plain(page: &[u8]) -> bool {
 /// # Errors
 /// `OpaqueHeader`, or an error of reading page 1.
 pub fn check_is_plain(pages: &dyn PageSource) -> Result<(), ConnectionError> {
-    if pages.page_count() == 0 {
-        Ok(())
-    } else {
-        editable(pages).map(drop)
+    if pages.page_count() > 0 {
+        editable(pages)?;
     }
+    Ok(())
 }
 
 /// Returns a copy of page 1 that may be edited.
 pub(crate) fn editable(pages: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
-    Some(pages.page(PageNo(1))?.into_owned())
-        .filter(|page| is_plain(page))
-        .ok_or(ConnectionError::OpaqueHeader)
+    let page = pages.page(PageNo(1))?.into_owned();
+    if !is_plain(&page) {
+        return Err(ConnectionError::OpaqueHeader);
+    }
+    Ok(page)
 }
 
 /// Returns the schema cookie, or `None` if page 1 is missing or unreadable.
 pub(crate) fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
-    let mut cookie = [0; 4];
-    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok())
-        .then_some(cookie)
+    read_field(pages, SCHEMA_COOKIE)
 }
 
 /// Returns the header fields from the schema cookie through the application id, or `None` if page 1
 /// is missing or unreadable.
 pub(crate) fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
-    let mut settings = [0; 32];
-    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut settings).is_ok())
-        .then_some(settings)
+    read_field(pages, SCHEMA_COOKIE)
+}
+
+fn read_field<const LENGTH: usize>(pages: &dyn PageSource, offset: usize) -> Option<[u8; LENGTH]> {
+    if pages.page_count() == 0 {
+        return None;
+    }
+    let mut field = [0; LENGTH];
+    pages.read(PageNo(1), offset, &mut field).ok()?;
+    Some(field)
 }
 
 /// Rejects a page 1 whose header declares another page size than its length. VACUUM and the backup
@@ -95,18 +103,15 @@ pub(crate) fn fit_to_header(transaction: &mut Transaction) -> Result<(), Connect
     if transaction.page_count() == 0 {
         return Ok(());
     }
-    let (valid, pages) = {
-        let page = transaction.page(PageNo(1))?;
-        (
-            u32_at(&page, CHANGE_COUNTER) == u32_at(&page, VALID_FOR),
-            u32_at(&page, PAGE_COUNT),
-        )
-    };
-    if valid
-        && (1..transaction.page_count()).contains(&pages)
+    let page = transaction.page(PageNo(1))?;
+    let is_count_valid = u32_at(&page, CHANGE_COUNTER) == u32_at(&page, VALID_FOR);
+    let page_count = u32_at(&page, PAGE_COUNT);
+    drop(page);
+    if is_count_valid
+        && (1..transaction.page_count()).contains(&page_count)
         && is_plain(&transaction.page(PageNo(1))?)
     {
-        transaction.truncate(pages);
+        transaction.truncate(page_count);
     }
     Ok(())
 }
@@ -153,17 +158,20 @@ pub(crate) fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
     }
 }
 
-/// The file format version bytes: 1 for a rollback journal, 2 for WAL.
+/// The two bytes with the file format version, for writing and for reading.
 pub(crate) const FORMAT_VERSIONS: Range<usize> = 18..20;
+const JOURNAL_FORMAT: u8 = 1;
+pub(crate) const WAL_FORMAT: u8 = 2;
 
 /// Returns page 1 with its WAL flags cleared, or `None` if they are not set. A database that is
 /// copied into a store may have them, but a store has no WAL file.
 pub(crate) fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
-    (page.get(FORMAT_VERSIONS) == Some(&[2, 2]) && is_plain(page)).then(|| {
-        let mut page = page.to_vec();
-        page[FORMAT_VERSIONS].fill(1);
-        page
-    })
+    if page.get(FORMAT_VERSIONS) != Some(&[WAL_FORMAT; 2]) || !is_plain(page) {
+        return None;
+    }
+    let mut page = page.to_vec();
+    page[FORMAT_VERSIONS].fill(JOURNAL_FORMAT);
+    Some(page)
 }
 
 /// Returns true if both databases have the same readable `sqlite_schema`, so that they may share a

@@ -15,6 +15,7 @@ use maniac_store::{Commit, Durability, Store, Transaction, WriteLock};
 
 use crate::capture::{Capture, Captured, Captures};
 use crate::error::ConnectionError;
+use crate::file_attributes::RecordedAccess;
 use crate::{file_attributes, page_checksum, page_one};
 
 /// Holds the write lock of the main branch, and turns page images into versions.
@@ -28,8 +29,8 @@ pub struct PageWriter {
     source_cookie: u32,
     /// The branch's schema cookie minus the source's.
     cookie_offset: u32,
-    /// The access of the source and its blocked bits, which each commit records.
-    access: Option<(Access, u32)>,
+    /// The access of the source, which each commit records.
+    access: Option<RecordedAccess>,
     /// The bytes at the end of each page that are no part of its content.
     checksum_bytes: usize,
     /// True if the branch has a state of the source, and no page has been written since.
@@ -68,8 +69,12 @@ impl PageWriter {
     /// # Errors
     /// `Store` if the store's mode cannot be changed, or as [`Store::commit`] fails.
     pub fn set_access(&mut self, file: &Path, access: Access) -> Result<(), ConnectionError> {
-        let recorded = (access, blocked_bits(access, file));
-        if self.access.replace(recorded) == Some(recorded) {
+        let recorded = RecordedAccess {
+            access,
+            blocked: blocked_bits(access, file),
+        };
+        let previous = self.access.replace(recorded);
+        if previous == Some(recorded) {
             return Ok(());
         }
         self.transaction
@@ -78,10 +83,9 @@ impl PageWriter {
             .permissions()
             .restrict_to(file, access)?;
         if self.is_committed {
-            self.commit_marked(false)
-        } else {
-            Ok(())
+            self.commit_marked(false)?;
         }
+        Ok(())
     }
 
     /// Replaces a page in the pending transaction.
@@ -95,8 +99,12 @@ impl PageWriter {
         }
         self.source_cookie = page_one::cookie_of(page);
         self.checksum_bytes = page_checksum::length(page);
-        let (has_wal, mut page) =
-            page_one::without_wal(page).map_or_else(|| (false, page.to_vec()), |page| (true, page));
+        let without_wal = page_one::without_wal(page);
+        let has_wal = without_wal.is_some();
+        let mut page = without_wal.unwrap_or_else(|| page.to_vec());
+
+        // Keep the branch's own counters, attributes and checksum, so that page 1 differs from the
+        // previous version only if its content does.
         let base = self.transaction.base();
         if base.page_count() > 0 && base.page_size() == page.len() {
             let previous = base.page(no)?;
@@ -153,6 +161,7 @@ impl PageWriter {
         let Some(cookie) = page_one::schema_cookie(base).map(u32::from_be_bytes) else {
             return self.commit_marked(false);
         };
+        // Map the source's cookie to the branch's, plus one if the schema has changed.
         let is_same =
             self.transaction.is_undone()? || page_one::has_same_schema(base, &self.transaction);
         self.cookie_offset = cookie
@@ -172,16 +181,13 @@ impl PageWriter {
     /// # Errors
     /// `Store` if the branch cannot be read.
     pub fn rollback(&mut self) -> Result<(), ConnectionError> {
-        let snapshot = self
-            .transaction
-            .base()
-            .store()
-            .appender()
-            .snapshot_to_write(BranchId::MAIN)?;
+        let store = self.transaction.base().store();
+        let snapshot = store.appender().snapshot_to_write(BranchId::MAIN)?;
         self.transaction = Transaction::in_background(snapshot);
         Ok(())
     }
 
+    /// Commits the pending pages unless nothing has changed, and begins the next transaction.
     fn commit_marked(&mut self, is_resync: bool) -> Result<(), ConnectionError> {
         let transaction = &mut self.transaction;
         let cookie = self.source_cookie.wrapping_add(self.cookie_offset);
@@ -193,6 +199,7 @@ impl PageWriter {
         {
             return self.rollback();
         }
+
         page_one::stamp(&mut first, transaction.page_count(), cookie);
         if let Some(access) = self.access {
             file_attributes::set_access(&mut first, access);
@@ -201,11 +208,12 @@ impl PageWriter {
         let changed = transaction.changed()?;
         let Captured {
             mut payload,
-            mut follow,
+            mut tracker_update,
         } = self
             .capture
             .decode(transaction, &changed, &mut PageHints::default(), warn)?;
         payload.is_resync = is_resync;
+
         let _claim = transaction
             .base()
             .store()
@@ -221,7 +229,8 @@ impl PageWriter {
             &[commit],
             Durability::Normal,
             &mut |versions, truncations| {
-                self.capture.follow(follow.take(), versions[0], truncations);
+                self.capture
+                    .advance(tracker_update.take(), versions[0], truncations);
             },
         )?;
         self.rollback()
@@ -234,7 +243,8 @@ impl Drop for PageWriter {
     }
 }
 
-/// The message may quote a schema, which log events must not contain.
+/// Logs a fixed text instead of the message. That may quote a schema, which log events must not
+/// contain.
 fn warn(_message: &str) {
     tracing::warn!("the rows of a followed transaction cannot be read");
 }

@@ -75,54 +75,56 @@ impl WriterRegistration {
         }
     }
 
-    /// Adds a synced member. `elsewhere` is true if another VFS owns the super-journal.
-    pub(crate) fn join(&self, member: Member, elsewhere: bool) -> Joining {
-        let mut all = self.writers.0.lock();
-        let Some(writers) = all.get_mut(&self.connection) else {
+    /// Adds a synced member, and decides whether it must wait for the connection's other writers.
+    pub(crate) fn join(&self, member: Member, has_foreign_super_journal: bool) -> Joining {
+        let mut connections = self.writers.0.lock();
+        let Some(writers) = connections.get_mut(&self.connection) else {
             return Joining::Alone(member);
         };
-        // Without journals, it is unknown until the second phase which writers have changes. If
-        // another VFS owns the super-journal, the last sync is the last call that can fail the
-        // commit.
-        let guess = !elsewhere && !self.journalled.load(Ordering::Relaxed);
+
+        // Without journals, it is unknown until the second phase which writers have changes, so
+        // wait for all of them. That is not possible if another VFS owns the super-journal, because
+        // the last sync is then the last call that can fail the commit.
+        let waits_for_all = !has_foreign_super_journal && !self.journalled.load(Ordering::Relaxed);
         let others = || writers.iter().filter(|writer| !self.is(writer));
-        let to_come = others().any(|writer| {
-            writer.member.is_none() && (guess || writer.journalled.load(Ordering::Relaxed))
+        let must_wait = others().any(|writer| {
+            writer.member.is_none() && (waits_for_all || writer.journalled.load(Ordering::Relaxed))
         });
-        if !to_come && others().all(|writer| writer.member.is_none()) {
+        if !must_wait && others().all(|writer| writer.member.is_none()) {
             return Joining::Alone(member);
         }
+
         let shared = Arc::new(Mutex::new(Some(member)));
         for writer in writers.iter_mut().filter(|writer| self.is(writer)) {
             writer.member = Some(shared.clone());
         }
-        if to_come {
+        if must_wait {
             Joining::Waits(shared)
         } else {
             Joining::Last(shared, synced(writers))
         }
     }
 
-    /// Commits all that are synced.
+    /// Commits the connection's members that are synced.
     pub(crate) fn commit_synced(&self) -> Result<(), ConnectionError> {
-        let ready = self
-            .writers
-            .0
-            .lock()
-            .get(&self.connection)
-            .map_or_else(Vec::new, |all| synced(all));
+        let ready = match self.writers.0.lock().get(&self.connection) {
+            Some(writers) => synced(writers),
+            None => Vec::new(),
+        };
         self.commit(&ready)
     }
 
     pub(crate) fn commit(&self, members: &[SharedMember]) -> Result<(), ConnectionError> {
-        commit_all(members).inspect_err(|_| {
-            // A later commit must not include the members of this failed one.
-            if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
-                for writer in writers.iter_mut() {
-                    writer.member = None;
-                }
+        let outcome = commit_all(members);
+        // A later commit must not include the members of a failed one.
+        if outcome.is_err()
+            && let Some(writers) = self.writers.0.lock().get_mut(&self.connection)
+        {
+            for writer in writers.iter_mut() {
+                writer.member = None;
             }
-        })
+        }
+        outcome
     }
 
     /// Withdraws the database from a multi-database commit.
@@ -134,6 +136,7 @@ impl WriterRegistration {
         }
     }
 
+    /// Returns true if `writer` is this registration's entry, which its flag identifies.
     fn is(&self, writer: &Writer) -> bool {
         Arc::ptr_eq(&writer.journalled, &self.journalled)
     }
@@ -148,11 +151,11 @@ fn synced(writers: &[Writer]) -> Vec<SharedMember> {
 
 impl Drop for WriterRegistration {
     fn drop(&mut self) {
-        let mut all = self.writers.0.lock();
-        if let Some(writers) = all.get_mut(&self.connection) {
+        let mut connections = self.writers.0.lock();
+        if let Some(writers) = connections.get_mut(&self.connection) {
             writers.retain(|writer| !self.is(writer));
             if writers.is_empty() {
-                all.remove(&self.connection);
+                connections.remove(&self.connection);
             }
         }
     }

@@ -43,9 +43,9 @@ pub enum Level {
 }
 
 /// The next state and the result of a transition.
-pub(crate) type Step<T = ()> = (State, Result<T, ConnectionError>);
+pub(crate) type Transition<T = ()> = (ConnectionState, Result<T, ConnectionError>);
 
-pub(crate) enum State {
+pub(crate) enum ConnectionState {
     /// No lock is held. A connection that has written before keeps its handle on the writer queue.
     Unlocked(Option<WriteLock>),
     Reading(Reading),
@@ -103,29 +103,29 @@ pub(crate) struct WriteState {
     verified: VerifiedPages,
 }
 
-impl State {
+impl ConnectionState {
     pub(crate) fn level(&self) -> Level {
         match self {
-            State::Unlocked(_) | State::Broken => Level::Unlocked,
-            State::Reading(_) => Level::Shared,
-            State::Reserved(Reserved { write_state, .. })
-            | State::Writing(Writing { write_state, .. })
-            | State::Joined(Joined { write_state, .. }) => write_state.level,
+            ConnectionState::Unlocked(_) | ConnectionState::Broken => Level::Unlocked,
+            ConnectionState::Reading(_) => Level::Shared,
+            ConnectionState::Reserved(Reserved { write_state, .. })
+            | ConnectionState::Writing(Writing { write_state, .. })
+            | ConnectionState::Joined(Joined { write_state, .. }) => write_state.level,
         }
     }
 
     pub(crate) fn write_state(&mut self) -> Option<&mut WriteState> {
         match self {
-            State::Reserved(Reserved { write_state, .. })
-            | State::Writing(Writing { write_state, .. })
-            | State::Joined(Joined { write_state, .. }) => Some(write_state),
+            ConnectionState::Reserved(Reserved { write_state, .. })
+            | ConnectionState::Writing(Writing { write_state, .. })
+            | ConnectionState::Joined(Joined { write_state, .. }) => Some(write_state),
             _ => None,
         }
     }
 
     /// Returns the write lock of a transaction that has not written yet.
     pub(crate) fn reserved_lock(&self) -> Option<&WriteLock> {
-        if let State::Reserved(reserved) = self {
+        if let ConnectionState::Reserved(reserved) = self {
             Some(&reserved.lock)
         } else {
             None
@@ -134,7 +134,7 @@ impl State {
 
     /// Returns the place for the pages that a writer reads before its first write.
     pub(crate) fn verified_pages(&mut self) -> Option<&mut VerifiedPages> {
-        if let State::Reserved(reserved) = self {
+        if let ConnectionState::Reserved(reserved) = self {
             Some(&mut reserved.write_state.verified)
         } else {
             None
@@ -144,8 +144,8 @@ impl State {
     /// Returns the pages that reads see, or `None` if no snapshot is pinned.
     pub(crate) fn pages(&self) -> Result<Option<&dyn PageSource>, ConnectionError> {
         Ok(match self {
-            State::Writing(writing) => Some(&writing.transaction),
-            State::Broken => return Err(ConnectionError::Broken),
+            ConnectionState::Writing(writing) => Some(&writing.transaction),
+            ConnectionState::Broken => return Err(ConnectionError::Broken),
             other => other.snapshot().map(|snapshot| snapshot as &dyn PageSource),
         })
     }
@@ -153,28 +153,24 @@ impl State {
     /// Returns the pinned snapshot, without the transaction's own writes.
     pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
         match self {
-            State::Unlocked(_) | State::Broken => None,
-            State::Reading(Reading { snapshot, .. })
-            | State::Reserved(Reserved { snapshot, .. })
-            | State::Joined(Joined { snapshot, .. }) => Some(snapshot),
-            State::Writing(writing) => Some(writing.transaction.base()),
+            ConnectionState::Unlocked(_) | ConnectionState::Broken => None,
+            ConnectionState::Reading(Reading { snapshot, .. })
+            | ConnectionState::Reserved(Reserved { snapshot, .. })
+            | ConnectionState::Joined(Joined { snapshot, .. }) => Some(snapshot),
+            ConnectionState::Writing(writing) => Some(writing.transaction.base()),
         }
     }
 
     /// Waits until the pinned version is visible to all readers. A writer may build on a version
     /// that is not yet synced or replicated, but must not report results from it.
     pub(crate) fn await_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
-        match self
-            .snapshot()
-            .and_then(|snapshot| Some((snapshot, snapshot.truncations()?)))
+        if let Some(snapshot) = self.snapshot()
+            && let Some(truncations) = snapshot.truncations()
         {
-            Some((snapshot, truncations)) => Ok(snapshot.store().appender().publish_within(
-                timeout,
-                snapshot.version(),
-                truncations,
-            )?),
-            None => Ok(()),
+            let appender = snapshot.store().appender();
+            appender.publish_within(timeout, snapshot.version(), truncations)?;
         }
+        Ok(())
     }
 
     /// Like `await_published`, but does not wait for this connection's own last commit, which was
@@ -188,37 +184,43 @@ impl State {
     }
 
     /// From no lock to SHARED.
-    pub(crate) fn pin(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
+    pub(crate) fn pin(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Transition {
         let mut lock = match self {
-            State::Unlocked(lock) => lock,
-            State::Broken => return (self, Err(ConnectionError::Broken)),
+            ConnectionState::Unlocked(lock) => lock,
+            ConnectionState::Broken => return (self, Err(ConnectionError::Broken)),
             other => return (other, Ok(())),
         };
-        let started = view
-            .store()
-            .is_replica()
-            .then(|| view.store().disk().monotonic_ns());
+
+        // Only a node can wait here, so a standalone store does not read the clock.
+        let now_ns = |view: &View| view.store().disk().monotonic_ns();
+        let started = if view.store().is_replica() {
+            Some(now_ns(view))
+        } else {
+            None
+        };
         let pinned = pin(&mut lock, view, purpose);
-        let waited = Duration::from_nanos(
-            started.map_or(0, |started| view.store().disk().monotonic_ns() - started),
-        );
+        let waited = match started {
+            Some(started) => Duration::from_nanos(now_ns(view) - started),
+            None => Duration::ZERO,
+        };
+
         match pinned {
-            Ok(snapshot) => (
-                State::Reading(Reading {
+            Ok(snapshot) => {
+                let reading = Reading {
                     snapshot,
                     lock,
                     refused: false,
                     waited,
-                }),
-                Ok(()),
-            ),
-            Err(error) => (State::Unlocked(lock), Err(error)),
+                };
+                (ConnectionState::Reading(reading), Ok(()))
+            }
+            Err(error) => (ConnectionState::Unlocked(lock), Err(error)),
         }
     }
 
     /// Moves from SHARED to RESERVED, if the snapshot is still the head of the branch.
-    pub(crate) fn reserve(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Step {
-        let State::Reading(Reading {
+    pub(crate) fn reserve(self, view: &mut View, purpose: &dyn Fn() -> LockPurpose) -> Transition {
+        let ConnectionState::Reading(Reading {
             snapshot,
             mut lock,
             waited,
@@ -236,44 +238,40 @@ impl State {
                     shortened: None,
                     verified: VerifiedPages::default(),
                 };
-                (
-                    State::Reserved(Reserved {
-                        snapshot,
-                        lock,
-                        write_state,
-                    }),
-                    Ok(()),
-                )
+                let reserved = Reserved {
+                    snapshot,
+                    lock,
+                    write_state,
+                };
+                (ConnectionState::Reserved(reserved), Ok(()))
             }
             Err(error) => {
                 let refused = error.is_busy();
                 if refused {
                     view.freshness.record_refusal(snapshot.store(), purpose);
                 }
-                (
-                    State::Reading(Reading {
-                        snapshot,
-                        lock,
-                        refused,
-                        waited,
-                    }),
-                    Err(error),
-                )
+                let reading = Reading {
+                    snapshot,
+                    lock,
+                    refused,
+                    waited,
+                };
+                (ConnectionState::Reading(reading), Err(error))
             }
         }
     }
 
     /// Starts a write transaction at RESERVED, abandoning any unfinished multi-database commit.
-    pub(crate) fn begin(self) -> State {
+    pub(crate) fn begin(self) -> ConnectionState {
         match self.withdraw() {
-            State::Reserved(Reserved {
+            ConnectionState::Reserved(Reserved {
                 snapshot,
                 lock,
                 mut write_state,
             }) => {
                 let transaction =
                     Transaction::after_reading(snapshot, std::mem::take(&mut write_state.verified));
-                State::Writing(Writing {
+                ConnectionState::Writing(Writing {
                     transaction,
                     lock,
                     write_state,
@@ -284,24 +282,26 @@ impl State {
     }
 
     /// Withdraws from a multi-database commit.
-    fn withdraw(self) -> State {
+    fn withdraw(self) -> ConnectionState {
         match self {
-            State::Joined(joined) => joined.withdraw(),
+            ConnectionState::Joined(joined) => joined.withdraw(),
             other => other,
         }
     }
 
     /// Downgrades to SHARED: discards uncommitted writes and releases the write lock.
-    pub(crate) fn stop_writing(self) -> State {
+    pub(crate) fn stop_writing(self) -> ConnectionState {
         let (snapshot, mut lock, refused) = match self.withdraw() {
-            State::Reading(Reading {
+            ConnectionState::Reading(Reading {
                 snapshot,
                 lock,
                 refused,
                 ..
             }) => (snapshot, lock, refused),
-            State::Reserved(Reserved { snapshot, lock, .. }) => (snapshot, Some(lock), false),
-            State::Writing(Writing {
+            ConnectionState::Reserved(Reserved { snapshot, lock, .. }) => {
+                (snapshot, Some(lock), false)
+            }
+            ConnectionState::Writing(Writing {
                 transaction, lock, ..
             }) => (transaction.base().clone(), Some(lock), false),
             other => return other,
@@ -309,7 +309,7 @@ impl State {
         if let Some(lock) = &mut lock {
             lock.release();
         }
-        let state = State::Reading(Reading {
+        let state = ConnectionState::Reading(Reading {
             snapshot,
             lock,
             refused,
@@ -322,16 +322,16 @@ impl State {
 
     /// Releases all locks. Returns the queue ticket if the last request for the write lock was
     /// refused.
-    pub(crate) fn unlock(self) -> (State, Option<Arc<QueueTicket>>) {
+    pub(crate) fn unlock(self) -> (ConnectionState, Option<Arc<QueueTicket>>) {
         match self.stop_writing() {
-            State::Reading(Reading { lock, refused, .. }) => {
-                let turn = lock
-                    .as_ref()
-                    .filter(|_| refused)
-                    .map(|lock| lock.ticket().clone());
-                (State::Unlocked(lock), turn)
+            ConnectionState::Reading(Reading { lock, refused, .. }) => {
+                let ticket = match &lock {
+                    Some(lock) if refused => Some(lock.ticket().clone()),
+                    _ => None,
+                };
+                (ConnectionState::Unlocked(lock), ticket)
             }
-            State::Broken => (State::Unlocked(None), None),
+            ConnectionState::Broken => (ConnectionState::Unlocked(None), None),
             other => (other, None),
         }
     }
@@ -349,21 +349,23 @@ fn pin(
         .and_then(|lock| lock.ticket().remaining_wait());
     view.catch_up_for(purpose, remaining_wait.is_some())?;
     if let Some(lock) = lock
-        && let Some(left) = remaining_wait
+        && let Some(time_left) = remaining_wait
         && lock.try_acquire()?
     {
         // The transaction may be read-only, so errors are reported only when it requests the write
         // lock.
         if lock
-            .extend_to_cluster(LeaseAttempt::InsteadOfSleep(left))
+            .extend_to_cluster(LeaseAttempt::InsteadOfSleep(time_left))
             .unwrap_or(false)
         {
-            let snapshot = view
-                .store()
-                .appender()
-                .snapshot_to_write(view.branch())
-                .inspect_err(|_| lock.release())?;
-            if has_committed_schema(&snapshot, view, left) {
+            let snapshot = match view.store().appender().snapshot_to_write(view.branch()) {
+                Ok(snapshot) => snapshot,
+                Err(error) => {
+                    lock.release();
+                    return Err(error.into());
+                }
+            };
+            if has_committed_schema(&snapshot, view, time_left) {
                 return Ok(snapshot);
             }
         }
@@ -378,25 +380,27 @@ fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration)
     let Some(truncations) = snapshot.truncations() else {
         return true;
     };
-    let committed = view.newest().ok().and_then(|newest| schema_cookie(&newest));
-    (committed.is_some() && committed == schema_cookie(snapshot))
-        || snapshot
-            .store()
-            .appender()
-            .publish_within(timeout, snapshot.version(), truncations)
-            .is_ok()
+    let committed_cookie = view.newest().ok().and_then(|newest| schema_cookie(&newest));
+    if committed_cookie.is_some() && committed_cookie == schema_cookie(snapshot) {
+        return true;
+    }
+    let appender = snapshot.store().appender();
+    appender
+        .publish_within(timeout, snapshot.version(), truncations)
+        .is_ok()
 }
 
-/// Takes the branch's lock, unless the snapshot is no longer its head.
+/// Takes the branch's lock, unless the snapshot is no longer its head. After a failure, the
+/// released lock is in `kept_lock`, for the connection's next attempt.
 fn reserve(
     snapshot: &Snapshot,
-    kept: &mut Option<WriteLock>,
+    kept_lock: &mut Option<WriteLock>,
     view: &mut View,
     waited: Duration,
 ) -> Result<WriteLock, ConnectionError> {
     let store = snapshot.store();
     let branch = snapshot.branch();
-    let mut lock = match kept.take() {
+    let mut lock = match kept_lock.take() {
         Some(lock) => lock,
         None => store.write_lock(branch)?,
     };
@@ -404,7 +408,7 @@ fn reserve(
         Ok(()) => Ok(lock),
         Err(error) => {
             lock.release();
-            *kept = Some(lock);
+            *kept_lock = Some(lock);
             Err(error)
         }
     }
@@ -428,8 +432,10 @@ fn lock_head(
             });
         }
     }
+
     let has_caught_up = view.freshness.after_write_lock(store)?;
     if precedes_snapshot && !has_caught_up {
+        // The snapshot was taken under the lock, so it is still the head.
         return Ok(());
     }
     let Some(head) = store.appender().conflicting_head(snapshot)? else {
@@ -460,13 +466,13 @@ impl Writing {
     }
 
     /// Returns to RESERVED after a rollback or an empty transaction.
-    pub(crate) fn undone(self) -> State {
+    pub(crate) fn undone(self) -> ConnectionState {
         let Writing {
             transaction,
             lock,
             write_state,
         } = self;
-        State::Reserved(Reserved {
+        ConnectionState::Reserved(Reserved {
             snapshot: transaction.base().clone(),
             lock,
             write_state,
@@ -494,65 +500,66 @@ impl Joined {
 
     /// Completes a multi-database commit. All changed databases are synced by now, so members that
     /// still wait for an unchanged writer are committed here.
-    pub(crate) fn finish(self, view: &mut View) -> Step {
-        let waits = self
+    pub(crate) fn finish(self, view: &mut View) -> Transition {
+        let is_waiting = self
             .member
             .lock()
             .as_ref()
             .is_some_and(|member| member.version.is_none());
-        if let (true, Some(registration)) = (waits, &self.write_state.registration)
+        if is_waiting
+            && let Some(registration) = &self.write_state.registration
             && let Err(error) = registration.commit_synced()
         {
-            return (State::Joined(self), Err(error));
+            return (ConnectionState::Joined(self), Err(error));
         }
         match self.leave() {
             Some((member, write_state)) => finish(member, write_state, view),
-            None => (State::Broken, Err(ConnectionError::Broken)),
+            None => (ConnectionState::Broken, Err(ConnectionError::Broken)),
         }
     }
 
-    fn withdraw(self) -> State {
+    fn withdraw(self) -> ConnectionState {
         let snapshot = self.snapshot.clone();
         match self.leave() {
-            Some((Member { lock, .. }, write_state)) => State::Reserved(Reserved {
+            Some((Member { lock, .. }, write_state)) => ConnectionState::Reserved(Reserved {
                 snapshot,
                 lock,
                 write_state,
             }),
-            None => State::Broken,
+            None => ConnectionState::Broken,
         }
     }
 }
 
 /// Moves the connection to the committed version, or back to its base if nothing was committed.
-pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut View) -> Step {
+pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut View) -> Transition {
     let Member {
         transaction,
         lock,
         version,
         ..
     } = member;
-    let committed = version.map(|version| {
-        write_state.committed = true;
-        let base = transaction.base();
-        write_state.shortened =
-            (transaction.page_count() < base.page_count()).then(|| base.clone());
-        match lock.take_unconfirmed() {
-            Some(held) => view.held(version, held, &lock),
-            None => view.committed(version, &lock),
+    let base = transaction.base();
+    let (snapshot, outcome) = match version {
+        Some(version) => {
+            write_state.committed = true;
+            let has_shrunk = transaction.page_count() < base.page_count();
+            write_state.shortened = has_shrunk.then(|| base.clone());
+            let committed = match lock.take_unconfirmed() {
+                Some(pending) => view.acknowledged_early(version, pending, &lock),
+                None => view.committed(version, &lock),
+            };
+            match committed {
+                Ok(snapshot) => (snapshot, Ok(())),
+                Err(error) => (base.clone(), Err(error)),
+            }
         }
-    });
-    let (snapshot, outcome) = match committed {
-        Some(Ok(snapshot)) => (snapshot, Ok(())),
-        Some(Err(error)) => (transaction.base().clone(), Err(error)),
-        None => (transaction.base().clone(), Ok(())),
+        None => (base.clone(), Ok(())),
     };
-    (
-        State::Reserved(Reserved {
-            snapshot,
-            lock,
-            write_state,
-        }),
-        outcome,
-    )
+    let reserved = Reserved {
+        snapshot,
+        lock,
+        write_state,
+    };
+    (ConnectionState::Reserved(reserved), outcome)
 }

@@ -11,6 +11,7 @@ use crate::error::ConnectionError;
 use crate::freshness::{Freshness, LockPurpose};
 use crate::snapshot_cache::SnapshotCache;
 
+/// A connection's branch, with the snapshots that it has last used.
 pub(crate) struct View {
     store: Arc<Store>,
     branch: BranchId,
@@ -21,7 +22,7 @@ pub(crate) struct View {
     last_commit: Option<Version>,
     /// True after a failed read. The next transaction reopens the store's files, which a rebuild
     /// may have repaired.
-    failed: bool,
+    has_read_failed: bool,
     /// The log's truncation count at the last read.
     truncations: TruncationCount,
     pub freshness: Freshness,
@@ -30,7 +31,8 @@ pub(crate) struct View {
 impl View {
     pub(crate) fn new(store: Arc<Store>, branch: BranchId, fixed: Option<Version>) -> View {
         let cache = Arc::<SnapshotCache>::default();
-        // A fixed version must stay readable after it has been pruned.
+        // A fixed version must stay readable after it has been pruned, so the store must not
+        // release its snapshot.
         if fixed.is_none() {
             store.register_snapshot_holder(Arc::<SnapshotCache>::downgrade(&cache));
         }
@@ -41,7 +43,7 @@ impl View {
             fixed,
             cache,
             last_commit: None,
-            failed: false,
+            has_read_failed: false,
             freshness: Freshness::default(),
         }
     }
@@ -56,7 +58,7 @@ impl View {
 
     /// Returns the snapshot for a read that starts now.
     pub(crate) fn newest(&mut self) -> Result<Snapshot, ConnectionError> {
-        if mem::take(&mut self.failed) {
+        if mem::take(&mut self.has_read_failed) {
             *self.cache.recent.lock() = None;
             self.store.replication_target().reload_checkpoints()?;
         }
@@ -106,12 +108,15 @@ impl View {
             } else {
                 None
             };
+            // A reader must see the commits that were acknowledged early. It needs no wait for
+            // their quorum if the newest one is this connection's own.
             if let Some(newest) = self.store.cluster_node().pending_version(self.branch)? {
-                let is_newest = |own: &Snapshot| {
-                    own.truncations() == Some(self.store.truncations()) && own.version() == newest
+                let is_newest = |snapshot: &Snapshot| {
+                    snapshot.truncations() == Some(self.store.truncations())
+                        && snapshot.version() == newest
                 };
-                if let Some(own) = pending.filter(is_newest) {
-                    return Ok(self.cache.pending.lock().insert(own).clone());
+                if let Some(snapshot) = pending.filter(is_newest) {
+                    return Ok(self.cache.pending.lock().insert(snapshot).clone());
                 }
                 self.store.cluster_node().wait_for_pending()?;
             }
@@ -128,16 +133,16 @@ impl View {
         {
             return Ok(());
         }
-        self.store
-            .followed_file()
-            .path()?
-            .map_or(Ok(()), |file| Err(ConnectionError::Followed { file }))
+        match self.store.followed_file().path()? {
+            Some(file) => Err(ConnectionError::Followed { file }),
+            None => Ok(()),
+        }
     }
 
     /// Records that a page could not be read.
     pub(crate) fn note_failure(&mut self, error: &ConnectionError) {
         self.store.corruption_marker().record(error.kind(), error);
-        self.failed = true;
+        self.has_read_failed = true;
     }
 
     /// Returns and caches the snapshot of a version that this connection has just committed.
@@ -162,40 +167,43 @@ impl View {
     }
 
     /// Like `committed`, for a version that the cluster may not have committed yet.
-    pub(crate) fn held(
+    pub(crate) fn acknowledged_early(
         &mut self,
         version: Version,
-        held: PendingCommit,
+        pending: PendingCommit,
         lock: &WriteLock,
     ) -> Result<Snapshot, ConnectionError> {
-        let own = if self.store.head() >= version {
+        let snapshot = if self.store.head() >= version {
             self.committed(version, lock)
+        } else if let Some(snapshot) = lock.take_handover_snapshot() {
+            Ok(snapshot)
         } else {
-            lock.take_handover_snapshot().map_or_else(
-                || Ok(self.store.appender().snapshot_to_write(self.branch)?),
-                Ok,
-            )
+            self.store
+                .appender()
+                .snapshot_to_write(self.branch)
+                .map_err(ConnectionError::from)
         };
         // This check comes last, because another entry may reuse the version number at any time.
-        if self.store.is_lost(version, held.truncations) {
-            return Err(held
+        if self.store.is_lost(version, pending.truncations) {
+            return Err(pending
                 .id
                 .in_doubt("another node leads the cluster now")
                 .into());
         }
-        let own = own.map_err(|error| held.id.in_doubt(&error.to_string()))?;
-        own.acknowledge();
-        Ok(self.cache.pending.lock().insert(own).clone())
+        let snapshot = snapshot.map_err(|error| pending.id.in_doubt(&error.to_string()))?;
+        snapshot.acknowledge();
+        Ok(self.cache.pending.lock().insert(snapshot).clone())
     }
 
     /// Returns true if the log was truncated since the last call. The host must then discard its
     /// page cache, because truncated version numbers are reused.
     pub(crate) fn was_truncated(&mut self) -> bool {
         let truncations = self.store.truncations();
-        let lost = truncations != mem::replace(&mut self.truncations, truncations);
-        if lost {
+        let previous = mem::replace(&mut self.truncations, truncations);
+        let was_truncated = truncations != previous;
+        if was_truncated {
             *self.cache.recent.lock() = None;
         }
-        lost
+        was_truncated
     }
 }
