@@ -9,6 +9,7 @@ use rusqlite::{Connection, OpenFlags};
 use crate::error::{HostError, Result};
 
 thread_local! {
+/// The draft that this thread is opening. No URI can name it, so the VFS takes it from here.
     static OPENING: Cell<Option<DraftFile>> = const { Cell::new(None) };
 }
 
@@ -27,6 +28,7 @@ impl DraftFile {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Opens a connection whose `main` is a new draft of `snapshot`.
     pub(crate) fn open(snapshot: &Snapshot) -> Result<(Connection, DraftFile)> {
         let file = DraftFile(Arc::new(Mutex::new(Draft::new(snapshot))));
         OPENING.set(Some(file.clone()));
@@ -52,5 +54,6 @@ pub fn edit_draft<E: From<HostError>>(
     edit(&db)?;
     db.execute_batch("COMMIT").map_err(HostError::from)?;
     drop(db);
-    Ok(std::mem::replace(&mut *file.pages(), Draft::new(snapshot)).finish())
+    let draft = std::mem::replace(&mut *file.pages(), Draft::new(snapshot));
+    Ok(draft.finish())
 }

@@ -32,8 +32,13 @@ impl From<rusqlite::Error> for HostError {
     fn from(error: rusqlite::Error) -> HostError {
         // An error of the extension that has passed through SQLite has its kind in its message.
         let text = error.to_string();
-        let (kind, message) = Kind::split_label(&text)
-            .unwrap_or((error.sqlite_error().map_or(Kind::Input, kind_of), &text));
+        let (kind, message) = match Kind::split_label(&text) {
+            Some(labelled) => labelled,
+            None => (
+                error.sqlite_error().map_or(Kind::Input, kind_of),
+                text.as_str(),
+            ),
+        };
         HostError {
             kind,
             message: message.to_owned(),

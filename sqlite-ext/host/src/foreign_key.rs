@@ -58,14 +58,16 @@ impl ForeignKey {
                WHERE s.type = 'table' ORDER BY s.rowid, f.id, f.seq"#,
             quote_identifier(schema)
         ))?;
+
+        // Each row is one column of a key, and position 0 begins the next key.
         let mut keys: Vec<ForeignKey> = Vec::new();
         for row in query.query_map([schema], |row| row.try_into())? {
             let (child, parent, position, on_delete, on_update, from, to): (_, _, u32, _, _, _, _) =
                 row?;
             let [on_delete, on_update] = [on_delete, on_update].map(ReferentialAction::named);
-            match keys.last_mut().filter(|_| position > 0) {
-                Some(key) => key.columns.push((from, to)),
-                None => keys.push(ForeignKey {
+            match keys.last_mut() {
+                Some(key) if position > 0 => key.columns.push((from, to)),
+                _ => keys.push(ForeignKey {
                     child,
                     parent,
                     columns: vec![(from, to)],

@@ -2,6 +2,13 @@
 //!
 //! Those crates take a connection and a [`Branch`], and reach the VFS only through [`Vfs`]. See
 //! docs/design/code.md#layers.
+//!
+//! The crate has the helpers that they share, and makes no decisions about their work:
+//!
+//! - [`Atomic`] wraps an operation in a transaction or a savepoint.
+//! - [`edit_draft`] runs SQL on a private copy of a snapshot.
+//! - [`private_connection`] opens further connections to a store.
+//! - [`Cause`] classifies the errors for which SQLite has only a message.
 
 #![warn(missing_docs)]
 

@@ -27,23 +27,26 @@ pub enum Cause {
 impl Cause {
     /// Returns the cause that a message of SQLite names, if it is one of these.
     pub fn of(message: impl ToString) -> Option<Cause> {
-        Some(match message.to_string() {
-            text if text.starts_with("no such table") => Cause::MissingTable,
-            text if text.starts_with("no such module") => Cause::MissingModule,
-            text if text.starts_with("no such function")
-                || text.starts_with("no such collation") =>
-            {
-                Cause::MissingFunction
-            }
-            text if text.starts_with("foreign key mismatch") => Cause::ForeignKeyMismatch,
-            text if text.starts_with("UNIQUE constraint failed") => Cause::Duplicate,
-            text if text.starts_with("cannot modify") => Cause::ReadOnlyView,
-            text if text.starts_with("malformed database schema") && !text.contains("rootpage") => {
-                Cause::UnknownSyntax
-            }
-            text if text.contains("tokenizer") => Cause::MissingTokenizer,
-            _ => return None,
-        })
+        let text = message.to_string();
+        if text.starts_with("no such table") {
+            Some(Cause::MissingTable)
+        } else if text.starts_with("no such module") {
+            Some(Cause::MissingModule)
+        } else if text.starts_with("no such function") || text.starts_with("no such collation") {
+            Some(Cause::MissingFunction)
+        } else if text.starts_with("foreign key mismatch") {
+            Some(Cause::ForeignKeyMismatch)
+        } else if text.starts_with("UNIQUE constraint failed") {
+            Some(Cause::Duplicate)
+        } else if text.starts_with("cannot modify") {
+            Some(Cause::ReadOnlyView)
+        } else if text.starts_with("malformed database schema") && !text.contains("rootpage") {
+            Some(Cause::UnknownSyntax)
+        } else if text.contains("tokenizer") {
+            Some(Cause::MissingTokenizer)
+        } else {
+            None
+        }
     }
 }
 
@@ -87,6 +90,7 @@ pub fn is_refusal(error: &rusqlite::Error) -> bool {
     })
 }
 
+/// Returns the kind of an error from its extended result code, or else from its primary one.
 pub(crate) fn kind_of(error: &ffi::Error) -> Kind {
     match (error.extended_code, error.extended_code & 0xff) {
         (ffi::SQLITE_BUSY_SNAPSHOT, _) => Kind::Stale,

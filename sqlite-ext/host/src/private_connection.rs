@@ -12,7 +12,7 @@ use rusqlite::{Connection, OpenFlags};
 use crate::draft::DraftFile;
 use crate::error::Result;
 
-/// The parameter with which the extension itself writes to such a branch.
+/// The URI parameter with which the extension itself writes to a branch with a reserved name.
 pub const INTERNAL: &str = "_maniac_internal";
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -21,19 +21,16 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// Fails if SQLite cannot open a connection.
 pub fn to_snapshot(snapshot: &Snapshot) -> Result<Connection> {
-    // No URI names a draft, a merge base on a dropped branch, or a pruned version.
-    let by_uri = || {
-        open(
-            snapshot.store(),
-            snapshot.branch(),
-            &format!("at={}", snapshot.version()),
-        )
-        .ok()
-    };
-    (!snapshot.is_draft())
-        .then(by_uri)
-        .flatten()
-        .map_or_else(|| Ok(DraftFile::open(snapshot)?.0), Ok)
+    if !snapshot.is_draft() {
+        let at = format!("at={}", snapshot.version());
+        if let Ok(db) = open(snapshot.store(), snapshot.branch(), &at) {
+            return Ok(db);
+        }
+    }
+    // No URI names a draft, a merge base on a dropped branch, or a pruned version. Such a snapshot
+    // is opened as a draft.
+    let (db, _) = DraftFile::open(snapshot)?;
+    Ok(db)
 }
 
 /// Opens a branch for writing, even if it is read-only for users.
@@ -68,18 +65,17 @@ fn disable_actions(db: &Connection) -> rusqlite::Result<()> {
         SQLITE_DBCONFIG_ENABLE_FKEY,
         SQLITE_DBCONFIG_DEFENSIVE,
     ];
-    options
-        .into_iter()
-        .try_for_each(|option| db.set_db_config(option, false).map(drop))
+    for option in options {
+        db.set_db_config(option, false)?;
+    }
+    Ok(())
 }
 
 fn open(store: &Arc<Store>, branch: BranchId, parameter: &str) -> Result<Connection> {
     let flags = OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE)
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
-    Ok(Connection::open_with_flags(
-        format!("{}&{parameter}", branch_uri(store, branch)?),
-        flags,
-    )?)
+    let uri = format!("{}&{parameter}", branch_uri(store, branch)?);
+    Ok(Connection::open_with_flags(uri, flags)?)
 }
 
 /// Returns the URI of a branch. `keyfile` is empty because the store is already unlocked, and the

@@ -11,7 +11,7 @@ use crate::messages::Cause;
 /// Recreates the triggers that [`hide`] has dropped, except those whose table was dropped.
 pub(crate) fn restore(db: &Connection, hidden: &[String]) -> rusqlite::Result<()> {
     for sql in hidden {
-        // SQLite stores the statement without the TEMP keyword.
+        // SQLite stores the statement without the TEMP keyword, so insert it again.
         let rest = sql.get("CREATE TRIGGER ".len()..).unwrap_or_default();
         match db.execute_batch(&format!("CREATE TEMP TRIGGER {rest}")) {
             Err(error) if Cause::of(&error) == Some(Cause::MissingTable) => {}

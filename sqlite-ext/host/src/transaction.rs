@@ -11,8 +11,9 @@ use crate::temp_triggers;
 pub struct Atomic<'c> {
     db: &'c Connection,
     vfs: &'c dyn Vfs,
-    savepoint: bool,
-    done: bool,
+    is_savepoint: bool,
+    is_committed: bool,
+    /// The SQL of the TEMP triggers that the commit must recreate.
     temp_triggers: Vec<String>,
 }
 
@@ -23,18 +24,20 @@ impl<'c> Atomic<'c> {
     /// # Errors
     /// `Busy` if another connection keeps the lock.
     pub fn begin(db: &'c Connection, vfs: &'c dyn Vfs, now: bool) -> Result<Atomic<'c>> {
-        let savepoint = !db.is_autocommit();
-        let begin = match (savepoint, now) {
-            (true, _) => "SAVEPOINT maniac_apply",
-            (false, false) => "BEGIN",
-            (false, true) => "BEGIN IMMEDIATE",
+        let is_savepoint = !db.is_autocommit();
+        let begin = if is_savepoint {
+            "SAVEPOINT maniac_apply"
+        } else if now {
+            "BEGIN IMMEDIATE"
+        } else {
+            "BEGIN"
         };
         vfs.execute(db, begin)?;
         Ok(Atomic {
             db,
             vfs,
-            savepoint,
-            done: false,
+            is_savepoint,
+            is_committed: false,
             temp_triggers: Vec::new(),
         })
     }
@@ -60,7 +63,9 @@ impl<'c> Atomic<'c> {
         db.execute_batch(&format!("PRAGMA main.user_version = {version}"))?;
         vfs.set_merged(db, Some((source.branch(), source.version())))?;
         let committed = self.commit();
-        vfs.set_merged(db, None).and(committed)
+        // Clear the mark even after a failure, or the connection's next commit would carry it.
+        vfs.set_merged(db, None)?;
+        committed
     }
 
     /// Commits, and records that the transaction is an undo which restores rows of `earlier`.
@@ -71,7 +76,8 @@ impl<'c> Atomic<'c> {
         let Atomic { db, vfs, .. } = self;
         vfs.set_restored(db, Some(earlier.version()))?;
         let committed = self.commit();
-        vfs.set_restored(db, None).and(committed)
+        vfs.set_restored(db, None)?;
+        committed
     }
 
     /// Commits the transaction, or releases the savepoint.
@@ -80,13 +86,13 @@ impl<'c> Atomic<'c> {
     /// Nothing has changed after an error, unless it says that the commit is in doubt.
     pub fn commit(mut self) -> Result<()> {
         temp_triggers::restore(self.db, &self.temp_triggers)?;
-        let end = if self.savepoint {
+        let end = if self.is_savepoint {
             "RELEASE maniac_apply"
         } else {
             "COMMIT"
         };
         self.vfs.execute(self.db, end)?;
-        self.done = true;
+        self.is_committed = true;
         Ok(())
     }
 }
@@ -94,10 +100,10 @@ impl<'c> Atomic<'c> {
 impl Drop for Atomic<'_> {
     fn drop(&mut self) {
         // SQLite may already have rolled back, after an I/O error.
-        if self.done || self.db.is_autocommit() {
+        if self.is_committed || self.db.is_autocommit() {
             return;
         }
-        let undo = if self.savepoint {
+        let undo = if self.is_savepoint {
             "ROLLBACK TO maniac_apply; RELEASE maniac_apply"
         } else {
             "ROLLBACK"
