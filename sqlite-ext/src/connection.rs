@@ -143,7 +143,7 @@ impl Vfs for StoreVfs {
     }
 
     /// Before SQLite 3.41, an interrupt shows only in the parser, which then rejects even an empty
-    /// statement.
+    /// statement. So this also prepares an empty statement, and checks how that fails.
     fn is_interrupted(&self, db: &Connection) -> bool {
         let mut statement = null_mut();
         // SAFETY: the connection is open. Empty SQL creates no statement to finalize.

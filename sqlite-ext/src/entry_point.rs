@@ -39,6 +39,8 @@ pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
             unsafe { set_error(error, api, &message) };
             return ffi::SQLITE_ERROR;
         }
+
+        // Identify the host by the address of its `sqlite3_malloc`, and refuse a second host.
         // SAFETY: SQLite hands over its own function table, which lives as long as the library.
         let host = unsafe { (*api).malloc }
             .map_or(std::ptr::null_mut(), |function| function as *mut c_void);
@@ -47,13 +49,13 @@ pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
             // SAFETY: the version was read from this function table.
             unsafe { vfs::find_is_interrupted(api, version()) };
         }
-        let earlier = HOST.compare_exchange(
+        let claim = HOST.compare_exchange(
             std::ptr::null_mut(),
             host,
             Ordering::AcqRel,
             Ordering::Acquire,
         );
-        if earlier.is_err_and(|earlier| earlier != host) {
+        if claim.is_err_and(|first_host| first_host != host) {
             // SAFETY: `error` is null or takes a string of this host's allocator.
             unsafe {
                 set_error(
@@ -64,6 +66,7 @@ pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
             };
             return ffi::SQLITE_ERROR;
         }
+
         // SAFETY: the arguments are SQLite's own.
         unsafe { Connection::extension_init2(db, error, api, set_up) }
     }));
@@ -81,14 +84,15 @@ fn too_old(version: c_int) -> Option<CString> {
         )
     };
     let needed = ffi::SQLITE_VERSION_NUMBER;
-    (version < needed).then(|| {
-        let message = format!(
-            "maniac needs SQLite {} or newer, and this is {}",
-            dotted(needed),
-            dotted(version)
-        );
-        CString::new(message).expect("text without a zero")
-    })
+    if version >= needed {
+        return None;
+    }
+    let message = format!(
+        "maniac needs SQLite {} or newer, and this is {}",
+        dotted(needed),
+        dotted(version)
+    );
+    Some(CString::new(message).expect("text without a zero"))
 }
 
 /// The entry point for later connections. An auto-extension must return exactly `SQLITE_OK`:
@@ -110,6 +114,10 @@ pub(crate) unsafe extern "C" fn auto_init(
     }
 }
 
+/// Passes an error message to the host, as a string that the host has allocated and will free.
+///
+/// # Safety
+/// `api` is the host's function table, and `error` is null or writable.
 unsafe fn set_error(
     error: *mut *mut c_char,
     api: *mut ffi::sqlite3_api_routines,
@@ -117,7 +125,9 @@ unsafe fn set_error(
 ) {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        if let (false, Some(format)) = (error.is_null(), (*api).mprintf) {
+        if !error.is_null()
+            && let Some(format) = (*api).mprintf
+        {
             *error = format(c"%s".as_ptr(), text.as_ptr());
         }
     }

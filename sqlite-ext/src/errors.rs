@@ -180,7 +180,8 @@ impl From<RemoteError> for VfsError {
     }
 }
 
-/// Writes a line to standard error. `eprintln!` takes a lock, which a forked child could inherit.
+/// Writes a line to standard error. This avoids `eprintln!`, because a forked child could inherit
+/// its lock in the locked state.
 pub(crate) fn print(line: &str) {
     // Without a standard error, the line cannot be shown anywhere.
     let _ =

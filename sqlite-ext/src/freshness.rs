@@ -23,7 +23,8 @@ impl Freshness {
     pub(crate) fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
         let capture =
             FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
-        Freshness::catch_up(store, &capture).map(|freshness| (capture, freshness))
+        let freshness = Freshness::catch_up(store, &capture)?;
+        Ok((capture, freshness))
     }
 
     /// Waits for the capture, unless that was done very recently.
@@ -43,7 +44,8 @@ impl Freshness {
     }
 }
 
-/// The kind is never `Busy`, for which SQLite would repeat the whole wait.
+/// Returns the error for a capture that has not caught up. Its kind is never `Busy`, because SQLite
+/// would then repeat the whole wait.
 fn not_current(store: &Store, error: &FollowError) -> VfsError {
     let store = store.path().display();
     VfsError::new(

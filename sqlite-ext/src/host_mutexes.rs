@@ -37,8 +37,11 @@ pub(crate) fn hold_during_forks() {
 /// Takes all mutexes or none, because SQLite documents no order for them.
 extern "C" fn acquire() {
     let began = Instant::now();
-    // SAFETY: static mutexes are never freed, and a null mutex is ignored.
-    let take = |id: &c_int| unsafe { ffi::sqlite3_mutex_try(ffi::sqlite3_mutex_alloc(*id)) } == ffi::SQLITE_OK;
+    let take = |id: &c_int| {
+        // SAFETY: static mutexes are never freed, and a null mutex is ignored.
+        let code = unsafe { ffi::sqlite3_mutex_try(ffi::sqlite3_mutex_alloc(*id)) };
+        code == ffi::SQLITE_OK
+    };
     while began.elapsed() < TIMEOUT {
         HELD.set(MUTEXES.into_iter().take_while(take).count());
         if HELD.get() == MUTEXES.len() {

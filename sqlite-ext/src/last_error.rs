@@ -59,7 +59,6 @@ impl ErrorSlot {
             0
         } else {
             // SAFETY: guaranteed by the caller.
-
             unsafe { (*connection).addr() }
         };
         let slot = CONNECTIONS.lock().get(&handle).cloned();
@@ -130,12 +129,12 @@ impl Registration {
 
 /// Returns the message of the last failure of the connection or of this thread.
 pub(crate) fn message(connection: ConnectionId) -> Option<String> {
-    let own = CONNECTIONS.lock().get(&connection.0).cloned();
-    let failures = own
-        .and_then(|own| own.get())
+    let connection_slot = CONNECTIONS.lock().get(&connection.0).cloned();
+    let of_connection = connection_slot.and_then(|slot| slot.get());
+    let of_thread = ErrorSlot::of_thread().get();
+    [of_connection, of_thread]
         .into_iter()
-        .chain(ErrorSlot::of_thread().get());
-    failures
+        .flatten()
         .max_by_key(|failure| failure.at)
         .map(|failure| failure.message)
 }
@@ -158,20 +157,18 @@ pub(crate) fn with_vfs_message<T>(
             .get(&connection.0)
             .cloned()
             .unwrap_or_else(ErrorSlot::of_thread);
-        match (
-            error,
-            error_slot.get().filter(|failure| failure.at >= began),
-        ) {
-            (rusqlite::Error::SqliteFailure(code, _), Some(Failure { message, .. }))
-                if matches!(
-                    code.code,
-                    ffi::ErrorCode::SystemIoFailure | ffi::ErrorCode::ReadOnly
-                ) =>
-            {
-                rusqlite::Error::SqliteFailure(code, Some(message))
-            }
-            (error, _) => error,
+        // A failure from before the call belongs to another statement.
+        let vfs_failure = error_slot.get().filter(|failure| failure.at >= began);
+        if let rusqlite::Error::SqliteFailure(code, _) = error
+            && matches!(
+                code.code,
+                ffi::ErrorCode::SystemIoFailure | ffi::ErrorCode::ReadOnly
+            )
+            && let Some(failure) = vfs_failure
+        {
+            return rusqlite::Error::SqliteFailure(code, Some(failure.message));
         }
+        error
     })
 }
 
@@ -182,17 +179,19 @@ pub(crate) fn while_open<T>(
     call: impl FnOnce(*mut ffi::sqlite3) -> T,
 ) -> Option<T> {
     // SQLite destroys a connection's functions before freeing it. That drops the `Registration`,
-    // which needs this lock.
+    // which needs this lock, so holding the lock keeps the connection alive.
     let connections = CONNECTIONS.lock();
-    connections
-        .contains_key(&connection.addr())
-        .then(|| call(connection))
+    if !connections.contains_key(&connection.addr()) {
+        return None;
+    }
+    Some(call(connection))
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = CONNECTIONS.lock();
-        // Loading the extension again on the same connection replaces the slot.
+        // Loading the extension again on the same connection replaces the slot, so remove the
+        // entry only if it is still this registration's.
         if connections
             .get(&self.handle)
             .is_some_and(|error_slot| Arc::ptr_eq(&error_slot.0, &self.error_slot.0))

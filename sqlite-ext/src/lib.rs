@@ -2,6 +2,13 @@
 //!
 //! This crate is a shell: it registers, converts arguments and rows, and maps errors. Merges,
 //! migrations and routing are in the crates beside it.
+//!
+//! Start reading at one of these modules:
+//!
+//! - `entry_point` is what SQLite calls when it loads the extension.
+//! - `vfs` presents a branch of a store to SQLite as a database file.
+//! - `functions` and `tables` declare the scalar and the table-valued SQL functions.
+//! - `session` holds the state of one connection, and `connection` finds it for a function.
 
 #![warn(missing_docs)]
 

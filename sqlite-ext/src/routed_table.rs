@@ -26,6 +26,7 @@ use rusqlite::{Connection, Error, Result, Rows, Statement, ffi};
 use crate::connection::{router_of, with_session};
 use crate::errors::{VfsError, VfsResult, catch_panic};
 
+/// The number of hidden columns, which come before those of the query.
 const ARGUMENTS: usize = 3;
 
 /// Returns the name of the table whose columns `c0`, `c1` and so on have these declared types.
@@ -35,19 +36,23 @@ pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String
     {
         return Ok(name);
     }
-    // A function cannot be registered again while a statement runs.
+    // A function cannot be registered again while a statement runs, so register it only if it is
+    // missing.
     if db.prepare(&format!("SELECT {PACK}()")).is_err() {
         db.create_scalar_function(
             PACK,
             -1,
             FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_UTF8,
             |context| {
-                Ok((1..context.len()).fold(context.get(0)?, |packed, index| {
-                    cell_of(context.get_raw(index)).pack(packed)
-                }))
+                let mut packed = context.get(0)?;
+                for index in 1..context.len() {
+                    packed = cell_of(context.get_raw(index)).pack(packed);
+                }
+                Ok(packed)
             },
         )?;
     }
+
     let name = format!("_maniac_routed_{}", COUNT.fetch_add(1, Ordering::Relaxed));
     db.create_module(
         name.as_str(),
@@ -83,15 +88,12 @@ unsafe impl<'t> VTab<'t> for Table {
     ) -> Result<(Cow<'static, CStr>, Self)> {
         db.config(VTabConfig::DirectOnly)?;
         let types = types.map_or(&[][..], Vec::as_slice);
-        let column = |(index, name): (usize, &String)| {
-            format!(
-                ", c{index} {}",
-                if name.is_empty() {
-                    String::new()
-                } else {
-                    quote_identifier(name)
-                }
-            )
+        let column = |(index, declared_type): (usize, &String)| {
+            if declared_type.is_empty() {
+                format!(", c{index} ")
+            } else {
+                format!(", c{index} {}", quote_identifier(declared_type))
+            }
         };
         let columns: String = types.iter().enumerate().map(column).collect();
         let declaration = CString::new(format!(
@@ -109,11 +111,12 @@ unsafe impl<'t> VTab<'t> for Table {
         ))
     }
 
+    /// Claims a constraint on each hidden column, and rejects a plan that lacks one.
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
         for column in 0..ARGUMENTS as c_int {
             let Some(index) = info
                 .constraints()
-                .position(|given| given.column() == column && given.is_usable())
+                .position(|constraint| constraint.column() == column && constraint.is_usable())
             else {
                 return Ok(false);
             };
@@ -135,7 +138,9 @@ unsafe impl<'t> VTab<'t> for Table {
     }
 }
 
+/// The source of a cursor's rows.
 enum Execution<'t> {
+    /// The mirror's whole answer, row after row.
     Mirror(Vec<Cell>),
     Store(Box<StoreRun<'t>>),
 }
@@ -181,7 +186,10 @@ impl<'t> StoreRun<'t> {
 
     fn step(&mut self) -> Result<()> {
         let start = Instant::now();
-        let outcome = self.rows.as_mut().map_or(Ok(()), Rows::advance);
+        let outcome = match &mut self.rows {
+            Some(rows) => rows.advance(),
+            None => Ok(()),
+        };
         self.stepping += start.elapsed();
         self.is_complete = outcome.is_ok() && self.row().is_none();
         outcome
@@ -214,11 +222,13 @@ struct Cursor<'t> {
     base: ffi::sqlite3_vtab_cursor,
     db: &'t Connection,
     columns: usize,
+    /// The number of the current row, from 1.
     row: usize,
     execution: Execution<'t>,
 }
 
 impl<'t> Cursor<'t> {
+    /// Asks the mirror if the router chooses it, and otherwise starts `statement` in SQLite.
     fn execute(
         &self,
         sql: String,
@@ -239,6 +249,7 @@ impl<'t> Cursor<'t> {
                 ..error
             });
         }
+
         let parameters = Cell::unpack(&arguments.get::<Vec<u8>>(2)?).ok_or_else(not_rewritten)?;
         let router = router_of(self.db)?;
         let mut decision = Decision::new(&router, &text, &parameters)?;
@@ -257,13 +268,10 @@ impl<'t> Cursor<'t> {
             );
             return Ok(Execution::Mirror(answer.cells));
         }
+
         bind(&mut statement, &parameters)?;
-        Ok(Execution::Store(Box::new(StoreRun::new(
-            router,
-            statement,
-            (decision, sql),
-            start.elapsed(),
-        ))))
+        let run = StoreRun::new(router, statement, (decision, sql), start.elapsed());
+        Ok(Execution::Store(Box::new(run)))
     }
 }
 
@@ -274,7 +282,7 @@ fn not_rewritten() -> VfsError {
 // SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
 unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, _: c_int, _: Option<&str>, arguments: &Filters<'_>) -> Result<()> {
-        let failure = |error: VfsError| {
+        let to_sqlite_error = |error: VfsError| {
             if error.kind == Kind::Interrupted {
                 Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None)
             } else {
@@ -282,12 +290,12 @@ unsafe impl VTabCursor for Cursor<'_> {
             }
         };
         let sql: String = arguments.get(0)?;
-        StatementText::new(&sql)
-            .store_rule()
-            .map_or(Ok(()), |_| Err(failure(not_rewritten())))?;
+        if StatementText::new(&sql).store_rule().is_some() {
+            return Err(to_sqlite_error(not_rewritten()));
+        }
         let statement = self.db.prepare(&sql)?;
         self.execution =
-            catch_panic(|| self.execute(sql, statement, arguments)).map_err(failure)?;
+            catch_panic(|| self.execute(sql, statement, arguments)).map_err(to_sqlite_error)?;
         self.row = 0;
         self.next()
     }
@@ -309,17 +317,19 @@ unsafe impl VTabCursor for Cursor<'_> {
     }
 
     fn column(&self, context: &mut Context, index: c_int) -> Result<()> {
-        let value =
-            (index as usize)
-                .checked_sub(ARGUMENTS)
-                .and_then(|column| match &self.execution {
-                    Execution::Mirror(cells) => cells
-                        .get((self.row - 1) * self.columns + column)
-                        .map(output_of),
-                    Execution::Store(run) => {
-                        run.row()?.get_ref(column).ok().map(ToSqlOutput::Borrowed)
-                    }
-                });
+        // The hidden columns read as NULL.
+        let Some(column) = (index as usize).checked_sub(ARGUMENTS) else {
+            return context.set_result(&None::<ToSqlOutput<'_>>);
+        };
+        let value = match &self.execution {
+            Execution::Mirror(cells) => cells
+                .get((self.row - 1) * self.columns + column)
+                .map(output_of),
+            Execution::Store(run) => run
+                .row()
+                .and_then(|row| row.get_ref(column).ok())
+                .map(ToSqlOutput::Borrowed),
+        };
         context.set_result(&value)
     }
 

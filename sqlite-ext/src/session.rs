@@ -30,28 +30,34 @@ pub(crate) struct Session {
     pub background_sync: Option<BackgroundThread>,
     /// The name of the table for routed queries with each list of declared types.
     pub routed_tables: HashMap<Vec<String>, String>,
+    /// The router's state, with the store for which it was created.
     router: Option<(Weak<Store>, Arc<Mutex<RouterState>>)>,
 }
 
 impl Session {
     pub(crate) fn open(request: &Request) -> VfsResult<Session> {
         let store = Database::open_store(request)?;
-        let following = request
-            .follow
-            .as_deref()
-            .map(|file| Freshness::follow(&store, file))
-            .transpose()?;
+        let following = match &request.follow {
+            Some(file) => Some(Freshness::follow(&store, file)?),
+            None => None,
+        };
         let database = Database::open(store, request)?;
+        // Only the head of main sees the file's later commits. Any other connection needs the
+        // capture only until it is open.
         let sees_file = database.branch() == BranchId::MAIN && !database.is_at_fixed_version;
-        let (capture, freshness) = following.filter(|_| sees_file).unzip();
-        let (conflicts, routed_tables) = Default::default();
+        let (capture, freshness) = if sees_file {
+            following.unzip()
+        } else {
+            drop(following);
+            (None, None)
+        };
         Ok(Session {
             database,
-            conflicts,
+            conflicts: Vec::new(),
             capture,
             freshness,
             background_sync: None,
-            routed_tables,
+            routed_tables: HashMap::new(),
             router: None,
         })
     }
@@ -74,26 +80,23 @@ impl Session {
     /// Returns the router's state. It is created at first use, and again if the store is replaced.
     pub(crate) fn router(&mut self) -> VfsResult<Arc<Mutex<RouterState>>> {
         let store = self.database.store();
-        if let Some((_, state)) = self
-            .router
-            .as_ref()
-            .filter(|(known, _)| known.as_ptr() == Arc::as_ptr(store))
+        if let Some((routed_store, state)) = &self.router
+            && routed_store.as_ptr() == Arc::as_ptr(store)
         {
             return Ok(state.clone());
         }
         let unavailable =
             |error| VfsError::new(Kind::Unavailable, error).context(store.path().display());
         let state = RouterState::new(store, self.database.branch()).map_err(unavailable)?;
-        Ok(self
-            .router
-            .insert((Arc::downgrade(store), Arc::new(Mutex::new(state))))
-            .1
-            .clone())
+        let state = Arc::new(Mutex::new(state));
+        self.router = Some((Arc::downgrade(store), state.clone()));
+        Ok(state)
     }
 
     /// Stops the threads first, so that the final upload includes their commits.
     pub(crate) fn close(self) {
-        drop((self.background_sync, self.capture));
+        drop(self.background_sync);
+        drop(self.capture);
         self.database.close();
     }
 }

@@ -11,7 +11,7 @@ use rusqlite::functions::Context;
 use rusqlite::types::{FromSql, Type, ValueRef};
 use rusqlite::{Connection, Error};
 
-use super::progress::Progress;
+use super::progress::ProgressDisplay;
 use crate::connection::{StoreVfs, branch_of, schema_of, with_session};
 use crate::errors::{VfsError, VfsResult};
 use crate::vfs::Database;
@@ -38,10 +38,10 @@ impl Call<'_> {
     /// Reads a required argument.
     pub(crate) fn get<T: FromSql>(&self, index: usize) -> VfsResult<T> {
         self.arguments.get(index).map_err(|error| {
-            let Error::InvalidFunctionParameterType(_, found) = error else {
+            let Error::InvalidFunctionParameterType(_, actual_type) = error else {
                 return error.into();
             };
-            let found = match found {
+            let actual_type = match actual_type {
                 Type::Null => "NULL",
                 Type::Integer => "an integer",
                 Type::Real => "a real number",
@@ -49,7 +49,7 @@ impl Call<'_> {
                 Type::Blob => "a blob",
             };
             VfsError::input(format!(
-                "argument {} of {} cannot be {found}",
+                "argument {} of {} cannot be {actual_type}",
                 index + 1,
                 self.name
             ))
@@ -139,39 +139,39 @@ impl Call<'_> {
 
     /// Fails unless the connection has a store open for writing.
     pub(crate) fn check_writable(&self) -> VfsResult<()> {
-        let why = self.with_database(|database| {
-            let path = database.store().path().display();
-            Ok(
-                match (
-                    database.store().is_writable(),
-                    database.connection.is_read_only(),
-                ) {
-                    (false, _) => {
-                        Some(format!("this process has no permission to write to {path}"))
-                    }
-                    (true, true) => Some("the store is open read-only (mode=ro or at=)".to_owned()),
-                    (true, false) => None,
-                },
-            )
+        let reason = self.with_database(|database| {
+            let store = database.store();
+            if !store.is_writable() {
+                let path = store.path().display();
+                Ok(Some(format!(
+                    "this process has no permission to write to {path}"
+                )))
+            } else if database.connection.is_read_only() {
+                Ok(Some(
+                    "the store is open read-only (mode=ro or at=)".to_owned(),
+                ))
+            } else {
+                Ok(None)
+            }
         })?;
-        self.refuse(why.as_deref())
+        self.refuse_if_read_only(reason.as_deref())
     }
 
     /// Fails if the connection is read-only. It need not have a store open.
     pub(crate) fn check_connection_writable(&self) -> VfsResult<()> {
-        self.refuse(
-            self.db
-                .is_readonly("main")?
-                .then_some("the database is open read-only"),
-        )
+        let is_read_only = self.db.is_readonly("main")?;
+        self.refuse_if_read_only(is_read_only.then_some("the database is open read-only"))
     }
 
-    fn refuse(&self, why: Option<&str>) -> VfsResult<()> {
+    /// Fails if the caller has found a `reason` not to write, or if `PRAGMA query_only` is on.
+    fn refuse_if_read_only(&self, reason: Option<&str>) -> VfsResult<()> {
         let query_only: bool = self
             .db
             .pragma_query_value(None, "query_only", |row| row.get(0))?;
-        let Some(why) = why.or(query_only.then_some("PRAGMA query_only is on")) else {
-            return Ok(());
+        let why = match reason {
+            Some(reason) => reason,
+            None if query_only => "PRAGMA query_only is on",
+            None => return Ok(()),
         };
         let message = format!(
             "attempt to write a readonly database: {} is refused because {why}",
@@ -185,10 +185,11 @@ impl Call<'_> {
         || !StoreVfs.is_interrupted(self.db)
     }
 
-    /// Returns a closure that shows completed and total bytes, and returns false after an interrupt.
+    /// Returns a closure that shows completed and total bytes, and returns false after an
+    /// interrupt.
     pub(crate) fn progress(&self, verb: &'static str) -> impl Fn(u64, u64) -> bool {
         let should_continue = self.should_continue();
-        let bar = Progress::new(verb);
+        let bar = ProgressDisplay::new(verb);
         move |done, total| {
             bar.report(done, total);
             should_continue()

@@ -23,19 +23,21 @@ pub(crate) fn check(call: &Call<'_>) -> VfsResult<Null> {
 
 pub(crate) fn create(call: &Call<'_>) -> VfsResult<i64> {
     let config: String = call.get(0)?;
-    Ok(maniac_cluster::create(&call.store()?, &Config::parse(&config)?)? as i64)
+    let node_id = maniac_cluster::create(&call.store()?, &Config::parse(&config)?)?;
+    Ok(node_id as i64)
 }
 
 /// Runs `work` with the store whose URI is the second argument, or else with the connection's.
+///
 /// Newer versions of SQLite read the schema for any SELECT, which a copy of a node may refuse.
+/// The URI lets a caller run the SELECT on another connection.
 fn with_named_store<T>(
     call: &Call<'_>,
     work: impl FnOnce(&mut Database) -> VfsResult<T>,
 ) -> VfsResult<T> {
     let Some(uri) = call.optional(1)? else {
-        return call
-            .check_writable()
-            .and_then(|()| call.with_database(work));
+        call.check_writable()?;
+        return call.with_database(work);
     };
     let named = Connection::open_with_flags(
         uri,
@@ -48,22 +50,20 @@ pub(crate) fn recover(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     let mut report = call.progress("recovered");
     with_named_store(call, |database| {
-        Ok(database
+        let version = database
             .store()
             .backup()
-            .recover_node(Path::new(&path), &mut report)?
-            .0 as i64)
+            .recover_node(Path::new(&path), &mut report)?;
+        Ok(version.0 as i64)
     })
 }
 
 pub(crate) fn start(call: &Call<'_>) -> VfsResult<i64> {
     let config: String = call.get(0)?;
     with_named_store(call, |database| {
-        Ok(maniac_cluster::start(
-            database.store(),
-            &Config::parse(&config)?,
-            &call.should_continue(),
-        )? as i64)
+        let config = Config::parse(&config)?;
+        let node_id = maniac_cluster::start(database.store(), &config, &call.should_continue())?;
+        Ok(node_id as i64)
     })
 }
 
@@ -106,25 +106,20 @@ fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
 
 pub(crate) fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let text: String = call.get(0)?;
-    let bad = || {
+    let not_an_id = || {
         format!(
             "{text:?} is not a commit id: maniac_last_error() shows the id after an in-doubt commit"
         )
     };
-    let id = CommitId::parse(&text).ok_or_else(|| VfsError::input(bad()))?;
+    let id = CommitId::parse(&text).ok_or_else(|| VfsError::input(not_an_id()))?;
     call.with_database(|database| {
         // This connection's transaction may be based on that commit, before it has reached a
         // quorum.
         database.version()?;
-        database
-            .store()
-            .replication_target()
-            .read_within(Duration::ZERO)?;
-        Ok(database
-            .store()
-            .cluster_node()
-            .committed_as(id)?
-            .map(|version| version.0 as i64))
+        let store = database.store();
+        store.replication_target().read_within(Duration::ZERO)?;
+        let version = store.cluster_node().committed_as(id)?;
+        Ok(version.map(|version| version.0 as i64))
     })
 }
 

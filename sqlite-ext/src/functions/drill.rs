@@ -16,6 +16,8 @@ use crate::errors::{VfsError, VfsResult};
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+/// A comparison releases its snapshots' memory and reports progress after this many pages.
+const PAGES_PER_REPORT: u32 = 4096;
 
 pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
     let directory: Option<String> = call.optional(0)?;
@@ -23,6 +25,8 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
     let store = &call.store()?;
     let file = store.followed_file().path()?;
     let remote = store.upload_state().remote()?;
+
+    // Compare the store with the file that it follows.
     if let Some(file) = &file
         && let Some(PageNo(no)) = maniac_follow::first_difference(store, file, &report)?
     {
@@ -33,6 +37,8 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
         );
         return Err(VfsError::new(Kind::Corrupt, message));
     }
+
+    // Compare the store with a copy that is restored from its bucket.
     let (version, pages) = match &remote {
         Some(remote) => {
             let scratch = Scratch::new(
@@ -40,15 +46,11 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
                 directory.as_deref().map_or(store.path(), Path::new),
                 &report,
             )?;
-            restore_and_compare(
-                store,
-                (&remote.url, &remote.options),
-                &scratch.copy,
-                &report,
-            )?
+            restore_and_compare(store, &remote.url, &remote.options, &scratch.copy, &report)?
         }
         None => (store.refresh()?, 0),
     };
+
     let file = file.map(|file| file.display().to_string());
     let url = remote.map(|remote| remote.url);
     Ok(json!({"version": version.0, "file": file, "url": url, "pages": pages}).to_string())
@@ -57,13 +59,15 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
 /// Returns the compared version, and the number of pages in all branches.
 fn restore_and_compare(
     store: &Arc<Store>,
-    (url, options): (&str, &str),
+    url: &str,
+    options: &str,
     directory: &Path,
     report: Progress<'_>,
 ) -> VfsResult<(Version, u64)> {
     let branches = store.refs().all_branches()?;
     let version = store.refresh()?;
-    // The snapshots stay readable if their version is pruned during the restore.
+    // Take the snapshots first: they stay readable even if their version is pruned during the
+    // restore.
     let mut originals = Vec::new();
     for branch in branches {
         match store.snapshot(branch.id, version) {
@@ -71,6 +75,8 @@ fn restore_and_compare(
             snapshot => originals.push((branch.name, snapshot?)),
         }
     }
+
+    // Restore that version, once it is uploaded.
     maniac_remote::wait(store, version, UPLOAD_TIMEOUT, &|| report(0, 0))?;
     let target = directory.join("store");
     maniac_remote::restore(
@@ -87,6 +93,8 @@ fn restore_and_compare(
         }
         error => error.context("the restore has failed"),
     })?;
+
+    // Compare every page of every branch.
     let key = store
         .log()
         .keys()
@@ -94,11 +102,8 @@ fn restore_and_compare(
     let copy = Store::open_with(&target, maniac_remote::open_options(), &key)?;
     let mut pages = 0;
     for (name, original) in &originals {
-        if let Some(no) = first_difference(
-            original,
-            &copy.snapshot(original.branch(), version)?,
-            report,
-        )? {
+        let restored = copy.snapshot(original.branch(), version)?;
+        if let Some(no) = first_difference(original, &restored, report)? {
             let message = format!(
                 "page {no} of branch \"{name}\" at version {version} differs between the store and {url}: check the \
                  store with maniac_fsck, and upload it to another prefix"
@@ -110,6 +115,7 @@ fn restore_and_compare(
     Ok((version, pages))
 }
 
+/// Returns the number of the first page that differs, or that only one of the snapshots has.
 fn first_difference(
     original: &Snapshot,
     copy: &Snapshot,
@@ -118,14 +124,17 @@ fn first_difference(
     let count = original.page_count().min(copy.page_count());
     let bytes = |pages: u32| u64::from(pages) * original.page_size() as u64;
     for no in 1..=count {
-        let [one, other] = [original, copy].map(|side| {
-            side.page(PageNo(no))
+        let [original_page, copied_page] = [original, copy].map(|snapshot| {
+            snapshot
+                .page(PageNo(no))
                 .map_err(maniac_connection::ConnectionError::from)
         });
-        if one? != other? {
+        if original_page? != copied_page? {
             return Ok(Some(no));
-        } else if no % 4096 == 0 {
-            [original, copy].into_iter().for_each(Snapshot::release);
+        }
+        if no % PAGES_PER_REPORT == 0 {
+            original.release();
+            copy.release();
             check_interrupt(report(bytes(no), bytes(count)))?;
         }
     }
@@ -143,6 +152,7 @@ fn check_interrupt(should_continue: bool) -> VfsResult<()> {
     }
 }
 
+/// Returns the directory in `parent` to which a drill restores this store.
 fn copy_in(parent: &Path, store: &Store) -> PathBuf {
     parent.join(format!("verify-{:032x}", store.id().0))
 }
@@ -181,11 +191,14 @@ impl<'s> Scratch<'s> {
             check_interrupt(report(0, 0))?;
             disk.sleep(LOCK_INTERVAL);
         }
+
+        // This drill holds the lock, so an existing copy was left by one that was killed.
         let copy = copy_in(parent, store);
         if disk.stat(&copy).is_ok() {
             disk.remove_directory(&copy)
                 .map_err(StoreError::io(&copy, "remove"))?;
         }
+
         let status = store.status()?;
         let space = disk
             .space(parent)
@@ -201,6 +214,7 @@ impl<'s> Scratch<'s> {
             );
             return Err(VfsError::new(Kind::Full, message));
         }
+
         disk.create_directory_for(&copy, process_access().private())
             .map_err(StoreError::io(&copy, "create"))?;
         Ok(Scratch {

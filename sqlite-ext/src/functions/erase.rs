@@ -35,20 +35,30 @@ pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
             Some(VersionRef::Version(version)) => version,
             Some(other) => store.refs().resolve(database.branch(), other)?,
         };
-        let (plan, diverged) = maniac_remote::erase(store, first, dry_run, &call.should_continue())?;
+        let should_continue = call.should_continue();
+        let (plan, diverged) = maniac_remote::erase(store, first, dry_run, &should_continue)?;
+
+        // List every place that may still hold the erased data.
         let mut remaining = Vec::from_iter(plan.holders.iter().map(holder));
-        remaining.extend(
-            diverged
-                .iter()
-                .map(|url| item("diverged history", url, "delete this folder if you need none of its commits")),
-        );
+        for url in &diverged {
+            let remedy = "delete this folder if you need none of its commits";
+            remaining.push(item("diverged history", url, remedy));
+        }
         if !dry_run && !remove_abandoned_copy(store)? {
-            remaining.push(item("verification", "running", "its copy is removed when it ends"));
+            let remedy = "its copy is removed when it ends";
+            remaining.push(item("verification", "running", remedy));
         }
         remaining.extend(in_store(store, first)?);
         remaining.extend(elsewhere(store)?);
+
         let bucket = store.upload_state().remote()?.map(|remote| remote.url);
-        Ok(json!({"before": first.0, "erased": !dry_run, "bucket": bucket, "remaining": remaining}).to_string())
+        let summary = json!({
+            "before": first.0,
+            "erased": !dry_run,
+            "bucket": bucket,
+            "remaining": remaining,
+        });
+        Ok(summary.to_string())
     })
 }
 
@@ -65,24 +75,26 @@ fn holder(holder: &Holder) -> Value {
     item(holder.kind, &holder.name, remedy)
 }
 
+/// Lists the places in the store, and beside its followed file, that may still hold erased data.
 fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
     let snapshot = store.snapshot(BranchId::MAIN, first)?;
-    let mut count = [0; 4];
-    let mut found = Vec::new();
+    let mut free_pages = [0; 4];
+    let mut items = Vec::new();
     if snapshot.page_count() > 0 {
         snapshot
-            .read(PageNo(1), FREELIST_COUNT, &mut count)
+            .read(PageNo(1), FREELIST_COUNT, &mut free_pages)
             .map_err(|error| VfsError::new(maniac_base::Kind::Corrupt, error.to_string()))?;
     }
     let remedy = "unless the rows were deleted with secure_delete on, run VACUUM, and then erase all history";
-    found.push(item(
+    items.push(item(
         "free space",
         &format!(
             "{} free pages, and the gaps in other pages",
-            u32::from_be_bytes(count)
+            u32::from_be_bytes(free_pages)
         ),
         remedy,
     ));
+
     if let Some(file) = store.followed_file().path()? {
         for (suffix, remedy) in [
             ("-wal", "run PRAGMA wal_checkpoint(TRUNCATE)"),
@@ -94,60 +106,60 @@ fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
                 .stat(path.as_ref())
                 .is_ok_and(|stat| stat.length > 0)
             {
-                found.push(item("journal", &path, remedy));
+                items.push(item("journal", &path, remedy));
             }
         }
     }
+
     let log = store.path().join("log");
-    for path in store
+    let names = store
         .disk()
         .list(&log)
-        .map_err(StoreError::io(&log, "list"))?
-        .iter()
-        .map(|name| log.join(name))
-    {
+        .map_err(StoreError::io(&log, "list"))?;
+    for name in &names {
+        let path = log.join(name);
         if path.extension().is_some_and(|extension| extension == "new") {
-            found.push(item(
+            items.push(item(
                 "unfinished write",
                 &path.to_string_lossy(),
                 "delete it while the store is closed",
             ));
         }
     }
-    Ok(found)
+    Ok(items)
 }
 
 /// Lists the copies that the store cannot examine. Most of them are not registered with it.
 fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
-    let mut found = Vec::new();
+    let mut items = Vec::new();
     match (store.upload_state().remote()?, store.upload_state().last_url()?) {
         (Some(remote), _) if remote.url.starts_with("file:") => (),
-        (Some(remote), _) => found.push(item(
+        (Some(remote), _) => items.push(item(
             "object versions",
             &remote.url,
             "if the bucket has versioning or soft deletion, purge its old versions and unfinished uploads",
         )),
-        (None, Some(url)) => found.push(item("former bucket", &url, "delete it")),
+        (None, Some(url)) => items.push(item("former bucket", &url, "delete it")),
         (None, None) => (),
     }
-    let own = store.upload_state().last_url()?;
+    let upload_url = store.upload_state().last_url()?;
     if let Some(url) =
-        maniac_remote::restored_from(store.path()).filter(|url| Some(url) != own.as_ref())
+        maniac_remote::restored_from(store.path()).filter(|url| Some(url) != upload_url.as_ref())
     {
-        found.push(item(
+        items.push(item(
             "source of the restore",
             &url,
             "erase the store that uploads there, or delete it",
         ));
     }
     if store.disk().stat(&store.path().join("SYNC")).is_ok() {
-        found.push(item(
+        items.push(item(
             "origin",
             "see maniac_origin",
             "it has every pushed commit: replace it with a new origin",
         ));
     }
-    found.extend([
+    items.extend([
         item(
             "mirrors",
             "if any",
@@ -164,5 +176,5 @@ fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
             "delete them at their destination",
         ),
     ]);
-    Ok(found)
+    Ok(items)
 }

@@ -9,7 +9,7 @@ use maniac_follow::{FileCapture, Phase};
 use rusqlite::types::{Value, ValueRef};
 
 use super::call::Call;
-use super::progress::Progress;
+use super::progress::ProgressDisplay;
 use super::transfer::check_is_path;
 use crate::connection::with_session;
 use crate::errors::{VfsError, VfsResult};
@@ -17,32 +17,34 @@ use crate::errors::{VfsError, VfsResult};
 /// The call fails if the capture does no work for this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A followed file names its store even after it is lost. A path that is not UTF-8 is a blob.
+/// Returns the path of the store beside a plain file, or NULL if there is none. The file itself
+/// need not exist, so that the store of a lost file is found. A path that is not UTF-8 is a blob.
 pub(crate) fn store_of(call: &Call<'_>) -> VfsResult<Value> {
     let is_new = call.flag(1, "new")?;
     let file = path_from_bytes(call.raw(0).as_bytes().map_err(VfsError::input)?);
-    let store = Some(maniac_follow::default_store(file))
-        .filter(|store| is_new || (!file.is_dir() && store.is_dir()));
-    Ok(store.map_or(Value::Null, |store| {
-        store
-            .into_os_string()
-            .into_string()
-            .map_or_else(|path| path.into_encoded_bytes().into(), Value::Text)
-    }))
+    let store = maniac_follow::default_store(file);
+    if !is_new && (file.is_dir() || !store.is_dir()) {
+        return Ok(Value::Null);
+    }
+    match store.into_os_string().into_string() {
+        Ok(path) => Ok(Value::Text(path)),
+        Err(path) => Ok(Value::Blob(path.into_encoded_bytes())),
+    }
 }
 
 /// Returns a closure that shows a bar for each phase, and returns false after an interrupt.
 fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
     let should_continue = call.should_continue();
-    let mut current = None::<(Phase, Progress)>;
+    let mut current = None::<(Phase, ProgressDisplay)>;
     move |phase, (done, total)| {
         let verb = match phase {
             Phase::Comparing => "compared",
             Phase::Checking => "checked",
             Phase::Recording => "recording",
         };
+        // Drop the bar of an earlier phase, which erases it.
         current.take_if(|(earlier, _)| *earlier != phase);
-        let (_, bar) = current.get_or_insert_with(|| (phase, Progress::new(verb)));
+        let (_, bar) = current.get_or_insert_with(|| (phase, ProgressDisplay::new(verb)));
         if phase == Phase::Recording {
             bar.report_elapsed()
         } else {
@@ -73,9 +75,17 @@ pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
             }
             let capture = match session.capture.take() {
                 Some(capture) if capture.follows(Path::new(path)) => capture,
-                // A refused call leaves the previous capture running.
-                previous => FileCapture::start(&store, Path::new(path), replaces)
-                    .inspect_err(|_| session.capture = previous)?,
+                previous => match FileCapture::start(&store, Path::new(path), replaces) {
+                    Ok(capture) => {
+                        drop(previous);
+                        capture
+                    }
+                    Err(error) => {
+                        // A refused call leaves the previous capture running.
+                        session.capture = previous;
+                        return Err(error.into());
+                    }
+                },
             };
             session
                 .capture

@@ -54,7 +54,7 @@ impl Function {
         let flags = match self.access {
             Access::Read => FunctionFlags::SQLITE_INNOCUOUS,
             // SQLite 3.40 enforces DIRECTONLY in CHECK constraints only for deterministic
-            // functions.
+            // functions, so these are declared deterministic too.
             _ => FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_DETERMINISTIC,
         };
         let required = self
@@ -62,7 +62,7 @@ impl Function {
             .iter()
             .filter(|name| !name.starts_with('['))
             .count();
-        (required..=self.parameters.len()).try_for_each(|count| {
+        for count in required..=self.parameters.len() {
             let registration = registration.clone();
             let call = move |context: &Context<'_>| {
                 // SAFETY: the reference ends with the call, and no function sends it to a thread.
@@ -72,8 +72,7 @@ impl Function {
                     arguments: context,
                     db: &db,
                 };
-                let result = self.check_access(&call).and_then(|()| (self.run)(&call));
-                result.map_err(|error| {
+                self.check_and_run(&call).map_err(|error| {
                     Error::UserFunctionError(registration.error_slot.record(error).into())
                 })
             };
@@ -82,8 +81,9 @@ impl Function {
                 count as c_int,
                 flags | FunctionFlags::SQLITE_UTF8,
                 call,
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 
     pub(crate) fn describe(&self) -> FunctionInfo {
@@ -94,6 +94,11 @@ impl Function {
             parameters,
             ..FunctionInfo::default()
         }
+    }
+
+    fn check_and_run(&self, call: &Call<'_>) -> VfsResult<Value> {
+        self.check_access(call)?;
+        (self.run)(call)
     }
 
     fn check_access(&self, call: &Call<'_>) -> VfsResult<()> {

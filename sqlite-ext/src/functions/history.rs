@@ -35,10 +35,11 @@ pub(crate) fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
         loop {
             let store = database.store();
             let branch = database.branch();
-            let left = timeout.saturating_sub(start.elapsed());
+            let time_left = timeout.saturating_sub(start.elapsed());
+            // A branch that cannot be read ends the wait too, so that its error is reported below.
             let has_commit = || store.branch_head(branch).map_or(true, |head| head > after);
-            let is_over = store.wait_until(Some(left.min(SLICE)), has_commit)?
-                || left <= SLICE
+            let is_over = store.wait_until(Some(time_left.min(SLICE)), has_commit)?
+                || time_left <= SLICE
                 || !should_continue();
             if is_over || !store.is_in_place() {
                 database.refresh_store()?;
@@ -57,22 +58,16 @@ pub(crate) fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
     call.with_database(|database| {
         let store = database.store();
         let branch = database.branch();
-        Ok(maniac_history::changeset(
-            store,
-            branch,
-            from.version(store, branch)?,
-            to.version(store, branch)?,
-        )?)
+        let from = from.version(store, branch)?;
+        let to = to.version(store, branch)?;
+        Ok(maniac_history::changeset(store, branch, from, to)?)
     })
 }
 
 pub(crate) fn branch(call: &Call<'_>) -> VfsResult<String> {
     call.with_database(|database| {
-        Ok(database
-            .store()
-            .refs()
-            .branch_by_id(database.branch())?
-            .name)
+        let branch = database.store().refs().branch_by_id(database.branch())?;
+        Ok(branch.name)
     })
 }
 
@@ -82,22 +77,13 @@ pub(crate) fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
     let from = call.optional(1)?;
     let at = call.version_ref(2)?;
     call.with_database(|database| {
+        let refs = database.store().refs();
         let from = match from {
             Some(from) => from,
-            None => {
-                database
-                    .store()
-                    .refs()
-                    .branch_by_id(database.branch())?
-                    .name
-            }
+            None => refs.branch_by_id(database.branch())?.name,
         };
-        Ok(database
-            .store()
-            .refs()
-            .create_branch(&name, &from, at)?
-            .fork
-            .0 as i64)
+        let branch = refs.create_branch(&name, &from, at)?;
+        Ok(branch.fork.0 as i64)
     })
 }
 
@@ -110,7 +96,8 @@ pub(crate) fn branch_drop(call: &Call<'_>) -> VfsResult<String> {
 pub(crate) fn branch_rename(call: &Call<'_>) -> VfsResult<String> {
     let from: String = call.get(0)?;
     let to: String = call.get(1)?;
-    check_not_reserved(&from).and(check_not_reserved(&to))?;
+    check_not_reserved(&from)?;
+    check_not_reserved(&to)?;
     call.store()?.refs().rename_branch(&from, &to)?;
     Ok(to)
 }
@@ -123,12 +110,9 @@ pub(crate) fn tag(call: &Call<'_>) -> VfsResult<i64> {
             Some(at) => at,
             None => VersionRef::Version(database.version()?),
         };
-        Ok(database
-            .store()
-            .refs()
-            .create_tag(&name, database.branch(), Some(at))?
-            .version
-            .0 as i64)
+        let refs = database.store().refs();
+        let tag = refs.create_tag(&name, database.branch(), Some(at))?;
+        Ok(tag.version.0 as i64)
     })
 }
 

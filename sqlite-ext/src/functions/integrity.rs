@@ -38,6 +38,8 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     if integrity_check(&db, "1")?.is_none() {
         return Ok(Vec::new());
     }
+
+    // SQLite cannot compile a check of the whole database, so check each table on its own.
     let mut roots =
         db.prepare("SELECT rootpage FROM sqlite_schema WHERE tbl_name = ? AND rootpage > 0")?;
     // The check of `sqlite_master` includes the list of free pages.
@@ -50,6 +52,7 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
         let Some(reason) = integrity_check(&db, &quote_literal(&table))? else {
             continue;
         };
+        // This table cannot be checked either. At least read its b-trees and those of its indexes.
         for root in roots.query_map([&table], |row| row.get(0).map(PageNo))? {
             read_tree(snapshot, root?)
                 .map_err(|error| VfsError::new(error.kind(), error).context(&table))?;
@@ -63,24 +66,23 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
 
 /// Returns the reason if SQLite cannot compile the check.
 fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>> {
-    match db.query_row(&format!("PRAGMA integrity_check({argument})"), [], |row| {
-        row.get::<_, String>(0)
-    }) {
-        Ok(found) if found == "ok" => Ok(None),
-        Ok(found) => Err(VfsError::new(Kind::Corrupt, found)),
-        Err(error) => match (
-            error.sqlite_error().map(|error| error.extended_code & 0xff),
-            error.to_string(),
-        ) {
-            (None | Some(ffi::SQLITE_ERROR), reason) => Ok(Some(reason)),
-            (_, reason) if Cause::of(&reason) == Some(Cause::UnknownSyntax) => {
-                Err(VfsError::input(format!(
-                    "{reason}. Restore a plain file, and check it with the application's SQLite"
-                )))
-            }
-            _ => Err(error.into()),
-        },
+    let sql = format!("PRAGMA integrity_check({argument})");
+    let error = match db.query_row(&sql, [], |row| row.get::<_, String>(0)) {
+        Ok(verdict) if verdict == "ok" => return Ok(None),
+        Ok(problem) => return Err(VfsError::new(Kind::Corrupt, problem)),
+        Err(error) => error,
+    };
+    let primary_code = error.sqlite_error().map(|error| error.extended_code & 0xff);
+    let reason = error.to_string();
+    if matches!(primary_code, None | Some(ffi::SQLITE_ERROR)) {
+        return Ok(Some(reason));
     }
+    if Cause::of(&reason) == Some(Cause::UnknownSyntax) {
+        return Err(VfsError::input(format!(
+            "{reason}. Restore a plain file, and check it with the application's SQLite"
+        )));
+    }
+    Err(error.into())
 }
 
 /// Reads every cell of a b-tree, with its overflow pages.

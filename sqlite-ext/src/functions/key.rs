@@ -8,9 +8,10 @@ use crate::errors::{VfsError, VfsResult};
 
 /// Sets the key for stores that this process opens later, and returns its id. NULL clears it.
 pub(crate) fn set(call: &Call<'_>) -> VfsResult<Option<String>> {
-    let key = (call.raw(0) != ValueRef::Null)
-        .then(|| parse(call))
-        .transpose()?;
+    let key = match call.raw(0) {
+        ValueRef::Null => None,
+        _ => Some(parse(call)?),
+    };
     let id = key.as_ref().map(|key| key.id().to_string());
     set_process_key(key);
     Ok(id)
@@ -26,7 +27,7 @@ pub(crate) fn rekey(call: &Call<'_>) -> VfsResult<String> {
 fn parse(call: &Call<'_>) -> VfsResult<MasterKey> {
     let key = match call.raw(0) {
         ValueRef::Blob(key) => MasterKey::parse(key).ok(),
-        // Text of 32 characters is more likely a password than a key.
+        // Text of 32 characters is more likely a password than a key, so it is refused.
         ValueRef::Text(digits) if digits.len() >= 64 => MasterKey::parse(digits).ok(),
         _ => None,
     };

@@ -14,11 +14,8 @@ pub(crate) fn apply(call: &Call<'_>) -> VfsResult<i64> {
         .as_blob_or_null()
         .map_err(rusqlite::Error::from)?
         .unwrap_or_default();
-    let policy = match call
-        .optional(1)?
-        .map(|word| word.to_ascii_lowercase())
-        .as_deref()
-    {
+    let on_conflict = call.optional(1)?.map(|word| word.to_ascii_lowercase());
+    let policy = match on_conflict.as_deref() {
         None | Some("abort") => Policy::Abort,
         Some("replace") => Policy::Theirs,
         Some("omit") => Policy::Ours,
@@ -30,6 +27,7 @@ pub(crate) fn apply(call: &Call<'_>) -> VfsResult<i64> {
     };
     let db = call.db;
     let applied = maniac_merge::apply(db, &StoreVfs, &schema_of(db)?, changeset, policy)?;
+    // Record the conflicts before returning a failure, so that the user can list them.
     let rows = applied.outcome("on_conflict 'replace' or 'omit' may resolve this");
     set_conflicts(db, applied.conflicts)?;
     Ok(rows? as i64)
@@ -41,11 +39,8 @@ pub(crate) fn merge(call: &Call<'_>) -> VfsResult<String> {
     let renames = call.optional(2)?;
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
-    report(
-        call.db,
-        maniac_merge::merge(call.db, &branch, &source, &options)?,
-    )
-    .map(to_json)
+    let merged = maniac_merge::merge(call.db, &branch, &source, &options)?;
+    report(call.db, merged).map(to_json)
 }
 
 pub(crate) fn rule(call: &Call<'_>) -> VfsResult<i64> {
@@ -65,11 +60,8 @@ pub(crate) fn revert(call: &Call<'_>) -> VfsResult<String> {
     let words = call.optional(1)?;
     let branch = call.branch()?;
     let options = Options::parse(words.as_deref())?;
-    report(
-        call.db,
-        maniac_merge::revert(call.db, &branch, version, &options)?,
-    )
-    .map(to_json)
+    let merged = maniac_merge::revert(call.db, &branch, version, &options)?;
+    report(call.db, merged).map(to_json)
 }
 
 pub(crate) fn reset(call: &Call<'_>) -> VfsResult<i64> {
@@ -91,11 +83,10 @@ pub(crate) fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static
     let rows = merged.outcome();
     let count = merged.applied.conflicts.len();
     set_conflicts(db, merged.applied.conflicts)?;
+
+    let version = with_session(db, |session| session.database.version())?;
     let mut fields = vec![
-        (
-            "version",
-            json!(with_session(db, |session| session.database.version())?.0),
-        ),
+        ("version", json!(version.0)),
         ("ancestor", json!(merged.ancestor.0)),
         ("source", json!(merged.source.0)),
         ("rows", json!(rows?)),

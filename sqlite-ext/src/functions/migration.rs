@@ -7,7 +7,7 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use super::call::Call;
 use super::merge::set_conflicts;
-use super::progress::Progress;
+use super::progress::ProgressDisplay;
 use crate::errors::{VfsError, VfsResult, print_warning};
 
 /// Runs a step with the name in the first argument, and shows its progress.
@@ -16,7 +16,7 @@ fn observe<T>(
     step: impl FnOnce(&Branch, &str, Observer<'_>) -> VfsResult<T>,
 ) -> VfsResult<T> {
     let name: String = call.get(0)?;
-    let bar = Progress::new("migrated");
+    let bar = ProgressDisplay::new("migrated");
     let report = |state: MigrationState, percent| bar.report_percent(state.name(), percent);
     let observer = Observer {
         should_continue: &call.should_continue(),
@@ -24,8 +24,8 @@ fn observe<T>(
     };
     let branch = call.branch()?;
     let result = step(&branch, &name, observer)?;
-    // SQLite compiles DDL against its cached schema, which only a read brings up to date. If
-    // this one fails, the step has still committed.
+    // SQLite compiles DDL against its cached schema, which only a read brings up to date, so run
+    // one. Ignore its failure, because the step has already committed.
     let _ = call
         .db
         .execute_batch("SELECT 1 FROM main.sqlite_master WHERE 0");
@@ -33,7 +33,7 @@ fn observe<T>(
 }
 
 pub(crate) fn start(call: &Call<'_>) -> VfsResult<String> {
-    // The shell's readfile() returns a blob.
+    // Accept the script as a blob too, because the shell's readfile() returns one.
     let script = match call.raw(1).as_blob() {
         Ok(bytes) => std::str::from_utf8(bytes)
             .map_err(VfsError::input)?

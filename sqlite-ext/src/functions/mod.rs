@@ -32,9 +32,10 @@ use crate::last_error::Registration;
 /// Registers all scalar functions. They keep `registration` alive until the connection closes.
 pub(crate) fn register(connection: &Connection, registration: Registration) -> Result<()> {
     let registration = Arc::new(registration);
-    FUNCTIONS
-        .iter()
-        .try_for_each(|function| function.register(connection, &registration))
+    for function in FUNCTIONS {
+        function.register(connection, &registration)?;
+    }
+    Ok(())
 }
 
 /// Describes all scalar functions.

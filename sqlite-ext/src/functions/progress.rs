@@ -13,15 +13,15 @@ const PERCENT_TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {prefix
 const ELAPSED_TEMPLATE: &str = "maniac: {msg} for {elapsed}";
 
 /// A bar with the rate and the remaining time. Dropping it erases the bar.
-pub(crate) struct Progress {
+pub(crate) struct ProgressDisplay {
     verb: &'static str,
     start: Instant,
     bar: OnceCell<ProgressBar>,
 }
 
-impl Progress {
-    pub(crate) fn new(verb: &'static str) -> Progress {
-        Progress {
+impl ProgressDisplay {
+    pub(crate) fn new(verb: &'static str) -> ProgressDisplay {
+        ProgressDisplay {
             verb,
             start: Instant::now(),
             bar: OnceCell::new(),
@@ -36,7 +36,9 @@ impl Progress {
     /// Updates a bar that has a phase instead of a rate.
     pub(crate) fn report_percent(&self, phase: &'static str, percent: u8) {
         self.update(PERCENT_TEMPLATE, percent.into(), 100);
-        for bar in self.bar.get().iter().filter(|bar| bar.prefix() != phase) {
+        if let Some(bar) = self.bar.get()
+            && bar.prefix() != phase
+        {
             bar.set_prefix(phase);
         }
     }

@@ -125,7 +125,9 @@ pub(crate) fn last_writer(call: &Call<'_>) -> VfsResult<i64> {
     let url: String = call.get(0)?;
     let store: String = call.get(1)?;
     let bucket = Bucket::open(&url, &call.optional(2)?.unwrap_or_default())?;
-    Ok(maniac_remote::is_last_writer(&bucket, Path::new(&store), &call.should_continue())?.into())
+    let is_last_writer =
+        maniac_remote::is_last_writer(&bucket, Path::new(&store), &call.should_continue())?;
+    Ok(is_last_writer.into())
 }
 
 pub(crate) fn is_writer(call: &Call<'_>) -> VfsResult<bool> {
@@ -140,7 +142,8 @@ pub(crate) fn is_writer(call: &Call<'_>) -> VfsResult<bool> {
 
 pub(crate) fn is_fenced(call: &Call<'_>) -> VfsResult<bool> {
     let progress = call.store()?.upload_state().progress()?;
-    // In `last_error`, a corruption of the bucket takes precedence.
+    // In `last_error`, a corruption of the bucket takes precedence, so fencing is then not the
+    // reported error.
     Ok(progress.is_fenced && progress.error.is_some() && progress.corruption.is_none())
 }
 
@@ -180,8 +183,8 @@ pub(crate) fn histories(call: &Call<'_>) -> VfsResult<String> {
             "acknowledged": is_diverged.then_some(history.is_acknowledged),
         })
     };
-    let all = maniac_remote::histories(&url, &options, &call.should_continue())?;
-    Ok(serde_json::Value::from_iter(all.into_iter().map(describe)).to_string())
+    let histories = maniac_remote::histories(&url, &options, &call.should_continue())?;
+    Ok(serde_json::Value::from_iter(histories.into_iter().map(describe)).to_string())
 }
 
 /// Reads a bucket's URL and options from the first two arguments.
@@ -190,17 +193,21 @@ fn bucket(call: &Call<'_>) -> VfsResult<(String, String)> {
 }
 
 pub(crate) fn wait(call: &Call<'_>) -> VfsResult<i64> {
-    let at = (call.raw(0) != ValueRef::Null)
-        .then(|| call.point(0))
-        .transpose()?;
+    let at = match call.raw(0) {
+        ValueRef::Null => None,
+        _ => Some(call.point(0)?),
+    };
     let timeout = call.timeout(1)?;
     let report = call.progress("uploaded");
     call.with_database(|database| {
         let store = database.store();
         let head = store.refresh()?;
-        let version = at.map_or(Ok(head), |at| at.version(store, database.branch()))?;
+        let version = match at {
+            Some(at) => at.version(store, database.branch())?,
+            None => head,
+        };
         if version > head {
-            // Another node may have committed it.
+            // Another node may have committed it, so catch up before refusing.
             store.replication_target().read_within(Duration::ZERO)?;
             let head = store.refresh()?;
             if version > head {
@@ -209,10 +216,9 @@ pub(crate) fn wait(call: &Call<'_>) -> VfsResult<i64> {
                 return Err(VfsError::input(message));
             }
         }
-        Ok(
-            maniac_remote::wait(store, version, timeout, &|| report_transfer(store, &report))?.0
-                as i64,
-        )
+        let uploaded =
+            maniac_remote::wait(store, version, timeout, &|| report_transfer(store, &report))?;
+        Ok(uploaded.0 as i64)
     })
 }
 
@@ -246,7 +252,12 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
     let report = call.progress("verified");
     let store = &call.store()?;
     let result = maniac_remote::verify(store, depth, &|| report_transfer(store, &report))?;
-    Ok(json!({"checked": result.checked, "repaired": result.repaired, "reuploaded": result.reuploaded}).to_string())
+    let summary = json!({
+        "checked": result.checked,
+        "repaired": result.repaired,
+        "reuploaded": result.reuploaded,
+    });
+    Ok(summary.to_string())
 }
 
 fn report_transfer(store: &Arc<Store>, report: maniac_remote::Progress<'_>) -> bool {

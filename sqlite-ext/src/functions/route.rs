@@ -14,16 +14,13 @@ pub(crate) fn explain(call: &Call<'_>) -> VfsResult<String> {
             "the parameters of maniac_route are a JSON array of numbers, texts and nulls, such as json_array(7, 'ada')",
         )
     };
-    let parameters = call
-        .optional(1)?
-        .map_or(Some(Vec::new()), |json| cells_of(&json))
-        .ok_or_else(invalid)?;
-    let db = call.db;
-    Ok(maniac_router::explain(
-        &router_of(db)?,
-        &call.get::<String>(0)?,
-        &parameters,
-    )?)
+    let parameters = match call.optional(1)? {
+        Some(json) => cells_of(&json).ok_or_else(invalid)?,
+        None => Vec::new(),
+    };
+    let router = router_of(call.db)?;
+    let sql: String = call.get(0)?;
+    Ok(maniac_router::explain(&router, &sql, &parameters)?)
 }
 
 pub(crate) fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
@@ -37,6 +34,7 @@ pub(crate) fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
     ))
 }
 
+/// Parses a JSON array of numbers, texts and nulls. Returns `None` for any other text.
 fn cells_of(json: &str) -> Option<Vec<Cell>> {
     let cell = |value| match value {
         Value::Null => Some(Cell::Null),

@@ -11,10 +11,10 @@ use crate::errors::{VfsError, VfsResult};
 pub(crate) fn checkpoint(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let should_continue = call.should_continue();
     let store = &call.store()?;
-    let made = store.checkpointer().run_blocking(&should_continue)?;
+    let checkpoint = store.checkpointer().run_blocking(&should_continue)?;
     store.key_rotation().reencrypt()?;
     store.checkpointer().compress_history(&should_continue)?;
-    Ok(made.map(|made| made.version.0 as i64))
+    Ok(checkpoint.map(|checkpoint| checkpoint.version.0 as i64))
 }
 
 pub(crate) fn rebuild(call: &Call<'_>) -> VfsResult<i64> {
@@ -43,6 +43,7 @@ pub(crate) fn retain(call: &Call<'_>) -> VfsResult<String> {
         .transpose()?;
     let max_size = size_argument(call, 1, "max_size")?;
     let min_free = size_argument(call, 2, "min_free")?;
+
     let store = &call.store()?;
     let settings = store.settings();
     let before = settings.size_limits()?;
@@ -53,15 +54,19 @@ pub(crate) fn retain(call: &Call<'_>) -> VfsResult<String> {
     if limits != before {
         settings.set_size_limits(limits)?;
     }
-    retention.map_or(Ok(()), |retention| settings.set_retention(retention))?;
-    let limits = [
-        ("at most ", limits.max_bytes, ""),
-        ("", limits.min_free_bytes, " free"),
-    ];
-    let limits = limits.into_iter().filter_map(|(before, bytes, after)| {
-        Some(format!(", {before}{}{after}", size::format(bytes?)))
-    });
-    Ok(store.retention()?.to_string() + &limits.collect::<String>())
+    if let Some(retention) = retention {
+        settings.set_retention(retention)?;
+    }
+
+    // Describe the settings that now apply.
+    let mut description = store.retention()?.to_string();
+    if let Some(bytes) = limits.max_bytes {
+        description += &format!(", at most {}", size::format(bytes));
+    }
+    if let Some(bytes) = limits.min_free_bytes {
+        description += &format!(", {} free", size::format(bytes));
+    }
+    Ok(description)
 }
 
 /// Returns an argument as text, or `None` if it is absent or NULL.
@@ -76,16 +81,15 @@ fn text_argument(call: &Call<'_>, index: usize) -> VfsResult<Option<String>> {
 /// Parses a size limit. The outer `None` keeps the current limit, and the inner one selects the
 /// default.
 fn size_argument(call: &Call<'_>, index: usize, name: &str) -> VfsResult<Option<Option<u64>>> {
-    let parse = |text: String| {
-        if text.trim().eq_ignore_ascii_case("default") {
-            Ok(None)
-        } else {
-            size::parse(&text)
-                .map(Some)
-                .map_err(|reason| VfsError::input(format!("maniac_retain: {name}: {reason}")))
-        }
+    let Some(text) = text_argument(call, index)? else {
+        return Ok(None);
     };
-    text_argument(call, index)?.map(parse).transpose()
+    if text.trim().eq_ignore_ascii_case("default") {
+        return Ok(Some(None));
+    }
+    let bytes = size::parse(&text)
+        .map_err(|reason| VfsError::input(format!("maniac_retain: {name}: {reason}")))?;
+    Ok(Some(Some(bytes)))
 }
 
 pub(crate) fn compress(call: &Call<'_>) -> VfsResult<String> {
@@ -101,8 +105,8 @@ pub(crate) fn compress(call: &Call<'_>) -> VfsResult<String> {
     };
 
     let store = &call.store()?;
-    compression.map_or(Ok(()), |compression| {
-        store.settings().set_compression(compression)
-    })?;
+    if let Some(compression) = compression {
+        store.settings().set_compression(compression)?;
+    }
     Ok(store.settings().compression()?.to_string())
 }

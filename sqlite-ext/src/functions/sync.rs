@@ -11,7 +11,7 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use super::call::Call;
 use super::merge::{report, to_json};
-use super::progress::Progress;
+use super::progress::ProgressDisplay;
 use super::transfer::check_is_path;
 use crate::background_thread::BackgroundThread;
 use crate::connection::with_session;
@@ -21,7 +21,7 @@ use crate::vfs::PROCESS;
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 fn progress(verb: &'static str) -> impl Fn(u64, u64) {
-    let bar = Progress::new(verb);
+    let bar = ProgressDisplay::new(verb);
     move |done, total| bar.report(done, total)
 }
 
@@ -56,10 +56,8 @@ pub(crate) fn pull(call: &Call<'_>) -> VfsResult<String> {
         &should_continue,
         &progress,
     )?;
-    let mut summary = report(
-        call.db,
-        maniac_merge::pull(call.db, &main, &origin, &options)?,
-    )?;
+    let merged = maniac_merge::pull(call.db, &main, &origin, &options)?;
+    let mut summary = report(call.db, merged)?;
     let Transfer { commits, bytes } = origin.transfer();
     summary.extend([("fetched", commits.into()), ("bytes", bytes.into())]);
     Ok(to_json(summary))
@@ -77,32 +75,30 @@ pub(crate) fn push(call: &Call<'_>) -> VfsResult<String> {
     let main = only_main(branch)?;
     let should_continue = call.should_continue();
     let progress = progress("pushed");
-    let location = url.as_ref().map_or_else(
-        || OriginLocation::of(&main.store),
-        |url| OriginLocation::new(url, &options.unwrap_or_default()),
-    )?;
-    let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
-    let warnings = if url.is_some() {
-        maniac_merge::sync_check(&main.head()?)?
-    } else {
-        Vec::new()
+    let location = match &url {
+        Some(url) => OriginLocation::new(url, &options.unwrap_or_default())?,
+        None => OriginLocation::of(&main.store)?,
     };
+    let origin = Origin::open(&PROCESS, &main.store, location, &should_continue, &progress)?;
+
+    // A URL sets the origin. That is the time to warn of tables that will conflict between clones.
+    let mut warnings = Vec::new();
     if url.is_some() {
+        warnings = maniac_merge::sync_check(&main.head()?)?;
         origin.adopt()?;
     }
+
     let pushed = maniac_merge::push(&main, &origin)?;
     let mut summary = vec![
         ("pushed", pushed.into()),
         ("bytes", origin.transfer().bytes.into()),
     ];
-    let describe = |SyncWarning {
-                        target,
-                        problem,
-                        remedy,
-                    }| format!("{target}: {problem} {remedy}");
-    summary.extend(
-        (!warnings.is_empty()).then(|| ("warnings", warnings.into_iter().map(describe).collect())),
-    );
+    if !warnings.is_empty() {
+        let describe = |warning: SyncWarning| {
+            format!("{}: {} {}", warning.target, warning.problem, warning.remedy)
+        };
+        summary.push(("warnings", warnings.into_iter().map(describe).collect()));
+    }
     Ok(to_json(summary))
 }
 
@@ -116,16 +112,19 @@ pub(crate) fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
             "maniac_sync has no dry run; use maniac_pull('dry run')",
         ));
     }
-    let parse = |text: &String| {
-        duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input)
+    let thread = match &interval {
+        Some(text) => {
+            let interval =
+                duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input)?;
+            Some(start(call.db, interval, only_main(branch)?, options)?)
+        }
+        None => None,
     };
-    let thread = interval
-        .as_ref()
-        .map(|text| start(call.db, parse(text)?, only_main(branch)?, options))
-        .transpose()?;
-    drop(with_session(call.db, |session| {
+    let previous_thread = with_session(call.db, |session| {
         Ok(std::mem::replace(&mut session.background_sync, thread))
-    })?);
+    })?;
+    // This stops the previous thread, and waits for its end.
+    drop(previous_thread);
     Ok(interval)
 }
 
@@ -146,6 +145,7 @@ fn start(
     options: Options,
 ) -> VfsResult<BackgroundThread> {
     let foreign_keys = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
+    // Fail now, and not in the thread, if the store has no origin.
     OriginLocation::of(&main.store)?;
     BackgroundThread::spawn("maniac-sync", move |control| {
         let mut has_failed = false;
@@ -156,10 +156,11 @@ fn start(
             let is_race = matches!(error, Some(MergeError::Sync(SyncError::PullFirst { .. })));
             if is_race {
                 tracing::debug!("another clone has pushed first; retrying");
-            } else if let Some(error) = error
-                .as_ref()
-                .filter(|_| control.should_continue() && !has_failed)
+            } else if let Some(error) = &error
+                && control.should_continue()
+                && !has_failed
             {
+                // Log only the first of consecutive failures.
                 tracing::error!(kind = ?error.kind(), "a background sync failed; retrying");
             }
             has_failed = error.is_some() && !is_race;

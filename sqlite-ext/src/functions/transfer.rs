@@ -10,7 +10,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::call::Call;
-use super::progress::Progress;
+use super::progress::ProgressDisplay;
 use crate::errors::{VfsError, VfsResult};
 use crate::last_error::{id_of, with_vfs_message};
 use crate::vfs::{self, Database};
@@ -19,6 +19,8 @@ use crate::vfs::{self, Database};
 const PAGES_PER_STEP: i32 = 4096;
 /// The longest wait for another writer between checks for an interrupt.
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(1);
+/// The pause before an import tries again to lock the branch.
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Replaces the branch's content with a plain file in one commit, and returns its version. Waits up
 /// to the busy timeout for other writers.
@@ -48,48 +50,59 @@ pub(crate) fn import(call: &Call<'_>) -> VfsResult<i64> {
         );
         return Err(VfsError::input(message));
     }
+
     let from = open_file(path)?;
     // Hold a read transaction, or the backup would restart whenever another process writes the
     // file.
-    from.execute_batch("BEGIN")
-        .and_then(|()| {
-            from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| {
-                row.get::<_, i64>(0)
-            })
-        })
-        .map_err(|error| failed(path, "cannot be read as a SQLite database", error))?;
+    begin_read(&from)
+        .map_err(|error| with_context(path, "cannot be read as a SQLite database", error))?;
     let mut to = open_branch(&branch_uri(store, branch)?)?;
-    let have = i64::from(store.page_size());
-    let asked: i64 = from
+    check_page_size(&from, path, i64::from(store.page_size()))?;
+
+    // An empty store becomes no more accessible than the file whose content it gets.
+    if store.branch_head(BranchId::MAIN)? == Version(0) {
+        let file = Path::new(path);
+        let stat = store
+            .disk()
+            .stat(file)
+            .map_err(StoreError::io(file, "look at"))?;
+        store.permissions().restrict_to(file, stat.access)?;
+    }
+
+    let import_error = |error| with_context("the import of", path, error);
+    to.busy_timeout(timeout.min(MAX_BUSY_WAIT))
+        .map_err(import_error)?;
+    with_vfs_message(id_of(&to), || {
+        copy(&from, &mut to, timeout, &call.should_continue())
+    })
+    .map_err(import_error)?;
+    drop(to);
+    Ok(store.branch_head(branch)?.0 as i64)
+}
+
+/// Begins a transaction, and reads the schema so that it takes its snapshot now.
+fn begin_read(db: &Connection) -> rusqlite::Result<()> {
+    db.execute_batch("BEGIN")?;
+    db.query_row("SELECT count(*) FROM sqlite_schema", (), |row| {
+        row.get::<_, i64>(0)
+    })?;
+    Ok(())
+}
+
+/// Fails unless a file has the store's page size. A store without pages accepts any size.
+fn check_page_size(file: &Connection, path: &str, store_page_size: i64) -> VfsResult<()> {
+    let file_page_size: i64 = file
         .query_row("PRAGMA page_size", (), |row| row.get(0))
-        .map_err(|e| failed(path, "page size", e))?;
-    if have != 0 && have != asked {
+        .map_err(|error| with_context(path, "page size", error))?;
+    if store_page_size != 0 && store_page_size != file_page_size {
         let message = format!(
-            "{path} has pages of {asked} bytes, this store has pages of {have}: import into a new store, or run PRAGMA \
-             page_size={have}; VACUUM on a copy of the file first"
+            "{path} has pages of {file_page_size} bytes, this store has pages of \
+             {store_page_size}: import into a new store, or run PRAGMA \
+             page_size={store_page_size}; VACUUM on a copy of the file first"
         );
         return Err(VfsError::input(message));
     }
-    let file = Path::new(path);
-    if store.branch_head(BranchId::MAIN)? == Version(0) {
-        store.permissions().restrict_to(
-            file,
-            store
-                .disk()
-                .stat(file)
-                .map_err(StoreError::io(file, "look at"))?
-                .access,
-        )?;
-    }
-    to.busy_timeout(timeout.min(MAX_BUSY_WAIT))
-        .and_then(|()| {
-            with_vfs_message(id_of(&to), || {
-                copy(&from, &mut to, timeout, &call.should_continue())
-            })
-        })
-        .map_err(|error| failed("the import of", path, error))?;
-    drop(to);
-    Ok(store.branch_head(branch)?.0 as i64)
+    Ok(())
 }
 
 /// Writes this connection's snapshot to a new plain file, and returns its size in bytes.
@@ -121,11 +134,11 @@ pub(crate) fn export(call: &Call<'_>) -> VfsResult<i64> {
         );
         return Err(VfsError::new(Kind::Exists, message));
     }
+
     let snapshot = call.with_database(Database::snapshot)?;
-    Ok(
-        maniac_connection::export(&snapshot, Path::new(path), &mut call.progress("exported"))?
-            as i64,
-    )
+    let bytes =
+        maniac_connection::export(&snapshot, Path::new(path), &mut call.progress("exported"))?;
+    Ok(bytes as i64)
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
@@ -134,6 +147,7 @@ pub(crate) fn backup(call: &Call<'_>) -> VfsResult<i64> {
     check_has_not_written(call)?;
     let store = call.store()?;
     // A stopped node has not received the later commits, so its backup would silently lack them.
+    // Refuse the backup unless the node can catch up.
     let read_level = call.with_database(|database| Ok(database.connection.read_level()))?;
     if read_level.catch_up(&store).is_err() {
         return Err(maniac_store::StoreError::Unconfirmed {
@@ -142,10 +156,10 @@ pub(crate) fn backup(call: &Call<'_>) -> VfsResult<i64> {
         }
         .into());
     }
-    Ok(store
+    let version = store
         .backup()
-        .create(Path::new(&path), &mut call.progress("backed up"))?
-        .0 as i64)
+        .create(Path::new(&path), &mut call.progress("backed up"))?;
+    Ok(version.0 as i64)
 }
 
 fn check_has_not_written(call: &Call<'_>) -> VfsResult<()> {
@@ -172,7 +186,7 @@ pub(crate) fn check_is_path(path: &str) -> VfsResult<()> {
 fn open_file(path: &str) -> VfsResult<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     Connection::open_with_flags_and_vfs(path, flags, vfs::platform_name().as_c_str())
-        .map_err(|error| failed(path, "cannot be opened", error))
+        .map_err(|error| with_context(path, "cannot be opened", error))
 }
 
 /// Opens a connection to a store URI.
@@ -181,9 +195,11 @@ fn open_branch(uri: &str) -> VfsResult<Connection> {
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Connection::open_with_flags(uri, flags).map_err(|error| failed(uri, "cannot be opened", error))
+    Connection::open_with_flags(uri, flags)
+        .map_err(|error| with_context(uri, "cannot be opened", error))
 }
 
+/// Copies all pages with SQLite's backup API. Retries a locked database until `timeout` has passed.
 fn copy(
     from: &Connection,
     to: &mut Connection,
@@ -193,12 +209,12 @@ fn copy(
     let page_size: u32 = from.pragma_query_value(None, "page_size", |row| row.get(0))?;
     let backup = Backup::new(from, to)?;
     let began = Instant::now();
-    let reporter = Progress::new("imported");
+    let reporter = ProgressDisplay::new("imported");
     while should_continue() {
         match backup.step(PAGES_PER_STEP)? {
             StepResult::Done => return Ok(()),
             StepResult::More => {}
-            _ if began.elapsed() < timeout => std::thread::sleep(Duration::from_millis(20)),
+            _ if began.elapsed() < timeout => std::thread::sleep(BUSY_RETRY_INTERVAL),
             _ => {
                 let message =
                     "database is locked: try again later, or wait with PRAGMA busy_timeout";
@@ -221,6 +237,6 @@ fn copy(
     ))
 }
 
-fn failed(what: &str, how: &str, error: rusqlite::Error) -> VfsError {
+fn with_context(what: &str, how: &str, error: rusqlite::Error) -> VfsError {
     VfsError::from(error).context(format!("{what} {how}"))
 }

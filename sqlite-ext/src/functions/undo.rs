@@ -21,16 +21,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn writable_file(call: &Call<'_>) -> VfsResult<String> {
-    Ok(maniac_merge::writable_file(&call.store()?)?
-        .display()
-        .to_string())
+    let file = maniac_merge::writable_file(&call.store()?)?;
+    Ok(file.display().to_string())
 }
 
 pub(crate) fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
-    Ok(matches!(
-        Undo::parse(&call.branch()?, &call.get::<String>(0)?),
-        Err(MergeError::Unconfirmed(_))
-    ))
+    let undo = Undo::parse(&call.branch()?, &call.get::<String>(0)?);
+    Ok(matches!(undo, Err(MergeError::Unconfirmed(_))))
 }
 
 pub(crate) fn undo(call: &Call<'_>) -> VfsResult<String> {
@@ -38,37 +35,36 @@ pub(crate) fn undo(call: &Call<'_>) -> VfsResult<String> {
     let outcome = if call.is_store_attached()? {
         undo_file(call.db, &request)
     } else {
-        in_branch(call, &request)
+        undo_in_branch(call, &request)
     };
     outcome.map_err(VfsError::with_extension_advice)
 }
 
-fn in_branch(call: &Call<'_>, request: &str) -> VfsResult<String> {
+fn undo_in_branch(call: &Call<'_>, request: &str) -> VfsResult<String> {
     call.check_writable()?;
     let branch = call.branch()?;
-    report(
-        call.db,
-        Undo::parse(&branch, request)?.apply_to_branch(call.db, &branch)?,
-    )
-    .map(to_json)
+    let merged = Undo::parse(&branch, request)?.apply_to_branch(call.db, &branch)?;
+    report(call.db, merged).map(to_json)
 }
 
+/// Applies an undo to the followed file, which is `db`'s main database, with the store attached.
 fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
     let (store, id) = with_session(db, |session| {
         Ok((session.database.store().clone(), session.database.branch()))
     })?;
     let file = maniac_merge::writable_file(&store)?;
-    let is_open = db
+    let main_file = db
         .path()
-        .and_then(|path| store.disk().resolve(Path::new(path)).ok())
-        .as_ref()
-        == Some(&file);
+        .and_then(|path| store.disk().resolve(Path::new(path)).ok());
+    let is_open = main_file.as_ref() == Some(&file);
     if !is_open || id != BranchId::MAIN || !db.is_autocommit() {
         return Err(VfsError::input(format!(
             "maniac_undo needs a connection to {} that has the store's main branch attached, and no open transaction",
             file.display()
         )));
     }
+
+    // The undo is computed from the store, so the store must have all commits of the file.
     let capture = FileCapture::start(&store, &file, false)?;
     let catch_up = || {
         let start = Instant::now();
@@ -87,6 +83,7 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
         }
     };
     catch_up()?;
+
     let main = Branch {
         vfs: &StoreVfs,
         store,
@@ -95,7 +92,7 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
     let (merged, locked) =
         Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];
-    // The version of the undo does not exist until the capture has read it.
+    // The version of the undo does not exist until the capture has read it, so omit that field.
     fields.extend(
         report(db, merged)?
             .into_iter()

@@ -1,5 +1,6 @@
 //! `maniac_durability`: one row per branch.
 
+use maniac_base::Version;
 use maniac_history::relations::{Field, Relation, Rows, Type};
 
 use super::table_function::{Arguments, TableFunction};
@@ -21,25 +22,16 @@ const RELATION: Relation = Relation {
 pub(crate) const DURABILITY: TableFunction = TableFunction::new(RELATION, durability);
 
 fn durability(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows> {
-    let rows = database
-        .store()
-        .cluster_node()
-        .stages()?
-        .into_iter()
-        .map(|stages| {
-            let versions = [
-                Some(stages.written),
-                Some(stages.durable),
-                Some(stages.committed),
-                stages.checkpointed,
-            ];
-            let versions = versions.map(|version| {
-                version.map_or(Field::Null, |version| Field::Integer(version.0 as i64))
-            });
-            Ok([Field::Text(stages.branch)]
-                .into_iter()
-                .chain(versions)
-                .collect())
-        });
+    let branches = database.store().cluster_node().stages()?;
+    let field = |version: Version| Field::Integer(version.0 as i64);
+    let rows = branches.into_iter().map(move |stages| {
+        Ok(vec![
+            Field::Text(stages.branch),
+            field(stages.written),
+            field(stages.durable),
+            field(stages.committed),
+            stages.checkpointed.map_or(Field::Null, field),
+        ])
+    });
     Ok(Box::new(rows))
 }

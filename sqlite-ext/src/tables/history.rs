@@ -26,7 +26,7 @@ pub(crate) const LOG: TableFunction = TableFunction {
 
 fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
-    let of = LogOf {
+    let selection = LogOf {
         table: arguments.text("only_table")?,
         key: arguments.key("only_key"),
         op: arguments.text("only_op")?,
@@ -34,7 +34,7 @@ fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResu
         until: arguments.point("until")?,
         within: versions_within(arguments.filters()),
     };
-    Ok(relations::log(database.store(), branch, of)?)
+    Ok(relations::log(database.store(), branch, selection)?)
 }
 
 pub(crate) const BLAME: TableFunction = TableFunction {
@@ -49,7 +49,8 @@ pub(crate) const ROW_HISTORY: TableFunction = TableFunction {
     relation: relations::ROW_HISTORY,
     filters: &VERSION_FILTERS,
     rows: |session, arguments| {
-        let after = versions_within(arguments.filters()).0.unwrap_or(Version(0));
+        let (after, _) = versions_within(arguments.filters());
+        let after = after.unwrap_or(Version(0));
         of_row(session, arguments, |at, table, key| {
             relations::row_history(at, table, key, after)
         })
@@ -57,6 +58,7 @@ pub(crate) const ROW_HISTORY: TableFunction = TableFunction {
     ..BLAME
 };
 
+/// Calls `read` with the snapshot, the table and the key that the arguments name.
 fn of_row(
     session: &mut Session,
     arguments: &Arguments,
@@ -64,11 +66,8 @@ fn of_row(
 ) -> VfsResult<Rows> {
     let row = arguments.text("only_table")?.zip(arguments.key("only_key"));
     let (table, key) = row.ok_or_else(|| VfsError::input("a table and a key are required"))?;
-    Ok(read(
-        &snapshot(session, arguments.point("to_version")?)?,
-        table,
-        key,
-    )?)
+    let at = snapshot(session, arguments.point("to_version")?)?;
+    Ok(read(&at, table, key)?)
 }
 
 /// Returns the snapshot at a point, or else the one that this connection sees.
@@ -103,18 +102,19 @@ pub(crate) const CHANGES: TableFunction = TableFunction {
 /// Returns the changes in the requested range, narrowed by the query's conditions.
 fn changes(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
+    // The filter after those of the version is the one on the table's name.
     let filters = arguments.filters();
     let table = match &filters[VERSION_FILTERS.len()] {
         Value::Text(table) => Some(table.clone()),
         _ => None,
     };
-    let of = ChangesOf {
+    let selection = ChangesOf {
         from: arguments.point("from_version")?,
         to: arguments.point("to_version")?,
         within: versions_within(filters),
         table,
     };
-    Ok(relations::changes(database.store(), branch, of)?)
+    Ok(relations::changes(database.store(), branch, selection)?)
 }
 
 pub(crate) const EVENTS: TableFunction = TableFunction {
@@ -135,7 +135,7 @@ pub(crate) const EVENTS: TableFunction = TableFunction {
 
 fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
-    let of = EventsOf {
+    let selection = EventsOf {
         from: arguments.point("from_version")?,
         to: arguments.point("to_version")?,
         name: arguments.text("name")?,
@@ -147,7 +147,7 @@ fn events(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsR
         time_unit: arguments.text("time_unit")?,
         replace_by: arguments.text("replace_by")?,
     };
-    Ok(relations::events(database.stream(branch), of)?)
+    Ok(relations::events(database.stream(branch), selection)?)
 }
 
 pub(crate) const DIFF: TableFunction = TableFunction {
@@ -181,7 +181,7 @@ fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot
     let to = arguments.point("to_version")?;
     // As in Git, A...B compares B with the merge base of both, which may be on any branch.
     if let Point::Text(text) = &from
-        && let Some((one, other)) = text.split_once("...")
+        && let Some((left, right)) = text.split_once("...")
         && session.database.store().refs().branch(text).is_err()
     {
         if to.is_some() {
@@ -189,11 +189,11 @@ fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot
                 "{text} names both points, so to_version must be omitted"
             )));
         }
-        let [one, other] =
-            [one, other].map(|name| (!name.is_empty()).then(|| Point::Text(name.to_owned())));
-        let one = snapshot(session, one)?;
-        let other = snapshot(session, other)?;
-        return Ok([one.merge_bases(&other)?.newest, other]);
+        // An omitted side means the version that this connection sees.
+        let point = |name: &str| (!name.is_empty()).then(|| Point::Text(name.to_owned()));
+        let left = snapshot(session, point(left))?;
+        let right = snapshot(session, point(right))?;
+        return Ok([left.merge_bases(&right)?.newest, right]);
     }
     Ok([snapshot(session, Some(from))?, snapshot(session, to)?])
 }
@@ -222,7 +222,7 @@ fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
         (only, _) => (only, false),
     };
     match relations::diff(&from, &to, only) {
-        // A WHERE clause may compare `table_name` with any text.
+        // A WHERE clause may compare `table_name` with any text, so an unknown table has no rows.
         Err(HistoryError::NoSuchTable { .. }) if is_filter => Ok(Box::new(std::iter::empty())),
         rows => Ok(rows?),
     }
@@ -236,13 +236,11 @@ pub(crate) const COLUMNS: TableFunction = TableFunction {
 /// Reads the schema at the version that this connection sees, or at the head of another branch.
 fn columns(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
-    let own = branch == database.branch();
-    let version = if own {
+    let version = if branch == database.branch() {
         database.version()?
     } else {
         database.store().branch_head(branch)?
     };
-    Ok(relations::tables(
-        &*Stream::new(database.store(), branch).schema(version)?,
-    ))
+    let schema = Stream::new(database.store(), branch).schema(version)?;
+    Ok(relations::tables(&schema))
 }

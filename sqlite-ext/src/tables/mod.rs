@@ -65,9 +65,10 @@ const TABLES: &[TableFunction] = &[
 
 /// Registers all table-valued functions with a connection.
 pub(crate) fn register(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
-    TABLES
-        .iter()
-        .try_for_each(|table| table_function::register(table, connection, error_slot))
+    for table in TABLES {
+        table_function::register(table, connection, error_slot)?;
+    }
+    Ok(())
 }
 
 /// Returns the rows of `maniac_functions`, which also works on a connection without a store.

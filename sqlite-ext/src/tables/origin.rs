@@ -35,20 +35,15 @@ fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let divergence =
         maniac_merge::divergence(&tracking, &store.newest_snapshot(BranchId::MAIN)?.1)?;
     let thread = session.background_sync.as_ref();
-    let mut row = vec![url.into(), Field::Integer(tracking.commits() as i64)];
-    row.extend(
-        [
-            divergence.has_outgoing,
-            divergence.has_incoming,
-            thread.is_some(),
-        ]
-        .map(|is| Field::Integer(is.into())),
-    );
-    row.push(
-        thread
-            .and_then(|thread| thread.control.last_error.lock().clone())
-            .into(),
-    );
+    let last_error = thread.and_then(|thread| thread.control.last_error.lock().clone());
+    let row = vec![
+        url.into(),
+        Field::Integer(tracking.commits() as i64),
+        Field::Integer(divergence.has_outgoing.into()),
+        Field::Integer(divergence.has_incoming.into()),
+        Field::Integer(thread.is_some().into()),
+        last_error.into(),
+    ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }
 
@@ -67,10 +62,12 @@ pub(crate) const SYNC_CHECK: TableFunction = TableFunction::new(WARNINGS, sync_c
 fn sync_check(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let warnings =
         maniac_merge::sync_check(&session.database.store().newest_snapshot(BranchId::MAIN)?.1)?;
-    let rows = warnings
-        .into_iter()
-        .map(|warning| [warning.target, warning.problem, warning.remedy]);
-    Ok(Box::new(
-        rows.map(|row| Ok(row.map(|text| Some(text).into()).into())),
-    ))
+    let rows = warnings.into_iter().map(|warning| {
+        Ok(vec![
+            Field::Text(warning.target),
+            Field::Text(warning.problem),
+            Field::Text(warning.remedy),
+        ])
+    });
+    Ok(Box::new(rows))
 }

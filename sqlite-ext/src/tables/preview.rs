@@ -41,7 +41,7 @@ pub(crate) const UNDO_DIFF: TableFunction = TableFunction {
             ..DIFF
         },
         |session, arguments| {
-            preview(session, arguments, false).map_err(VfsError::with_extension_advice)
+            preview(session, arguments, UndoOutput::Diff).map_err(VfsError::with_extension_advice)
         },
     )
 };
@@ -52,7 +52,7 @@ pub(crate) const UNDO_SQL: TableFunction = TableFunction {
         description: "Returns the lines of a script that makes the changes of maniac_undo in any SQLite client.",
         columns: &[("sql", Type::Text)],
     },
-    rows: |session, arguments| preview(session, arguments, true),
+    rows: |session, arguments| preview(session, arguments, UndoOutput::Script),
     ..UNDO_DIFF
 };
 
@@ -67,14 +67,20 @@ fn merge_diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     report(session, merged, rows)
 }
 
-fn preview(session: &mut Session, arguments: &Arguments, is_script: bool) -> VfsResult<Rows> {
+/// The form in which a preview shows the changes of an undo.
+#[derive(Clone, Copy)]
+enum UndoOutput {
+    Diff,
+    Script,
+}
+
+fn preview(session: &mut Session, arguments: &Arguments, output: UndoOutput) -> VfsResult<Rows> {
     session.conflicts.clear();
     let branch = branch_of(session);
     let undo = Undo::parse(&branch, &arguments.text("request")?.unwrap_or_default())?;
-    let (merged, rows) = if is_script {
-        undo.script(&branch.head()?)?
-    } else {
-        undo.preview(&branch)?
+    let (merged, rows) = match output {
+        UndoOutput::Script => undo.script(&branch.head()?)?,
+        UndoOutput::Diff => undo.preview(&branch)?,
     };
     report(session, merged, rows)
 }

@@ -1,6 +1,6 @@
 //! `maniac_route_log`: one row per routed query of the connection.
 
-use maniac_history::relations::{Field, Relation, Rows, Type};
+use maniac_history::relations::{Field, Relation, Row, Rows, Type};
 use maniac_router::LoggedQuery;
 
 use super::table_function::{Arguments, TableFunction};
@@ -28,30 +28,24 @@ pub(crate) const ROUTE_LOG: TableFunction = TableFunction {
 };
 
 fn route_log(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
-    let rows = session.router()?.lock().log.clone().into_iter().map(
-        |LoggedQuery {
-             id,
-             sql,
-             choice,
-             elapsed_ms,
-         }| {
-            let [store_ms, mirror_ms] = choice
-                .costs
-                .map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
-            let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
-            let id = Field::Integer(id);
-            let elapsed_ms = Field::Real(elapsed_ms);
-            Ok(vec![
-                id,
-                Field::Text(sql),
-                route,
-                Field::Text(choice.reason),
-                stage,
-                store_ms,
-                mirror_ms,
-                elapsed_ms,
-            ])
-        },
-    );
-    Ok(Box::new(rows))
+    let log = session.router()?.lock().log.clone();
+    Ok(Box::new(log.into_iter().map(|query| Ok(row_of(query)))))
+}
+
+fn row_of(query: LoggedQuery) -> Row {
+    let choice = query.choice;
+    let [store_ms, mirror_ms] = match choice.costs {
+        Some(costs) => costs.map(Field::Real),
+        None => [Field::Null, Field::Null],
+    };
+    vec![
+        Field::Integer(query.id),
+        Field::Text(query.sql),
+        Field::text(choice.engine.name()),
+        Field::Text(choice.reason),
+        Field::text(choice.stage.name()),
+        store_ms,
+        mirror_ms,
+        Field::Real(query.elapsed_ms),
+    ]
 }

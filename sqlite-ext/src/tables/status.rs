@@ -48,9 +48,10 @@ fn fsck_path(arguments: &Arguments) -> VfsResult<Option<Rows>> {
     let Some(path) = arguments.text("path")? else {
         return Ok(None);
     };
-    Ok(Some(relations::fsck(maniac_store::fsck(
+    let report = maniac_store::fsck(
         Path::new(&path),
         maniac_remote::open_options(),
         &KeyChoice::Ambient,
-    )?)))
+    )?;
+    Ok(Some(relations::fsck(report)))
 }

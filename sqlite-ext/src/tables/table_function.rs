@@ -163,42 +163,45 @@ unsafe impl<'t> VTab<'t> for Table {
     /// index number is set if value n is passed.
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
         let function = self.function;
-        let mut chosen = vec![None; function.arguments.len() + function.filters.len()];
-        for (at, constraint) in info.constraints().enumerate() {
+
+        // There is a slot for each argument, and then for each filter. Find their constraints.
+        let mut constraint_of_slot = vec![None; function.arguments.len() + function.filters.len()];
+        for (index, constraint) in info.constraints().enumerate() {
             let column = constraint.column() as usize;
-            let slot = match column.checked_sub(function.relation.columns.len()) {
-                Some(argument)
-                    if constraint.operator() == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ =>
-                {
-                    if !constraint.is_usable() {
-                        return Ok(false);
-                    }
-                    Some(argument)
+            let slot = if let Some(argument) = column.checked_sub(function.relation.columns.len()) {
+                if constraint.operator() != IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ {
+                    continue;
                 }
-                Some(_) => None,
-                None => {
-                    let known = function
-                        .filters
-                        .iter()
-                        .position(|filter| *filter == (column, constraint.operator()));
-                    known
-                        .filter(|_| constraint.is_usable())
-                        .map(|n| function.arguments.len() + n)
+                if !constraint.is_usable() {
+                    // The argument has no value in this plan, so SQLite must choose another.
+                    return Ok(false);
+                }
+                argument
+            } else {
+                let filter = function
+                    .filters
+                    .iter()
+                    .position(|filter| *filter == (column, constraint.operator()));
+                match filter {
+                    Some(filter) if constraint.is_usable() => function.arguments.len() + filter,
+                    _ => continue,
                 }
             };
-            if let Some(slot) = slot.and_then(|slot| chosen.get_mut(slot)) {
-                *slot = Some(at);
+            if let Some(chosen) = constraint_of_slot.get_mut(slot) {
+                *chosen = Some(index);
             }
         }
+
+        // Have SQLite pass their values in the order of the slots, and check the filters again.
         let mut plan = 0;
         let mut used = 0;
-        for (n, at) in chosen.iter().enumerate() {
-            if let Some(at) = at {
+        for (slot, constraint) in constraint_of_slot.iter().enumerate() {
+            if let Some(constraint) = constraint {
                 used += 1;
-                plan |= 1 << n;
-                let mut usage = info.constraint_usage(*at);
+                plan |= 1 << slot;
+                let mut usage = info.constraint_usage(*constraint);
                 usage.set_argv_index(used);
-                usage.set_omit(n < function.arguments.len());
+                usage.set_omit(slot < function.arguments.len());
             }
         }
         info.set_idx_num(plan);
@@ -236,31 +239,34 @@ unsafe impl VTabCursor for Cursor<'_> {
     fn filter(&mut self, plan: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
         let function = self.table.function;
         let mut values = values.iter();
-        self.arguments.values = (0..function.arguments.len() + function.filters.len())
-            .map(|n| {
-                (plan & 1 << n != 0)
-                    .then(|| values.next())
-                    .flatten()
-                    .map_or(Ok(Value::Null), Value::try_from)
+        let mut slots = Vec::new();
+        for slot in 0..function.arguments.len() + function.filters.len() {
+            let is_passed = plan & (1 << slot) != 0;
+            if is_passed && let Some(value) = values.next() {
+                let value = Value::try_from(value)
+                    .map_err(|error| rusqlite::Error::ModuleError(error.to_string()))?;
+                slots.push(value);
+            } else {
+                slots.push(Value::Null);
+            }
+        }
+        self.arguments.values = slots;
+
+        let rows = catch_panic(|| {
+            if let Some(rows) = (function.rows_without_store)(&self.arguments)? {
+                return Ok(rows);
+            }
+            with_session(&self.table.db, |session| {
+                (function.rows)(session, &self.arguments)
             })
-            .collect::<Result<_, _>>()
-            .map_err(|error| rusqlite::Error::ModuleError(error.to_string()))?;
-        let rows =
-            catch_panic(
-                || match (function.rows_without_store)(&self.arguments).transpose() {
-                    Some(rows) => rows,
-                    None => with_session(&self.table.db, |session| {
-                        (function.rows)(session, &self.arguments)
-                    }),
-                },
-            );
-        self.rows = Some(rows.map_err(|error| self.failed(error))?);
+        });
+        self.rows = Some(rows.map_err(|error| self.record_error(error))?);
         self.next()
     }
 
     fn next(&mut self) -> Result<()> {
         let row = catch_panic(|| Ok(self.rows.as_mut().and_then(Iterator::next).transpose()?));
-        self.row = row.map_err(|error| self.failed(error))?;
+        self.row = row.map_err(|error| self.record_error(error))?;
         Ok(())
     }
 
@@ -268,38 +274,28 @@ unsafe impl VTabCursor for Cursor<'_> {
         self.row.is_none()
     }
 
-    fn column(&self, context: &mut Context, n: c_int) -> Result<()> {
-        let n = n as usize;
+    fn column(&self, context: &mut Context, index: c_int) -> Result<()> {
+        let index = index as usize;
         let columns = self.table.function.relation.columns.len();
-        match n.checked_sub(columns) {
-            None => context.set_result(
-                &self
-                    .row
-                    .as_ref()
-                    .and_then(|row| row.get(n))
-                    .map_or(Value::Null, value),
-            ),
-            Some(n) => context.set_result(self.arguments.values.get(n).unwrap_or(&Value::Null)),
+        if let Some(argument) = index.checked_sub(columns) {
+            return context.set_result(self.arguments.values.get(argument).unwrap_or(&Value::Null));
         }
+        let field = self.row.as_ref().and_then(|row| row.get(index));
+        context.set_result(&field.map_or(Value::Null, value))
     }
 
     /// Returns a hash of the row, because SQLite deduplicates the branches of an OR by rowid.
     fn rowid(&self) -> Result<i64> {
         let mut hasher = DefaultHasher::new();
-        (
-            &self.row,
-            format!(
-                "{:?}",
-                &self.arguments.values[..self.arguments.declared.len()]
-            ),
-        )
-            .hash(&mut hasher);
+        let arguments = &self.arguments.values[..self.arguments.declared.len()];
+        self.row.hash(&mut hasher);
+        format!("{arguments:?}").hash(&mut hasher);
         Ok(hasher.finish() as i64)
     }
 }
 
 impl Cursor<'_> {
-    fn failed(&self, error: VfsError) -> rusqlite::Error {
+    fn record_error(&self, error: VfsError) -> rusqlite::Error {
         rusqlite::Error::ModuleError(self.table.error_slot.record(error))
     }
 }
@@ -319,9 +315,10 @@ pub(crate) fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Ver
         Value::Integer(version) => Some(Version(version.max(0) as u64)),
         _ => None,
     };
+    let [equal, at_least, above, at_most, below] = std::array::from_fn(bound);
     let before = |version: Version| Version(version.0.saturating_sub(1));
-    let after = [bound(0).map(before), bound(1).map(before), bound(2)];
-    let up_to = [bound(0), bound(3), bound(4).map(before)];
+    let after = [equal.map(before), at_least.map(before), above];
+    let up_to = [equal, at_most, below.map(before)];
     (
         after.into_iter().flatten().max(),
         up_to.into_iter().flatten().min(),
@@ -380,17 +377,17 @@ impl Arguments {
     }
 
     fn named(&self, name: &str) -> &Value {
-        &self.values[self
+        let index = self
             .declared
             .iter()
-            .position(|(known, _)| *known == name)
-            .expect("a declared argument")]
+            .position(|(declared, _)| *declared == name);
+        &self.values[index.expect("a declared argument")]
     }
 }
 
-fn wrong_type(name: &str, wanted: &str, found: &Value) -> VfsError {
+fn wrong_type(name: &str, expected: &str, actual: &Value) -> VfsError {
     VfsError::input(format!(
-        "the argument {name} must be {wanted}, not a {}",
-        found.data_type()
+        "the argument {name} must be {expected}, not a {}",
+        actual.data_type()
     ))
 }

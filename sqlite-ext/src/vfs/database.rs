@@ -25,11 +25,10 @@ const LOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Parses the value of `maniac_read`. A bare number is in milliseconds, as in the pragma's result.
 fn parse_read_level(value: &str) -> VfsResult<ReadLevel> {
-    let age = value
-        .parse()
-        .map(Duration::from_millis)
-        .ok()
-        .or_else(|| duration::parse(value));
+    let age = match value.parse() {
+        Ok(millis) => Some(Duration::from_millis(millis)),
+        Err(_) => duration::parse(value),
+    };
     match (value.to_ascii_lowercase().as_str(), age) {
         ("local", _) => Ok(ReadLevel::Local),
         ("bounded", _) => Ok(ReadLevel::Bounded),
@@ -61,6 +60,7 @@ fn replica_staleness(level: ReadLevel) -> Option<Duration> {
 
 /// Returns the branch and the version that a request names.
 fn resolve_target(store: &Arc<Store>, request: &Request) -> VfsResult<Target> {
+    // A tag without a branch implies the branch that it is on.
     let tagged = match (&request.branch, &request.at) {
         (None, Some(VersionRef::Tag(name))) => store
             .refs()
@@ -72,14 +72,13 @@ fn resolve_target(store: &Arc<Store>, request: &Request) -> VfsResult<Target> {
     let branch = match tagged {
         Some(tag) => tag.branch,
         None => {
-            store
-                .refs()
-                .branch(request.branch.as_deref().unwrap_or("main"))?
-                .id
+            let name = request.branch.as_deref().unwrap_or("main");
+            store.refs().branch(name)?.id
         }
     };
     let at = match &request.at {
         Some(at) => Some(store.refs().resolve(branch, at.clone())?),
+        // Without locks, SQLite cannot notice later commits, so stay at the current head.
         None if request.has_no_locks => Some(store.branch_head(branch)?),
         None => None,
     };
@@ -147,8 +146,12 @@ impl Replica {
     /// Fails if the replica is more stale than the connection accepts.
     fn check(&mut self, store: &Arc<Store>) -> VfsResult<()> {
         if self.request.url().map(SourceKind::of) == Some(SourceKind::Cluster) {
-            let age = self.freshness.max_staleness.filter(|_| store.is_in_place());
-            return Ok(age.map_or(Ok(()), |age| store.replication_target().read_within(age))?);
+            if let Some(age) = self.freshness.max_staleness
+                && store.is_in_place()
+            {
+                store.replication_target().read_within(age)?;
+            }
+            return Ok(());
         }
         self.freshness
             .wait(store, &self.request.path.to_string_lossy())
@@ -159,6 +162,7 @@ impl Replica {
     }
 }
 
+/// A branch of a store, as one SQLite connection has it open.
 pub(crate) struct Database {
     pub connection: maniac_connection::Database,
     /// The stream that was used last. Its cached schemas serve a consumer that polls.
@@ -192,12 +196,13 @@ impl Database {
                 return Err(VfsError::input(message).on_opening());
             }
             Some(url) => {
-                let separator = if url.contains('?') { '&' } else { '?' };
-                let query = request
-                    .cache_dir
-                    .as_deref()
-                    .map(|path| format!("{separator}cache_dir={}", encode_uri_part(path)));
-                let url = format!("{url}{}", query.unwrap_or_default());
+                let url = match &request.cache_dir {
+                    Some(path) => {
+                        let separator = if url.contains('?') { '&' } else { '?' };
+                        format!("{url}{separator}cache_dir={}", encode_uri_part(path))
+                    }
+                    None => url.to_owned(),
+                };
                 match maniac_cluster::ClusterUrl::parse(&url)? {
                     Some(cluster) => {
                         return Ok(maniac_cluster::open_read_replica(
@@ -210,22 +215,17 @@ impl Database {
                 }
             }
             None => {
-                let Request {
-                    create,
-                    is_joining,
-                    compression,
-                    ..
-                } = *request;
                 let options = OpenOptions {
-                    create,
-                    is_joining,
-                    compression,
+                    create: request.create,
+                    is_joining: request.is_joining,
+                    compression: request.compression,
                     stays_idle: true,
                     ..maniac_remote::open_options()
                 };
                 Store::open_with(&request.path, options, &request.key)?
             }
         };
+
         maniac_cluster::check_supported(&store)?;
         maniac_cluster::attach(&store);
         maniac_remote::use_archive(&store);
@@ -253,16 +253,17 @@ impl Database {
             // The replica enforces the bound instead of the connection.
             level = ReadLevel::Local;
         }
-        // Only a version number means the same in a stale replica.
-        if let Some(replica) = replica
-            .as_mut()
-            .filter(|_| !matches!(request.at, Some(VersionRef::Version(_))))
+
+        // Only a version number means the same in a stale replica. Anything else needs a fresh one.
+        if let Some(replica) = &mut replica
+            && !matches!(request.at, Some(VersionRef::Version(_)))
         {
             replica.check(&store)?;
         }
         if request.at.is_some() || request.has_no_locks {
             store.cluster_node().wait_for_pending()?;
         }
+
         let target = resolve_current_target(&store, request, level)?;
         let at = target.at;
         let mut connection =
@@ -319,7 +320,7 @@ impl Database {
         let store = self.connection.store().clone();
         drop(self.connection);
         // This process may exit next, and may have the only copy of commits that were acknowledged
-        // early.
+        // early. So wait for their quorum.
         if let Err(error) = store.cluster_node().wait_for_pending() {
             tracing::warn!(%error, "closing with commits that have not reached a quorum");
         }
@@ -341,7 +342,8 @@ impl Database {
     pub(crate) fn stream(&mut self, branch: BranchId) -> &Stream {
         let store = self.connection.store();
         self.stream.take_if(|stream| {
-            !Arc::ptr_eq(stream.source().0, store) || stream.source().1 != branch
+            let (stream_store, stream_branch) = stream.source();
+            !Arc::ptr_eq(stream_store, store) || stream_branch != branch
         });
         self.stream
             .get_or_insert_with(|| Stream::new(store, branch))
@@ -349,9 +351,10 @@ impl Database {
 
     /// Returns the branch with this name, or this connection's branch for `None`.
     pub(crate) fn branch_named(&self, name: Option<&str>) -> VfsResult<BranchId> {
-        name.map_or(Ok(self.branch()), |name| {
-            Ok(self.store().refs().branch(name)?.id)
-        })
+        match name {
+            Some(name) => Ok(self.store().refs().branch(name)?.id),
+            None => Ok(self.branch()),
+        }
     }
 
     /// Returns the snapshot that this connection sees.
@@ -401,7 +404,8 @@ impl Database {
         let connection = connection.map(ConnectionId);
         let locked = self.connection.lock_for(level, connection, purpose);
         if level == Level::Shared && self.store().is_empty_and_replaced() {
-            // The store has joined its cluster while the transaction was waiting for that.
+            // The store has joined its cluster while the transaction was waiting for that, so begin
+            // the transaction again on the store that has replaced it.
             self.connection.unlock();
             self.switch_to_replacement()?;
             return Ok(self.connection.lock_for(level, connection, purpose)?);
@@ -452,11 +456,11 @@ impl Database {
         if !store.is_in_place() {
             let request = &replica.request;
             let bookmark = Bookmark::at_head(store, self.connection.branch())?;
-            let again = Database::open(Database::open_store(request)?, request)?;
+            let reopened = Database::open(Database::open_store(request)?, request)?;
             // SQLite identifies its cached pages and schema by counters that another history
-            // reuses.
-            if again.branch() != bookmark.branch
-                || matches!(bookmark.find_in(again.store())?, Presence::Absent { .. })
+            // reuses. So continue only if the new replica has the history that SQLite has seen.
+            if reopened.branch() != bookmark.branch
+                || matches!(bookmark.find_in(reopened.store())?, Presence::Absent { .. })
             {
                 let url = request.path.display();
                 let message =
@@ -465,7 +469,7 @@ impl Database {
             }
             *self = Database {
                 replica: self.replica.take(),
-                ..again
+                ..reopened
             };
         }
         self.check_name()
@@ -475,20 +479,20 @@ impl Database {
     pub(crate) fn check_name(&self) -> VfsResult<()> {
         let changed =
             |event: String| VfsError::new(Kind::NotFound, format!("{event}: open the store again"));
-        // A replica is reopened by the next transaction.
+        // A replica is reopened by the next transaction, so it may be out of place.
         if self.replica.is_none() && !self.store().is_in_place() {
             return Err(changed(format!(
                 "{} was deleted, moved or replaced",
                 self.store().path().display()
             )));
         }
-        match self
-            .branch_name
-            .as_ref()
-            .map(|name| named_head(self.store(), self.branch(), name))
-        {
-            Some(Err(error)) if error.kind() == Kind::NotFound => Err(changed(error.to_string())),
-            outcome => Ok(outcome.transpose().map(drop)?),
+        let Some(name) = &self.branch_name else {
+            return Ok(());
+        };
+        match named_head(self.store(), self.branch(), name) {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == Kind::NotFound => Err(changed(error.to_string())),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -510,8 +514,8 @@ impl Database {
     /// Runs the second commit phase, after all databases are synced and any super-journal is
     /// deleted.
     pub(crate) fn finish_commit(&mut self) -> VfsResult<()> {
-        // In this phase, SQLite rolls back only for these two codes.
-        let late = |error: VfsError| match error.code {
+        // In this phase, SQLite rolls back only for these two codes, so every error gets one.
+        let with_rollback_code = |error: VfsError| match error.code {
             ffi::SQLITE_FULL => error,
             _ => VfsError {
                 code: ffi::SQLITE_IOERR,
@@ -521,7 +525,7 @@ impl Database {
         self.poll_upload_settings();
         self.connection
             .finish_commit()
-            .map_err(|error| late(error.into()))
+            .map_err(|error| with_rollback_code(error.into()))
     }
 
     /// Returns the read level, after setting it to `new_level` if that is given.
@@ -551,9 +555,9 @@ impl Database {
             // A store always behaves like a database in WAL mode.
             ("journal_mode", _) => Ok(Pragma::Row("wal".into())),
             // In exclusive mode, a connection would never refresh its snapshot, and could not write
-            // after another connection had.
+            // after another connection had. So the mode always stays normal.
             ("locking_mode", _) => Ok(Pragma::Row("normal".into())),
-            // Inside a transaction SQLite refuses to change it.
+            // Inside a transaction SQLite refuses to change it, so the durability stays as well.
             ("synchronous", Some(value)) if autocommit => {
                 self.connection.set_durability(durability(value));
                 Ok(Pragma::Unhandled)

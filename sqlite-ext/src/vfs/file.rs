@@ -20,6 +20,7 @@ use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
 
+/// The state of a file that this VFS has opened.
 pub(crate) enum OpenFile {
     Database(Box<Session>),
     Draft(DraftFile),
@@ -127,8 +128,8 @@ unsafe fn connection_of(file: *mut ffi::sqlite3_file) -> *mut ffi::sqlite3 {
 
 /// Converts an error of the journal's spill file.
 fn spill_error(error: std::io::Error) -> VfsError {
-    let full = error.kind() == std::io::ErrorKind::StorageFull;
-    let (kind, code) = if full {
+    let is_full = error.kind() == std::io::ErrorKind::StorageFull;
+    let (kind, code) = if is_full {
         (Kind::Full, ffi::SQLITE_FULL)
     } else {
         (Kind::Unavailable, ffi::SQLITE_IOERR)
@@ -183,17 +184,13 @@ unsafe extern "C" fn read(
     offset: i64,
 ) -> c_int {
     // SAFETY: SQLite passes a writable buffer of `amount` bytes.
-    let (out, offset) = unsafe {
-        (
-            std::slice::from_raw_parts_mut(out.cast::<u8>(), amount as usize),
-            offset as u64,
-        )
-    };
+    let out = unsafe { std::slice::from_raw_parts_mut(out.cast::<u8>(), amount as usize) };
+    let offset = offset as u64;
     // SAFETY: `file` is open, so its connection is too.
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
-            let whole = match file {
+            let is_complete = match file {
                 OpenFile::Database(session) => {
                     let read = waiting::read_for(connection, || {
                         session.database.connection.read(out, offset)
@@ -207,12 +204,12 @@ unsafe extern "C" fn read(
                     bytes::read(&*draft.pages(), out, offset).map_err(ConnectionError::from)?
                 }
                 OpenFile::Journal(journal) => {
-                    let n = journal.read(out, offset as usize).map_err(spill_error)?;
-                    out[n..].fill(0);
-                    n == out.len()
+                    let count = journal.read(out, offset as usize).map_err(spill_error)?;
+                    out[count..].fill(0);
+                    count == out.len()
                 }
             };
-            Ok(if whole {
+            Ok(if is_complete {
                 ffi::SQLITE_OK
             } else {
                 ffi::SQLITE_IOERR_SHORT_READ
@@ -228,12 +225,8 @@ unsafe extern "C" fn write(
     offset: i64,
 ) -> c_int {
     // SAFETY: SQLite passes a buffer of `amount` bytes.
-    let (bytes, offset) = unsafe {
-        (
-            std::slice::from_raw_parts(bytes.cast::<u8>(), amount as usize),
-            offset as u64,
-        )
-    };
+    let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), amount as usize) };
+    let offset = offset as u64;
     // SAFETY: `file` was initialized by `open`.
     unsafe {
         on_file(file, |file| {
@@ -304,8 +297,10 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
             }
             Ok(ffi::SQLITE_OK)
         });
+
+        // Once a retry has the write lock, the earlier `SQLITE_BUSY` is no longer an error.
         let handle = &mut *file.cast::<FileHandle>();
-        handle.was_busy |= code & 0xff == ffi::SQLITE_BUSY;
+        handle.was_busy |= (code & 0xff) == ffi::SQLITE_BUSY;
         if handle.was_busy && code == ffi::SQLITE_OK && level >= ffi::SQLITE_LOCK_RESERVED {
             handle.was_busy = false;
             ErrorSlot::of(handle.connection).clear_busy();
@@ -348,7 +343,8 @@ unsafe extern "C" fn file_control(
     // SAFETY: `file` was initialized by `open`, and `argument` has the type documented for `op`.
     unsafe {
         if op == ffi::SQLITE_FCNTL_HAS_MOVED {
-            // SQLite also asks this when it closes an inherited file, which is no error.
+            // SQLite also asks this when it closes an inherited file, which is no error. So answer
+            // before `on_file` can refuse the call.
             return ffi::SQLITE_NOTFOUND;
         }
         if op == ffi::SQLITE_FCNTL_BUSYHANDLER {
@@ -358,17 +354,18 @@ unsafe extern "C" fn file_control(
         if op == ffi::SQLITE_FCNTL_PDB {
             // SQLite sends this for each connection that opens the file. A second call is the only
             // sign of a shared cache.
-            let before = std::mem::replace(
+            let previous_connection = std::mem::replace(
                 &mut (*file.cast::<FileHandle>()).connection,
                 argument.cast(),
             );
             return on_file(file, |file| {
                 if let OpenFile::Database(session) = file {
-                    session.database.is_shared = !before.is_null();
+                    session.database.is_shared = !previous_connection.is_null();
                 }
                 Ok(ffi::SQLITE_OK)
             });
         }
+
         let connection = (*file.cast::<FileHandle>()).connection;
         let busy_handler = (*file.cast::<FileHandle>()).busy_handler;
         on_file(file, |file| match (file, op) {
@@ -384,30 +381,7 @@ unsafe extern "C" fn file_control(
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {
-                let autocommit =
-                    connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
-                let texts = argument.cast::<*mut c_char>();
-                let text = |n: usize| {
-                    let text = *texts.add(n);
-                    (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
-                };
-                let name = text(1).unwrap_or_default();
-                let value = text(2);
-                let (code, answer) =
-                    match session.database.pragma(&name, value.as_deref(), autocommit) {
-                        Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
-                        Ok(Pragma::Ignored) => {
-                            // A pragma that the VFS handles always has a result column, which
-                            // drivers do not expect here. SQLite therefore executes it, with its
-                            // own copy of the value emptied.
-                            **texts.add(2) = 0;
-                            return Ok(ffi::SQLITE_NOTFOUND);
-                        }
-                        Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
-                        Err(error) => (error.code, ErrorSlot::of(connection).record(error)),
-                    };
-                *texts = host_string(&answer);
-                Ok(code)
+                pragma(session, connection, argument.cast())
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_LOCKSTATE) => {
                 *argument.cast::<c_int>() = session.database.level();
@@ -419,6 +393,45 @@ unsafe extern "C" fn file_control(
             }
             _ => Ok(ffi::SQLITE_NOTFOUND),
         })
+    }
+}
+
+/// Handles `SQLITE_FCNTL_PRAGMA`. Returns `SQLITE_NOTFOUND` to have SQLite execute the pragma.
+///
+/// # Safety
+/// `texts` is that control's argument, and `connection` is the field of the file's handle.
+unsafe fn pragma(
+    session: &mut Session,
+    connection: *mut *mut ffi::sqlite3,
+    texts: *mut *mut c_char,
+) -> VfsResult<c_int> {
+    // The first element of `texts` takes the result or the error message.
+    const NAME: usize = 1;
+    const VALUE: usize = 2;
+
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let autocommit = connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
+        let text = |index: usize| {
+            let text = *texts.add(index);
+            (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
+        };
+        let name = text(NAME).unwrap_or_default();
+        let value = text(VALUE);
+        let (code, answer) = match session.database.pragma(&name, value.as_deref(), autocommit) {
+            Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
+            Ok(Pragma::Ignored) => {
+                // A pragma that the VFS handles always has a result column, which drivers do not
+                // expect here. SQLite therefore executes it, with its own copy of the value
+                // emptied.
+                **texts.add(VALUE) = 0;
+                return Ok(ffi::SQLITE_NOTFOUND);
+            }
+            Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
+            Err(error) => (error.code, ErrorSlot::of(connection).record(error)),
+        };
+        *texts = host_string(&answer);
+        Ok(code)
     }
 }
 

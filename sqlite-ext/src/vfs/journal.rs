@@ -22,6 +22,8 @@ use super::database::PROCESS;
 /// The end of a super-journal record, after the name, its length and a checksum (4 bytes each).
 /// SQLite writes it in a separate call.
 const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+/// The size of the name's length and of the checksum, which lie between the name and `MAGIC`.
+const LENGTH_AND_CHECKSUM: usize = 8;
 
 thread_local! {
     /// The previous journal's first block, kept for reuse. Most transactions need only one block.
@@ -74,40 +76,45 @@ impl Journal {
         while done < in_memory.len() {
             let block = (offset + done) / Self::BLOCK;
             let at = (offset + done) % Self::BLOCK;
-            let n = (in_memory.len() - done).min(Self::BLOCK - at);
-            in_memory[done..done + n].copy_from_slice(&self.blocks[block][at..at + n]);
-            done += n;
+            let length = (in_memory.len() - done).min(Self::BLOCK - at);
+            in_memory[done..done + length].copy_from_slice(&self.blocks[block][at..at + length]);
+            done += length;
         }
-        if let (false, Some(file)) = (spilled.is_empty(), &self.file) {
+        if !spilled.is_empty()
+            && let Some(file) = &self.file
+        {
             file.read(spilled, (offset + done) as u64)?;
         }
         Ok(count)
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8], offset: usize) -> io::Result<()> {
-        if bytes == MAGIC && offset >= 8 {
-            let mut length = [0; 4];
-            self.read(&mut length, offset - 8)?;
-            let start = (offset - 8).saturating_sub(u32::from_be_bytes(length) as usize);
-            let mut name = vec![0; offset - 8 - start];
-            self.read(&mut name, start)?;
+        // Remember the name of a super-journal, and hide it from SQLite by zeroing its magic.
+        if bytes == MAGIC && offset >= LENGTH_AND_CHECKSUM {
+            let name_end = offset - LENGTH_AND_CHECKSUM;
+            let mut name_length = [0; 4];
+            self.read(&mut name_length, name_end)?;
+            let name_start = name_end.saturating_sub(u32::from_be_bytes(name_length) as usize);
+            let mut name = vec![0; name_end - name_start];
+            self.read(&mut name, name_start)?;
             self.release_super_journal();
             self.super_journal = Some(name);
             return self.write(&[0; MAGIC.len()], offset);
         }
+
         let (in_memory, spilled) =
             bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
         while done < in_memory.len() {
             let block = (offset + done) / Self::BLOCK;
             let at = (offset + done) % Self::BLOCK;
-            let n = (in_memory.len() - done).min(Self::BLOCK - at);
-            let bytes = &in_memory[done..done + n];
+            let length = (in_memory.len() - done).min(Self::BLOCK - at);
+            let bytes = &in_memory[done..done + length];
             let block = self.extend_to(block, at);
-            let overwritten = n.min(block.len() - at);
+            let overwritten = length.min(block.len() - at);
             block[at..at + overwritten].copy_from_slice(&bytes[..overwritten]);
             block.extend_from_slice(&bytes[overwritten..]);
-            done += n;
+            done += length;
         }
         if !spilled.is_empty() {
             if self.file.is_none() {
@@ -116,6 +123,7 @@ impl Journal {
             let file = self.file.as_ref().expect("made above");
             file.write(spilled, (offset + done) as u64)?;
         }
+
         self.length = self.length.max(offset + bytes.len());
         if offset == 0 && !bytes.is_empty() {
             self.in_use.store(bytes[0] != 0, Ordering::Relaxed);
@@ -133,14 +141,15 @@ impl Journal {
         let Ok(journals) = fs::read(path_from_bytes(&name)) else {
             return;
         };
-        if !journals
+        let is_needed = journals
             .split(|byte| *byte == 0)
-            .any(|journal| path_from_bytes(journal).exists())
-        {
-            // A leftover super-journal is harmless.
-            if let Err(error) = fs::remove_file(path_from_bytes(&name)) {
-                tracing::debug!(%error, "cannot remove a super-journal");
-            }
+            .any(|journal| path_from_bytes(journal).exists());
+        if is_needed {
+            return;
+        }
+        // A leftover super-journal is harmless, so a failure is only logged.
+        if let Err(error) = fs::remove_file(path_from_bytes(&name)) {
+            tracing::debug!(%error, "cannot remove a super-journal");
         }
     }
 
@@ -177,7 +186,8 @@ impl Journal {
         self.file = None;
         self.blocks.truncate(self.length.div_ceil(Self::BLOCK));
         if let Some(last) = self.blocks.last_mut() {
-            last.truncate(self.length - (self.length - 1) / Self::BLOCK * Self::BLOCK);
+            let last_start = (self.length - 1) / Self::BLOCK * Self::BLOCK;
+            last.truncate(self.length - last_start);
         }
     }
 }

@@ -27,10 +27,11 @@ impl JournalName {
     ) -> JournalName {
         // SAFETY: guaranteed by the caller. A name with `SQLITE_OPEN_URI` is SQLite's own.
         let journal = unsafe {
-            match flags & ffi::SQLITE_OPEN_URI {
+            if flags & ffi::SQLITE_OPEN_URI == 0 {
                 // One zero ends the name, and another its empty list of parameters.
-                0 => name.addr() + CStr::from_ptr(name).count_bytes() + 2,
-                _ => ffi::sqlite3_filename_journal(name).addr(),
+                name.addr() + CStr::from_ptr(name).count_bytes() + 2
+            } else {
+                ffi::sqlite3_filename_journal(name).addr()
             }
         };
         NAMES.lock().insert((journal, file.addr()));
@@ -50,13 +51,14 @@ impl Drop for JournalName {
 /// `journal` was passed to the running `xOpen`.
 pub(crate) unsafe fn database_of(journal: *const c_char) -> Option<*mut ffi::sqlite3_file> {
     let names = NAMES.lock();
-    let mut known = names
+    let mut candidates = names
         .range((journal.addr(), 0)..=(journal.addr(), usize::MAX))
         .peekable();
-    known.peek()?;
+    // An unknown address may be a copy of the name, and must not be passed to SQLite.
+    candidates.peek()?;
     // SAFETY: the name is at the address where SQLite keeps it for an open database.
     let database = unsafe { ffi::sqlite3_database_file_object(journal) };
-    known
+    candidates
         .any(|(_, file)| *file == database.addr())
         .then_some(database)
 }

@@ -17,11 +17,13 @@ use crate::last_error::ErrorSlot;
 /// `vfs` is ours, and `name` is a C string.
 pub(crate) unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
     // SAFETY: guaranteed by the caller.
-    let (name, all) = unsafe { (CStr::from_ptr(name).to_bytes(), !forwards_plain_files(vfs)) };
+    let name = unsafe { CStr::from_ptr(name) }.to_bytes();
+    // SAFETY: guaranteed by the caller.
+    let opens_only_stores = !unsafe { forwards_plain_files(vfs) };
     let database = name
         .strip_suffix(b"-journal")
         .or_else(|| name.strip_suffix(b"-wal"));
-    database.is_some_and(|database| all || uri::names_a_store(database))
+    database.is_some_and(|database| opens_only_stores || uri::names_a_store(database))
 }
 
 pub(crate) unsafe extern "C" fn delete(
@@ -33,9 +35,11 @@ pub(crate) unsafe extern "C" fn delete(
     let call = || unsafe {
         // SQLite also deletes a super-journal after a rollback, but sets `sync_dir` only for a
         // commit.
-        match sync_dir {
-            0 => PROCESS.close_group(CStr::from_ptr(name).to_bytes()),
-            _ => PROCESS.commit_group(CStr::from_ptr(name).to_bytes())?,
+        let group = CStr::from_ptr(name).to_bytes();
+        if sync_dir == 0 {
+            PROCESS.close_group(group);
+        } else {
+            PROCESS.commit_group(group)?;
         }
         Ok(match (*parent(vfs)).xDelete {
             Some(delete) if !is_journal(vfs, name) => delete(parent(vfs), name, sync_dir),
@@ -72,34 +76,37 @@ pub(crate) unsafe extern "C" fn full_pathname(
 ) -> c_int {
     // SAFETY: `name` is a C string, and `out` has `size` bytes.
     let call = || unsafe {
-        let Some(full) = (*parent(vfs)).xFullPathname else {
+        let Some(resolve) = (*parent(vfs)).xFullPathname else {
             return Ok(ffi::SQLITE_CANTOPEN);
         };
         let name = CStr::from_ptr(name);
-        let plain = forwards_plain_files(vfs)
-            .then(|| PlainName::parse(name.to_bytes()))
-            .flatten();
+        let plain = if forwards_plain_files(vfs) {
+            PlainName::parse(name.to_bytes())
+        } else {
+            None
+        };
         let is_store = plain.is_some() || !forwards_plain_files(vfs);
         let PlainName { path, query } = plain.unwrap_or(PlainName {
             path: name.to_bytes().into(),
             query: b"",
         });
+
         let (code, path) = if maniac_base::SourceKind::of(&name.to_string_lossy()).is_remote() {
-            (
-                ffi::SQLITE_OK,
-                &name.to_bytes()[..name.count_bytes() - query.len()],
-            )
+            // A URL is not a file name, so the parent must not resolve it.
+            let url = &name.to_bytes()[..name.count_bytes() - query.len()];
+            (ffi::SQLITE_OK, url)
         } else {
             // Symbolic links are resolved without the parameters, which are appended again below.
             let Ok(path) = CString::new(&*path) else {
                 return Ok(ffi::SQLITE_CANTOPEN);
             };
-            let code = full(parent(vfs), path.as_ptr(), size, out);
+            let code = resolve(parent(vfs), path.as_ptr(), size, out);
             if code & 0xff != ffi::SQLITE_OK {
                 return Ok(code);
             }
             (code, CStr::from_ptr(out).to_bytes())
         };
+
         let suffix = if is_store {
             private_cache::suffix(name)
         } else {

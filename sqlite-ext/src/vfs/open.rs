@@ -17,11 +17,15 @@ use super::names::is_journal;
 use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
 use super::uri::{self, PlainName, Request};
-use crate::errors::{VfsError, print};
+use crate::errors::{VfsError, VfsResult, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
 
-const NAMED: c_int = ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_MAIN_JOURNAL;
+/// The kinds of file that may belong to a store. All others go to the parent VFS.
+const STORE_FILES: c_int =
+    ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_MAIN_JOURNAL | ffi::SQLITE_OPEN_WAL;
+/// SQLite creates a super-journal only to commit. Crash recovery opens an existing one.
+const NEW_SUPER_JOURNAL: c_int = ffi::SQLITE_OPEN_SUPER_JOURNAL | ffi::SQLITE_OPEN_CREATE;
 
 /// Returns true if `maniac-default` must forward the file: a database that is not a store, or its
 /// journal or WAL file.
@@ -62,12 +66,11 @@ pub(crate) unsafe extern "C" fn open(
     // string, which has URI parameters if `flags` says so.
     unsafe {
         (*file).pMethods = std::ptr::null();
-        // SQLite creates a super-journal only to commit. Crash recovery opens an existing one.
-        let made = ffi::SQLITE_OPEN_SUPER_JOURNAL | ffi::SQLITE_OPEN_CREATE;
-        let named = !name.is_null() && flags & (NAMED | ffi::SQLITE_OPEN_WAL) != 0;
-        let mut forwards = !named;
+
+        // Decide whether the file is ours, and note the start of a commit over several databases.
+        let mut forwards = name.is_null() || flags & STORE_FILES == 0;
         let code = contain(ErrorSlot::of_thread, || {
-            if flags & made == made && !name.is_null() {
+            if flags & NEW_SUPER_JOURNAL == NEW_SUPER_JOURNAL && !name.is_null() {
                 PROCESS.open_group(CStr::from_ptr(name).to_bytes());
             }
             forwards = forwards || belongs_to_parent(vfs, name, flags);
@@ -84,7 +87,7 @@ pub(crate) unsafe extern "C" fn open(
         }
         if flags & ffi::SQLITE_OPEN_WAL != 0 {
             // In exclusive locking mode, SQLite can use a WAL file without shared memory. Its
-            // commits would never reach the store.
+            // commits would never reach the store, so refuse the file.
             let reason =
                 "a store has no separate WAL file; run PRAGMA locking_mode = normal and try again";
             return report(
@@ -92,89 +95,41 @@ pub(crate) unsafe extern "C" fn open(
                 &ErrorSlot::of_thread(),
             );
         }
+
+        // Open the file, and fill in its handle.
         let code = contain(ErrorSlot::of_thread, || {
+            let is_database = flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
             let mut connection = std::ptr::null_mut();
             let opened = if let Some(draft) = DraftFile::take_opening() {
                 private_cache::opened(b"");
                 OpenFile::Draft(draft)
-            } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
-                let whole = CStr::from_ptr(name).to_bytes();
-                // If URIs are disabled, the parameters are still part of the name.
-                let plain = forwards_plain_files(vfs)
-                    .then(|| PlainName::parse(whole))
-                    .flatten();
-                let path = plain.as_ref().map_or(whole, |plain| &plain.path);
-                let path = PathBuf::from(path_from_bytes(private_cache::opened(path)));
-                // SQLite's functions for parameters read before and after the name. As in its own
-                // VFS, they get null without this flag, because a host may pass a bare string.
-                let uri = if flags & ffi::SQLITE_OPEN_URI != 0 {
-                    name
-                } else {
-                    std::ptr::null()
-                };
-                let parameter = |key: &str| {
-                    if let Some(value) = plain.as_ref().and_then(|plain| plain.parameter(key)) {
-                        return Some(value);
-                    }
-                    let key = CString::new(key).expect("a key without a zero");
-                    let value = ffi::sqlite3_uri_parameter(uri, key.as_ptr());
-                    (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned())
-                };
-                let keys: Vec<String> = (0..)
-                    .map(|n| ffi::sqlite3_uri_key(uri, n))
-                    .take_while(|key| !key.is_null())
-                    .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
-                    .chain(
-                        plain
-                            .iter()
-                            .flat_map(PlainName::parameters)
-                            .map(|(key, _)| key),
-                    )
-                    .collect();
-                let session = Request::new(path, flags, &keys, parameter)
-                    .and_then(|request| Session::open(&request));
-                let session = session.map_err(VfsError::on_opening);
-                if let (Err(error), None) = (&session, parameter("quiet")) {
-                    print(&error.labelled());
-                }
-                OpenFile::Database(Box::new(session?))
+            } else if is_database {
+                OpenFile::Database(Box::new(open_session(vfs, name, flags)?))
             } else {
-                let file = database_of(name).ok_or_else(unknown_journal)?;
-                let (store, journalled) = match &*(*file.cast::<FileHandle>()).file {
-                    OpenFile::Database(session) => (
-                        session.database.store().clone(),
-                        session.database.connection.journalled(),
-                    ),
-                    OpenFile::Draft(draft) => {
-                        (draft.pages().base().store().clone(), Default::default())
-                    }
-                    OpenFile::Journal(_) => return Err(unknown_journal()),
-                };
-                connection = (*file.cast::<FileHandle>()).connection;
-                OpenFile::Journal(Journal::new(
-                    store.path().to_owned(),
-                    store.is_encrypted(),
-                    journalled,
-                ))
+                let database = database_of(name)
+                    .ok_or_else(unknown_journal)?
+                    .cast::<FileHandle>();
+                let journal = journal_for(&*(*database).file)?;
+                connection = (*database).connection;
+                OpenFile::Journal(journal)
             };
             if !out_flags.is_null() {
-                let read_only = matches!(&opened, OpenFile::Database(session) if session.database.connection.is_read_only());
-                let mode = if read_only {
-                    ffi::SQLITE_OPEN_READONLY
-                } else {
-                    ffi::SQLITE_OPEN_READWRITE
-                };
-                *out_flags =
-                    flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE) | mode;
+                *out_flags = granted_flags(&opened, flags);
             }
-            (*file.cast::<FileHandle>()).file = Box::into_raw(Box::new(opened));
-            (*file.cast::<FileHandle>()).connection = connection;
-            (*file.cast::<FileHandle>()).was_busy = false;
-            (*file.cast::<FileHandle>()).busy_handler = BusyHandler::NONE;
-            (*file.cast::<FileHandle>()).forks = Os.forks();
-            let journal_name = (flags & ffi::SQLITE_OPEN_MAIN_DB != 0)
-                .then(|| JournalName::register(name, file, flags));
-            (&raw mut (*file.cast::<FileHandle>()).journal_name).write(journal_name);
+
+            let handle = file.cast::<FileHandle>();
+            (*handle).file = Box::into_raw(Box::new(opened));
+            (*handle).connection = connection;
+            (*handle).was_busy = false;
+            (*handle).busy_handler = BusyHandler::NONE;
+            (*handle).forks = Os.forks();
+            let journal_name = if is_database {
+                Some(JournalName::register(name, file, flags))
+            } else {
+                None
+            };
+            // The field is uninitialized, so an assignment would drop garbage.
+            (&raw mut (*handle).journal_name).write(journal_name);
             Ok(ffi::SQLITE_OK)
         });
         if code == ffi::SQLITE_OK {
@@ -182,4 +137,90 @@ pub(crate) unsafe extern "C" fn open(
         }
         code
     }
+}
+
+/// Parses the name of a store, and opens it. SQLite hides the text of an error, so it is printed
+/// unless the name has the parameter `quiet`.
+///
+/// # Safety
+/// The arguments are those of `xOpen` for a main database with a name.
+unsafe fn open_session(
+    vfs: *mut ffi::sqlite3_vfs,
+    name: *const c_char,
+    flags: c_int,
+) -> VfsResult<Session> {
+    // SAFETY: guaranteed by the caller. `name` has URI parameters if `flags` says so.
+    unsafe {
+        let full_name = CStr::from_ptr(name).to_bytes();
+        // If URIs are disabled, the parameters are still part of the name.
+        let plain = if forwards_plain_files(vfs) {
+            PlainName::parse(full_name)
+        } else {
+            None
+        };
+        let path = plain.as_ref().map_or(full_name, |plain| &plain.path);
+        let path = PathBuf::from(path_from_bytes(private_cache::opened(path)));
+
+        // SQLite's functions for parameters read before and after the name. As in its own VFS,
+        // they get null without this flag, because a host may pass a bare string.
+        let uri = if flags & ffi::SQLITE_OPEN_URI != 0 {
+            name
+        } else {
+            std::ptr::null()
+        };
+        let parameter = |key: &str| {
+            if let Some(value) = plain.as_ref().and_then(|plain| plain.parameter(key)) {
+                return Some(value);
+            }
+            let key = CString::new(key).expect("a key without a zero");
+            let value = ffi::sqlite3_uri_parameter(uri, key.as_ptr());
+            (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned())
+        };
+        let mut keys: Vec<String> = (0..)
+            .map(|index| ffi::sqlite3_uri_key(uri, index))
+            .take_while(|key| !key.is_null())
+            .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
+            .collect();
+        if let Some(plain) = &plain {
+            keys.extend(plain.parameters().map(|(key, _)| key));
+        }
+
+        let session = Request::new(path, flags, &keys, parameter)
+            .and_then(|request| Session::open(&request))
+            .map_err(VfsError::on_opening);
+        if let Err(error) = &session
+            && parameter("quiet").is_none()
+        {
+            print(&error.labelled());
+        }
+        session
+    }
+}
+
+/// Creates the rollback journal of an open database or draft.
+fn journal_for(database: &OpenFile) -> VfsResult<Journal> {
+    let (store, journalled) = match database {
+        OpenFile::Database(session) => (
+            session.database.store().clone(),
+            session.database.connection.journalled(),
+        ),
+        OpenFile::Draft(draft) => (draft.pages().base().store().clone(), Default::default()),
+        OpenFile::Journal(_) => return Err(unknown_journal()),
+    };
+    Ok(Journal::new(
+        store.path().to_owned(),
+        store.is_encrypted(),
+        journalled,
+    ))
+}
+
+/// Returns the requested flags, with the access mode that the file really has.
+fn granted_flags(opened: &OpenFile, flags: c_int) -> c_int {
+    let mode = match opened {
+        OpenFile::Database(session) if session.database.connection.is_read_only() => {
+            ffi::SQLITE_OPEN_READONLY
+        }
+        _ => ffi::SQLITE_OPEN_READWRITE,
+    };
+    (flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE)) | mode
 }

@@ -55,9 +55,10 @@ pub(crate) unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: 
     }
     // SAFETY: `vfs` is ours, so its parent is a valid VFS.
     unsafe {
-        (*parent(vfs))
-            .xSleep
-            .map_or(0, |sleep| sleep(parent(vfs), microseconds))
+        match (*parent(vfs)).xSleep {
+            Some(sleep) => sleep(parent(vfs), microseconds),
+            None => 0,
+        }
     }
 }
 
@@ -80,7 +81,7 @@ pub(crate) unsafe extern "C" fn current_time_int64(
 /// Defines methods that only call the parent VFS.
 macro_rules! forward {
     ($($name:ident => $method:ident($($arg:ident: $type:ty),*) -> $result:ty, or $default:expr;)*) => {$(
-        pub unsafe extern "C" fn $name(vfs: *mut ffi::sqlite3_vfs, $($arg: $type),*) -> $result {
+        pub(super) unsafe extern "C" fn $name(vfs: *mut ffi::sqlite3_vfs, $($arg: $type),*) -> $result {
             // SAFETY: SQLite's arguments are forwarded unchanged to a valid VFS.
             unsafe {
                 match (*parent(vfs)).$method {

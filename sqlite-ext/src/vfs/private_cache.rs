@@ -20,9 +20,14 @@ pub(crate) fn suffix(name: &CStr) -> &'static [u8] {
     let mut hasher = DefaultHasher::new();
     (name.as_ptr(), name).hash(&mut hasher);
     let call = Some(hasher.finish());
-    let is_second = RESOLVED.get() == call;
-    RESOLVED.set(call.filter(|_| !is_second));
-    if is_second { b"/" } else { b"" }
+    if RESOLVED.get() == call {
+        // This is the second call for the same name.
+        RESOLVED.set(None);
+        b"/"
+    } else {
+        RESOLVED.set(call);
+        b""
+    }
 }
 
 /// Records a call of `xOpen` for a store, and returns its path without the suffix.

@@ -59,10 +59,10 @@ unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::
     // SAFETY: a zeroed VFS is valid, with every method `None`.
     let mut vfs: ffi::sqlite3_vfs = unsafe { std::mem::zeroed() };
     // SAFETY: guaranteed by the caller.
-    let other = unsafe { &*parent };
+    let parent_vfs = unsafe { &*parent };
     vfs.iVersion = 2;
-    vfs.szOsFile = other.szOsFile.max(size_of::<FileHandle>() as c_int);
-    vfs.mxPathname = other.mxPathname;
+    vfs.szOsFile = parent_vfs.szOsFile.max(size_of::<FileHandle>() as c_int);
+    vfs.mxPathname = parent_vfs.mxPathname;
     vfs.zName = name.as_ptr();
     vfs.pAppData = parent.cast();
     vfs.xOpen = Some(open::open);
@@ -77,13 +77,16 @@ unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::
     vfs.xSleep = Some(parent::sleep);
     vfs.xCurrentTime = Some(parent::current_time);
     vfs.xGetLastError = Some(parent::get_last_error);
-    vfs.xCurrentTimeInt64 = other
-        .xCurrentTimeInt64
-        .filter(|_| other.iVersion >= 2)
-        .map(|_| parent::current_time_int64 as _);
+    if parent_vfs.iVersion >= 2 && parent_vfs.xCurrentTimeInt64.is_some() {
+        vfs.xCurrentTimeInt64 = Some(parent::current_time_int64);
+    }
     Box::into_raw(Box::new(vfs))
 }
 
+/// Registers a VFS with SQLite.
+///
+/// # Safety
+/// `vfs` was created by [`make`].
 unsafe fn add(vfs: *mut ffi::sqlite3_vfs, as_default: bool) -> rusqlite::Result<()> {
     // SAFETY: `make` made it, and it is never freed.
     match unsafe { ffi::sqlite3_vfs_register(vfs, as_default.into()) } {

@@ -12,6 +12,7 @@ use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult};
 
+/// The store, the branch and the options that a database name asks for.
 #[derive(Clone)]
 pub(crate) struct Request {
     pub path: PathBuf,
@@ -35,6 +36,14 @@ pub(crate) struct Request {
     pub follow: Option<PathBuf>,
     /// Applies only if the store is created.
     pub compression: Option<Compression>,
+}
+
+/// The value of the parameter `mode`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    ReadOnly,
+    ReadWrite,
+    Create,
 }
 
 /// Parameters of a store, and those that SQLite itself knows.
@@ -64,18 +73,20 @@ impl Request {
         keys: &[String],
         parameter: impl Fn(&str) -> Option<String>,
     ) -> VfsResult<Request> {
-        // Drivers have parameters of their own, which begin with an underscore.
+        // Drivers have parameters of their own, which begin with an underscore. Ignore those.
         let unknown = keys
             .iter()
-            .find(|key| !key.starts_with('_') && !PARAMETERS.contains(&&***key));
+            .find(|key| !key.starts_with('_') && !PARAMETERS.contains(&key.as_str()));
         if let Some(key) = unknown {
             let message =
                 format!("no such URI parameter: {key}; use branch, at, keyfile, compression, mode");
             return Err(VfsError::input(message));
         }
-        let at = parameter("at")
-            .map(|text| VersionRef::parse(&text))
-            .transpose()?;
+
+        let at = match parameter("at") {
+            Some(text) => Some(VersionRef::parse(&text)?),
+            None => None,
+        };
         let is_on = |value: String| {
             !["0", "no", "off", "false"].contains(&value.to_ascii_lowercase().as_str())
         };
@@ -83,42 +94,47 @@ impl Request {
             .into_iter()
             .filter_map(&parameter)
             .any(is_on);
-        // SQLite translates a URI's mode into flags, but not the mode in a plain name.
-        let (only_reads, must_exist) = match parameter("mode").as_deref() {
-            None | Some("rwc") => (false, false),
-            Some("rw") => (false, true),
-            Some("ro") => (true, true),
+        // SQLite translates a URI's mode into flags, but not the mode in a plain name, so read the
+        // parameter too.
+        let mode = match parameter("mode").as_deref() {
+            None | Some("rwc") => Mode::Create,
+            Some("rw") => Mode::ReadWrite,
+            Some("ro") => Mode::ReadOnly,
             Some(other) => {
                 let message = format!("no such access mode: {other}; use ro, rw or rwc");
                 return Err(VfsError::input(message));
             }
         };
-        let url = path
-            .to_str()
-            .filter(|text| SourceKind::of(text).is_remote());
-        let url = url
-            .map(SourceName::parse)
-            .transpose()
-            .map_err(VfsError::input)?;
+        let url = match path.to_str() {
+            Some(text) if SourceKind::of(text).is_remote() => {
+                Some(SourceName::parse(text).map_err(VfsError::input)?)
+            }
+            _ => None,
+        };
         let branch = parameter("branch").or(url.and_then(|url| url.branch));
+
+        // Only the extension itself may write to the branches of migrations and clones.
         let is_reserved = branch
             .as_ref()
             .is_some_and(|name| name.starts_with(RESERVED_PREFIX))
             && parameter(INTERNAL).is_none();
         let read_only = at.is_some()
             || has_no_locks
-            || only_reads
+            || mode == Mode::ReadOnly
             || is_reserved
             || flags & ffi::SQLITE_OPEN_READONLY != 0;
         // A new store has only `main` and no history, so a request for anything else must not
         // create one.
         let create = flags & ffi::SQLITE_OPEN_CREATE != 0
             && !read_only
-            && !must_exist
+            && mode == Mode::Create
             && branch.as_deref().is_none_or(|branch| branch == "main");
+
         let key = KeyChoice::of_parameter(parameter("keyfile").as_deref());
-        let compression = parameter("compression").map(|method| Compression::parse(&method, None));
-        let compression = compression.transpose().map_err(VfsError::input)?;
+        let compression = match parameter("compression") {
+            Some(method) => Some(Compression::parse(&method, None).map_err(VfsError::input)?),
+            None => None,
+        };
         Ok(Request {
             path,
             branch,
@@ -155,27 +171,29 @@ impl<'a> PlainName<'a> {
     /// Splits the name at the first question mark that follows a store's path. Returns `None` if
     /// the name is not a store's.
     pub(crate) fn parse(name: &'a [u8]) -> Option<PlainName<'a>> {
-        let uri = name.strip_prefix(b"file:");
-        let path = |path: &'a [u8]| match uri {
-            Some(_) => Cow::Owned(decode(
-                path.strip_prefix(b"//localhost/")
-                    .map_or(path, |_| &path[11..]),
-            )),
-            None => Cow::Borrowed(path),
+        let after_scheme = name.strip_prefix(b"file:");
+        let name = match after_scheme {
+            // A URI may end with a fragment, which is ignored.
+            Some(rest) => rest.split(|byte| *byte == b'#').next().unwrap_or(rest),
+            None => name,
         };
-        let name = uri.map_or(name, |rest| {
-            rest.split(|byte| *byte == b'#').next().unwrap_or(rest)
-        });
-        let marks = name
-            .iter()
-            .enumerate()
-            .filter(|(_, byte)| **byte == b'?')
-            .map(|(at, _)| at);
-        marks.chain([name.len()]).find_map(|at| {
-            let path = path(&name[..at]);
-            let query = &name[at..];
-            is_store(&path).then_some(PlainName { path, query })
-        })
+
+        // A path may contain question marks, so try each of them, and then the whole name.
+        let question_marks = (0..name.len()).filter(|at| name[*at] == b'?');
+        for at in question_marks.chain([name.len()]) {
+            let (path, query) = name.split_at(at);
+            let path = if after_scheme.is_none() {
+                Cow::Borrowed(path)
+            } else if path.starts_with(b"//localhost/") {
+                Cow::Owned(decode(&path["//localhost".len()..]))
+            } else {
+                Cow::Owned(decode(path))
+            };
+            if is_store(&path) {
+                return Some(PlainName { path, query });
+            }
+        }
+        None
     }
 
     pub(crate) fn parameter(&self, key: &str) -> Option<String> {
@@ -193,11 +211,8 @@ impl<'a> PlainName<'a> {
             .unwrap_or_default()
             .split(|byte| *byte == b'&');
         pairs.filter(|pair| !pair.is_empty()).map(move |pair| {
-            let (name, value) = pair.split_at(
-                pair.iter()
-                    .position(|byte| *byte == b'=')
-                    .unwrap_or(pair.len()),
-            );
+            let equals_sign = pair.iter().position(|byte| *byte == b'=');
+            let (name, value) = pair.split_at(equals_sign.unwrap_or(pair.len()));
             (text(name), text(value.strip_prefix(b"=").unwrap_or(value)))
         })
     }
@@ -208,6 +223,7 @@ pub(crate) fn names_a_store(name: &[u8]) -> bool {
     PlainName::parse(name).is_some()
 }
 
+/// Returns true if the path ends in `.maniac`, apart from slashes, or if a store exists there.
 fn is_store(path: &[u8]) -> bool {
     let trimmed = path
         .iter()

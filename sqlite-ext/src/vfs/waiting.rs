@@ -27,6 +27,7 @@ use crate::last_error::while_open;
 /// A ticket that was recorded longer ago than this is unrelated to the current `xSleep` call.
 const MAX_TICKET_AGE: Duration = Duration::from_millis(2);
 
+/// A connection that was refused the write lock, and whose busy handler is about to sleep.
 struct Waiting {
     ticket: Arc<QueueTicket>,
     connection: *mut ffi::sqlite3,
@@ -82,9 +83,9 @@ thread_local! {
 /// Runs `read` on behalf of an open connection, so that a page download can be interrupted.
 pub(crate) fn read_for<T>(connection: *mut ffi::sqlite3, read: impl FnOnce() -> T) -> T {
     READER.set(connection);
-    let done = read();
+    let result = read();
     READER.set(std::ptr::null_mut());
-    done
+    result
 }
 
 /// Returns true if the connection that is reading on this thread was interrupted.
