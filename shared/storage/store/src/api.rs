@@ -67,8 +67,8 @@ impl Store {
         Snapshot::at_version(self, branch, at)
     }
 
-    /// Sets the source of the retained versions that precede the local history. The first call
-    /// counts.
+    /// Sets the source of the retained versions that precede the local history. Later calls are
+    /// ignored.
     pub fn set_archive(&self, reader: ArchiveReader) {
         self.epochs().archive.set_reader(reader);
     }
@@ -142,34 +142,38 @@ impl Store {
         busy_handler: maniac_log::BusyHandler<'_>,
         appended: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, StoreError> {
-        let size = |commit: &Commit<'_>| commit.transaction.page_size() as u32;
+        let page_size = |commit: &Commit<'_>| commit.transaction.page_size() as u32;
         if let Some(other) = commits
             .iter()
-            .find(|commit| size(commit) != size(&commits[0]))
+            .find(|commit| page_size(commit) != page_size(&commits[0]))
         {
             return Err(StoreError::PageSize {
-                store: size(&commits[0]),
-                asked: size(other),
+                store: page_size(&commits[0]),
+                asked: page_size(other),
             });
         }
         if commits.iter().any(|commit| commit.payload.fast_forward) {
-            // Only the newest checkpoint knows whether it has kept the source's version.
+            // Load the newest checkpoint: only it records whether it has kept the source's version.
             self.epochs().switch_if_outdated()?;
         }
+
+        // Encode the entries. A large transaction first puts its pages into a checkpoint.
         let bulk = match commits {
             [commit] if !commit.payload.fast_forward => commit.transaction.checkpoint()?,
             _ => None,
         };
         let checkpoint = bulk.as_ref().map(|bulk| bulk.version);
-        let stored: SmallVec<[EncodedTransaction<'_>; 1]> = commits
+        let encoded: SmallVec<[EncodedTransaction<'_>; 1]> = commits
             .iter()
             .map(|commit| EncodedTransaction::new(commit, checkpoint))
             .collect();
-        let requests = stored
+        let requests = encoded
             .iter()
-            .map(|stored| stored.request(commits.len() == 1))
+            .map(|encoded| encoded.request(commits.len() == 1))
             .collect::<Result<_, _>>()?;
-        let versions = |first: Version| {
+
+        // Append them, and pass the write locks on as soon as the entries are written.
+        let versions_from = |first: Version| {
             (0..commits.len() as u64)
                 .map(|n| Version(first.0 + n))
                 .collect::<SmallVec<[_; 1]>>()
@@ -179,17 +183,17 @@ impl Store {
             requests,
             busy_handler,
             &mut |first, truncations| {
-                appended(&versions(first), truncations);
+                appended(&versions_from(first), truncations);
                 // An early release helps only if this commit waits for an fsync or for other nodes.
                 // The next writer cannot build on a fast-forward before it is visible.
                 let can_follow =
                     bulk.is_none() && commits.iter().all(|commit| !commit.payload.fast_forward);
                 if can_follow && (durability == Durability::Full || self.log().is_replica()) {
-                    for ((commit, stored), version) in
-                        commits.iter().zip(&stored).zip(versions(first))
+                    for ((commit, encoded), version) in
+                        commits.iter().zip(&encoded).zip(versions_from(first))
                     {
                         let prepare = |next: &Snapshot| {
-                            next.cache_assembled((version, truncations), stored.assembled())
+                            next.cache_assembled((version, truncations), encoded.assembled())
                         };
                         commit
                             .lock
@@ -202,19 +206,21 @@ impl Store {
             commit.lock.finish_commit();
         }
         let Appended { first, pending } = outcome?;
+
         if let Some(bulk) = bulk {
-            // The append could not start a checkpoint while this one held the lock.
+            // The append could not start a checkpoint while the bulk checkpoint held the lock, so
+            // release the lock and check again.
             drop(bulk);
             Checkpointer::new(self).schedule_if_due();
         }
-        let versions = versions(first);
+        let versions = versions_from(first);
         for commit in commits.iter() {
             commit.lock.set_unconfirmed(pending);
         }
-        // A pending commit is not in the index yet.
+        // A pending commit is not in the index yet, so its pages cannot be cached.
         if pending.is_none() {
-            for (stored, version) in stored.iter().zip(&versions) {
-                stored.cache_assembled(*version);
+            for (encoded, version) in encoded.iter().zip(&versions) {
+                encoded.cache_assembled(*version);
             }
         }
         Ok(versions.into_vec())

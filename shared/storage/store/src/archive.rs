@@ -52,7 +52,15 @@ pub type ArchiveReader = fn(
 ) -> Result<(), StoreError>;
 
 /// The bucket that was asked, and the oldest local version at that time.
-type Question = (Option<Remote>, Version);
+type ArchiveKey = (Option<Remote>, Version);
+
+/// The start of the history, as a bucket has reported it.
+struct ReportedStart {
+    /// The report is valid only while this key stays the same.
+    key: ArchiveKey,
+    version: Version,
+    time_ms: i64,
+}
 
 /// The source of archived epochs, and the ones that were downloaded last.
 #[derive(Default)]
@@ -61,7 +69,7 @@ pub(crate) struct Archive {
     epochs: Mutex<VecDeque<Arc<Epoch>>>,
     /// The last start that a bucket has reported, so that a search does not ask for each older
     /// range.
-    start: Mutex<Option<(Question, Version, i64)>>,
+    start: Mutex<Option<ReportedStart>>,
 }
 
 impl Archive {
@@ -86,7 +94,7 @@ impl Archive {
         else {
             return Err(error);
         };
-        // The checkpoint may have been pruned meanwhile.
+        // The checkpoint may have been pruned meanwhile. Return the original error in that case.
         let Ok(Manifest {
             version, time_ms, ..
         }) = Manifest::read(log, *oldest)
@@ -96,7 +104,9 @@ impl Archive {
         if retention.starts_after((version, time_ms), (log.visible(), log.disk().now_ms())) {
             return Err(error);
         }
-        let has = |epoch: &Arc<Epoch>| {
+
+        // Look among the epochs that are already downloaded.
+        let contains_wanted = |epoch: &Arc<Epoch>| {
             let index = epoch.index.read();
             match wanted {
                 VersionRef::Version(version) => (index.start()..index.last()).contains(version),
@@ -106,24 +116,28 @@ impl Archive {
                 VersionRef::Tag(_) => false,
             }
         };
-        if let Some(epoch) = self.epochs.lock().iter().find(|epoch| has(epoch)) {
+        if let Some(epoch) = self
+            .epochs
+            .lock()
+            .iter()
+            .find(|epoch| contains_wanted(epoch))
+        {
             return Ok(epoch.clone());
         }
+
+        // Do not ask the bucket for a version that precedes the start that it has reported.
         let remote = UploadState::new(log).remote()?;
-        let mut found = None;
-        let question = (remote.clone(), version);
-        let is_before =
-            |start: Version| matches!(wanted, VersionRef::Version(wanted) if *wanted < start);
-        if let Some((_, start, start_ms)) = self
-            .start
-            .lock()
-            .as_ref()
-            .filter(|(of, start, _)| *of == question && is_before(*start))
+        let mut downloaded = None;
+        let key = (remote.clone(), version);
+        if let Some(start) = self.start.lock().as_ref()
+            && start.key == key
+            && matches!(wanted, VersionRef::Version(wanted) if *wanted < start.version)
         {
-            *oldest = *start;
-            *since = time_text(*start_ms);
+            *oldest = start.version;
+            *since = time_text(start.time_ms);
             return Err(error);
         }
+
         reader(
             &ArchiveRequest {
                 log,
@@ -133,19 +147,25 @@ impl Archive {
             },
             &mut |answer| {
                 match answer {
-                    Archived::Span(span) => found
-                        .insert(Arc::new(Epoch::newest(&span)?))
-                        .read_to(span.visible())?,
+                    Archived::Span(span) => {
+                        let epoch = downloaded.insert(Arc::new(Epoch::newest(&span)?));
+                        epoch.read_to(span.visible())?;
+                    }
                     Archived::StartsAt(version, time_ms) => {
                         *oldest = version;
                         *since = time_text(time_ms);
-                        *self.start.lock() = Some((question.clone(), version, time_ms));
+                        *self.start.lock() = Some(ReportedStart {
+                            key: key.clone(),
+                            version,
+                            time_ms,
+                        });
                     }
                 }
                 Ok(())
             },
         )?;
-        let epoch = found.filter(has).ok_or(error)?;
+        let epoch = downloaded.filter(contains_wanted).ok_or(error)?;
+
         let mut epochs = self.epochs.lock();
         epochs.push_front(epoch.clone());
         epochs.truncate(CACHED_EPOCHS);

@@ -120,36 +120,26 @@ impl<'a> Backup<'a> {
         let disk = self.log.disk();
         let (parent, name) = self.check_target(target)?;
         // The lock prevents pruning during the copy.
-        let lock = self
-            .store
-            .is_writable()
-            .then(|| CheckpointLock::wait(self.log))
-            .transpose()?;
+        let lock = if self.store.is_writable() {
+            Some(CheckpointLock::wait(self.log)?)
+        } else {
+            None
+        };
         reload_keys(self.log)?;
         let head = last_version(self.store)?;
+
+        // Build the backup under a temporary name, so that `target` is never incomplete.
         let number = disk.random().map_err(StoreError::io(
             &parent,
             "find a random number for a name in",
         ))?;
         let partial = parent.join(format!(".{name}-{number:032x}{PARTIAL}"));
-        let failed = |error| StoreError::io(&partial, "create the directory")(error);
         disk.create_directory_for(&partial, Permissions::new(self.log).access()?.private())
-            .map_err(failed)?;
-        let copied = disk
-            .create_directory(&partial.join("log"))
-            .map_err(failed)
-            .and_then(|()| self.copy_checkpoints(head, &partial, should_continue))
-            .and_then(|copied| self.copy_log(head, &partial, copied, should_continue))
-            .and_then(|end| {
-                self.log.finish_backup(&partial, end)?;
-                verify(self.store, &partial, end.version)?;
-                // The rename replaces an empty directory, and fails if it has been filled since.
-                disk.rename(&partial, target)
-                    .map_err(StoreError::io(target, "put the backup in place"))?;
-                Ok(end.version)
-            });
+            .map_err(StoreError::io(&partial, "create the directory"))?;
+        let outcome = self.fill_and_rename(&partial, target, head, should_continue);
         drop(lock);
-        if copied.is_err() {
+
+        if outcome.is_err() {
             // Return the original error, not that of the cleanup.
             if let Err(error) = disk.remove_directory(&partial) {
                 tracing::warn!(path = %partial.display(), %error, "cannot remove an incomplete backup");
@@ -157,9 +147,31 @@ impl<'a> Backup<'a> {
         }
         disk.sync_directory(&parent)
             .map_err(StoreError::io(&parent, "fsync"))?;
-        copied.inspect(
-            |version| tracing::info!(path = %target.display(), %version, "backup finished"),
-        )
+        let version = outcome?;
+        tracing::info!(path = %target.display(), %version, "backup finished");
+        Ok(version)
+    }
+
+    /// Copies the store up to `head` into the empty directory `partial`, verifies the copy, and
+    /// renames it to `target`. Returns the newest version in the copy.
+    fn fill_and_rename(
+        &self,
+        partial: &Path,
+        target: &Path,
+        head: Version,
+        should_continue: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
+        let disk = self.log.disk();
+        disk.create_directory(&partial.join("log"))
+            .map_err(StoreError::io(partial, "create the directory"))?;
+        let checkpoints = self.copy_checkpoints(head, partial, should_continue)?;
+        let end = self.copy_log(head, partial, checkpoints, should_continue)?;
+        self.log.finish_backup(partial, end)?;
+        verify(self.store, partial, end.version)?;
+        // The rename replaces an empty directory, and fails if it has been filled since.
+        disk.rename(partial, target)
+            .map_err(StoreError::io(target, "put the backup in place"))?;
+        Ok(end.version)
     }
 
     /// Validates the destination, and returns its resolved parent directory and its name.
@@ -176,18 +188,16 @@ impl<'a> Backup<'a> {
             Ok(stat) if !stat.is_directory => {
                 return Err(refused("a file or link already exists there"));
             }
-            Ok(_)
-                if !disk
-                    .list(target)
-                    .map_err(StoreError::io(target, "list"))?
-                    .is_empty() =>
-            {
-                return Err(refused("the directory is not empty"));
+            Ok(_) => {
+                let entries = disk.list(target).map_err(StoreError::io(target, "list"))?;
+                if !entries.is_empty() {
+                    return Err(refused("the directory is not empty"));
+                }
             }
-            Ok(_) => (),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (),
             Err(error) => return Err(StoreError::io(target, "look at")(error)),
         }
+
         let parent = target
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())
@@ -208,15 +218,14 @@ impl<'a> Backup<'a> {
         Ok((parent, name.to_string_lossy().into_owned()))
     }
 
-    /// Copies the oldest checkpoint and the newest, which holds the tagged versions, if the log has
-    /// been pruned, and those with a bulk tree. Returns the version after which to copy the log, and
-    /// the bytes copied.
+    /// Copies the checkpoints that the backup needs: those with a bulk tree and, if the log has
+    /// been pruned, the oldest and the newest. The newest holds the tagged versions.
     fn copy_checkpoints(
         &self,
         head: Version,
         target: &Path,
         should_continue: &mut dyn FnMut(u64, u64) -> bool,
-    ) -> Result<(Option<Version>, u64), StoreError> {
+    ) -> Result<CopiedCheckpoints, StoreError> {
         let disk = self.log.disk();
         let mut checkpoints = catalog::list(&**disk, self.log.path())?;
         checkpoints.retain(|version| *version <= head);
@@ -224,16 +233,25 @@ impl<'a> Backup<'a> {
         let mut manifests = Vec::new();
         for version in &checkpoints {
             let manifest = Manifest::read(self.log, *version);
-            match !is_whole && [checkpoints.first(), checkpoints.last()].contains(&Some(version)) {
-                true => manifests.push(manifest?),
-                // The verification fails if an unreadable one is needed.
-                false => manifests
-                    .extend(StoreError::readable(manifest)?.filter(|at| at.bulk_root.is_some())),
+            let is_required =
+                !is_whole && [checkpoints.first(), checkpoints.last()].contains(&Some(version));
+            if is_required {
+                manifests.push(manifest?);
+            } else if let Some(manifest) = StoreError::readable(manifest)?
+                && manifest.bulk_root.is_some()
+            {
+                // An unreadable manifest is skipped. The verification fails if it was needed.
+                manifests.push(manifest);
             }
         }
         let Some(oldest) = manifests.first() else {
-            return Ok((None, 0));
+            return Ok(CopiedCheckpoints {
+                log_after: None,
+                bytes: 0,
+            });
         };
+
+        // Check the trees first, so that no corruption is copied.
         let numbers: BTreeSet<u32> = manifests
             .iter()
             .flat_map(|manifest| manifest.packs.iter().copied())
@@ -242,12 +260,16 @@ impl<'a> Backup<'a> {
         let mut seen = FxHashSet::default();
         for manifest in &manifests {
             let mut corruption = None;
-            manifest.roots().for_each(|root| {
-                packs.check(root, &mut seen, &mut |_, error| corruption = Some(error))
-            });
-            corruption.map_or(Ok(()), Err)?;
+            for root in manifest.roots() {
+                packs.check(root, &mut seen, &mut |_, error| corruption = Some(error));
+            }
+            if let Some(error) = corruption {
+                return Err(error.into());
+            }
         }
         packs.release();
+
+        // Copy the packs.
         let chunks = target.join("chunks");
         let mut copied = 0;
         for dir in [&chunks, &catalog::directory(target)] {
@@ -285,6 +307,8 @@ impl<'a> Backup<'a> {
         }
         disk.sync_directory(&chunks)
             .map_err(StoreError::io(&chunks, "fsync"))?;
+
+        // Write the manifests, now that their packs are durable.
         let files = ManifestFiles {
             store: target,
             ..ManifestFiles::of(self.log)
@@ -292,23 +316,33 @@ impl<'a> Backup<'a> {
         for manifest in manifests.iter() {
             files.write(manifest)?;
         }
-        Ok(((!is_whole).then(|| Version(oldest.segment.0 - 1)), copied))
+        let log_after = if is_whole {
+            None
+        } else {
+            Some(Version(oldest.segment.0 - 1))
+        };
+        Ok(CopiedCheckpoints {
+            log_after,
+            bytes: copied,
+        })
     }
 
+    /// Copies the log up to `head`, checking each uncompressed entry, and returns where the copy
+    /// ends.
     fn copy_log(
         &self,
         head: Version,
         target: &Path,
-        (start, before): (Option<Version>, u64),
+        checkpoints: CopiedCheckpoints,
         should_continue: &mut dyn FnMut(u64, u64) -> bool,
     ) -> Result<LogEnd, StoreError> {
-        let (log_reader, mut cursor) = match start {
+        let (log_reader, mut cursor) = match checkpoints.log_after {
             Some(start) => self.log.reader_at(start.next(), HEADER)?,
             None => self.log.reader()?,
         };
         let mut version = Version(log_reader.segment(cursor.segment).first.0 - 1);
-        let mut copied = before;
-        let total = before + self.bytes_up_to(head)?;
+        let mut copied = checkpoints.bytes;
+        let total = checkpoints.bytes + self.bytes_up_to(head)?;
         let mut report = |bytes: u64| {
             if should_continue(bytes.min(total), total) {
                 Ok(())
@@ -316,6 +350,7 @@ impl<'a> Backup<'a> {
                 Err(StoreError::Interrupted { what: "the backup" })
             }
         };
+
         let mut copy = self.begin_copy(target, log_reader.segment(cursor.segment))?;
         while version < head {
             let entry = log_reader.read(version, &mut cursor)?;
@@ -344,6 +379,7 @@ impl<'a> Backup<'a> {
         let last = copy.from.first;
         let is_compressed = copy.from.compressed_file().is_some();
         copy.finish()?;
+
         // The log continues in a segment without entries after a compressed segment, and possibly
         // after a checkpoint of the newest version.
         let next = version.next();
@@ -354,11 +390,11 @@ impl<'a> Backup<'a> {
         {
             let (log_reader, cursor) = self.log.reader_at(next, HEADER)?;
             let segment = log_reader.segment(cursor.segment);
-            SegmentCopy {
+            let empty_segment = SegmentCopy {
                 buffer: segment.header()?,
                 ..self.begin_copy(target, segment)?
-            }
-            .finish()?;
+            };
+            empty_segment.finish()?;
             return Ok(LogEnd {
                 version,
                 segment: next,
@@ -422,12 +458,11 @@ impl<'a> Backup<'a> {
 /// that it has received.
 fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
     if node.is_writable() && TaskLock::is_taken(&**node.log().disk(), node.path(), Task::Node)? {
-        Ok(ReplicationTarget::new(node)
-            .read_within(Duration::ZERO)
-            .inspect_err(
-                |error| tracing::warn!(%error, "cannot catch up with the leader before a backup"),
-            )
-            .is_ok())
+        let caught_up = ReplicationTarget::new(node).read_within(Duration::ZERO);
+        if let Err(error) = &caught_up {
+            tracing::warn!(%error, "cannot catch up with the leader before a backup");
+        }
+        Ok(caught_up.is_ok())
     } else {
         Ok(node.head() == node.log().head().written())
     }
@@ -435,7 +470,7 @@ fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
 
 /// Opens the backup at `path`, runs fsck on it, and opens each of its branches and tags.
 fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), StoreError> {
-    let failed = |reason| StoreError::BadBackup {
+    let bad_backup = |reason| StoreError::BadBackup {
         path: source.path().to_owned(),
         reason,
     };
@@ -444,7 +479,7 @@ fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), Stor
         OpenOptions::default(),
     )?;
     if let Some(issue) = Fsck::new(&backup).check_locked(version)?.first() {
-        return Err(failed(format!(
+        return Err(bad_backup(format!(
             "{}: {}",
             issue.file.display(),
             issue.reason
@@ -452,19 +487,27 @@ fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), Stor
     }
     for branch in Refs::new(&backup).all_branches()? {
         Snapshot::at_version(&backup, branch.id, version)
-            .map_err(|error| failed(format!("branch \"{}\": {error}", branch.name)))?;
+            .map_err(|error| bad_backup(format!("branch \"{}\": {error}", branch.name)))?;
     }
     for tag in Refs::new(&backup).tags()? {
         // In a cluster, a tag can name a branch that another node dropped at the same time.
         if let Err(error) = Snapshot::at_version(&backup, tag.branch, tag.version)
             && Snapshot::at_version(source, tag.branch, tag.version).is_ok()
         {
-            return Err(failed(format!("tag \"{}\": {error}", tag.name)));
+            return Err(bad_backup(format!("tag \"{}\": {error}", tag.name)));
         }
     }
     Ok(())
 }
 
+/// The result of copying the checkpoints, from which the copy of the log continues.
+struct CopiedCheckpoints {
+    /// The version after which the log must be copied, or `None` for the whole log.
+    log_after: Option<Version>,
+    bytes: u64,
+}
+
+/// A segment file of the backup that is being written.
 struct SegmentCopy<'a> {
     from: &'a Segment,
     path: PathBuf,
@@ -475,7 +518,7 @@ struct SegmentCopy<'a> {
 
 impl SegmentCopy<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        // An entry may be larger than memory.
+        // An entry may be larger than memory, so buffer it in pieces.
         for piece in bytes.chunks(PIECE) {
             self.buffer.extend_from_slice(piece);
             if self.buffer.len() >= PIECE {

@@ -5,6 +5,8 @@ use maniac_disk::{read_whole, replace_whole};
 use maniac_log::Log;
 
 const NAME: &str = "CLOCK";
+/// The file holds three little-endian integers of 8 bytes.
+const FILE_BYTES: u64 = 24;
 
 /// Times are in ms since 1970. The default stands for a missing file.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -20,7 +22,8 @@ pub(crate) struct ClockFile {
 
 impl ClockFile {
     pub(crate) fn read(log: &Log) -> ClockFile {
-        let bytes = read_whole(&**log.disk(), &log.path().join(NAME), 24).unwrap_or_default();
+        let bytes =
+            read_whole(&**log.disk(), &log.path().join(NAME), FILE_BYTES).unwrap_or_default();
         let &[reading, backdated, until] = bytes.as_chunks().0 else {
             return ClockFile::default();
         };

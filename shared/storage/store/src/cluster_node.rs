@@ -92,9 +92,10 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// The error of [`Cluster::check_contact`].
     pub fn check_contact(&self) -> Result<(), StoreError> {
-        self.store
-            .cluster()
-            .map_or(Ok(()), |cluster| cluster.check_contact(self.store))
+        match self.store.cluster() {
+            Some(cluster) => cluster.check_contact(self.store),
+            None => Ok(()),
+        }
     }
 
     /// Returns true if the store is standalone, or if its node runs and has applied a version that
@@ -148,10 +149,12 @@ impl<'a> ClusterNode<'a> {
         let base = proposed.header().base;
         // Read the head first: another entry can become visible under a truncated version.
         let is_visible = self.store.head() >= base;
-        match () {
-            () if self.store.is_lost(base, truncations) => BaseState::Lost,
-            () if is_visible => BaseState::Committed,
-            () => BaseState::InDoubt,
+        if self.store.is_lost(base, truncations) {
+            BaseState::Lost
+        } else if is_visible {
+            BaseState::Committed
+        } else {
+            BaseState::InDoubt
         }
     }
 
@@ -172,10 +175,11 @@ impl<'a> ClusterNode<'a> {
                 }
                 Ok(header.version < pending)
             })?;
-        Ok(visited.found)
+        Ok(visited.collected)
     }
 
-    /// Waits until a written version is committed, at most for `timeout` or the commit timeout.
+    /// Waits until a written version is committed, at most for `busy_timeout` or the commit
+    /// timeout, whichever is shorter.
     pub(crate) fn wait_for_quorum(
         &self,
         busy_timeout: Duration,
@@ -183,18 +187,19 @@ impl<'a> ClusterNode<'a> {
         truncations: TruncationCount,
     ) -> Result<(), StoreError> {
         let timeout = self.cluster()?.timeout(self.store).min(busy_timeout);
-        let is_known = || self.store.head() >= version || self.store.is_lost(version, truncations);
-        let is_known = self.store.wait_until(Some(timeout), is_known)?;
-        match is_known {
-            _ if self.store.is_lost(version, truncations) => Err(self.store.lost(version).into()),
-            true => Ok(()),
-            false => {
-                let reason = format!(
-                    "no majority of the nodes has version {version} yet, which this connection has read"
-                );
-                Err(StoreError::Cluster { reason })
-            }
+        let has_outcome =
+            || self.store.head() >= version || self.store.is_lost(version, truncations);
+        let is_decided = self.store.wait_until(Some(timeout), has_outcome)?;
+        if self.store.is_lost(version, truncations) {
+            return Err(self.store.lost(version).into());
         }
+        if !is_decided {
+            let reason = format!(
+                "no majority of the nodes has version {version} yet, which this connection has read"
+            );
+            return Err(StoreError::Cluster { reason });
+        }
+        Ok(())
     }
 
     /// Returns the Raft term of a visible version, or `None` if it is not in the current epoch.
@@ -220,10 +225,10 @@ impl<'a> ClusterNode<'a> {
             identity,
         } = id;
         self.epochs.refresh()?;
-        let now = self.epochs.current();
+        let current = self.epochs.current();
         // Skip the epochs in which the branch was idle, because they may have been pruned.
         let mut from = {
-            let index = now.index.read();
+            let index = current.index.read();
             let has_moved_on = self
                 .epochs
                 .known_branch(&index, branch)?
@@ -236,23 +241,26 @@ impl<'a> ClusterNode<'a> {
             }
         };
         loop {
-            let epoch = self.epochs.containing(&now, from)?;
+            let epoch = self.epochs.containing(&current, from)?;
             let index = epoch.index.read();
             // The branch may have been created after this epoch, from a version in it.
             if let Some(next) = index
                 .branch_or_dropped(branch)
                 .and_then(|state| state.commit_after(base))
             {
-                let at = index.entry(next).expect("the index has its commits");
-                let found = epoch.log_reader.segment(at.segment).entry(at.offset)?;
-                let note = found
+                let position = index.entry(next).expect("the index has its commits");
+                let entry = epoch
+                    .log_reader
+                    .segment(position.segment)
+                    .entry(position.offset)?;
+                let note = entry
                     .note()
-                    .map_err(|defect| defect.at(self.log.path(), at.offset))?;
-                let is_it = TransactionNote::decode(&note)
+                    .map_err(|defect| defect.at(self.log.path(), position.offset))?;
+                let is_proposed_commit = TransactionNote::decode(&note)
                     .is_some_and(|note| note.identity == Some(identity));
-                return Ok(is_it.then_some(next));
+                return Ok(is_proposed_commit.then_some(next));
             }
-            if Arc::ptr_eq(&epoch, &now) {
+            if Arc::ptr_eq(&epoch, &current) {
                 return Ok(None);
             }
             from = index.last();
@@ -281,25 +289,27 @@ impl<'a> ClusterNode<'a> {
         self.epochs.switch_if_outdated()?;
         let durable = self.log.head().durable();
         let Visited {
-            found: tail,
+            collected: tail,
             epoch,
             end: visible,
         } = TailReader::new(self.epochs).visit(
             |tail: &mut Vec<_>, TailItem { entry, commits, .. }| {
-                tail.extend(commits.then_some((entry.header.branch, entry.header.version)));
+                if *commits {
+                    tail.push((entry.header.branch, entry.header.version));
+                }
                 Ok(true)
             },
         )?;
         let index = epoch.index.read();
         let stages = index.branches().map(|(id, state)| {
             let newest = |max: Version| {
-                let ahead = tail
+                let in_tail = tail
                     .iter()
                     .rfind(|(branch, version)| *branch == id && *version <= max);
-                ahead.map_or_else(
-                    || index.version_at(id, max.min(visible)),
-                    |(_, version)| *version,
-                )
+                match in_tail {
+                    Some((_, version)) => *version,
+                    None => index.version_at(id, max.min(visible)),
+                }
             };
             Stages {
                 branch: state.name.clone(),
@@ -313,10 +323,10 @@ impl<'a> ClusterNode<'a> {
     }
 
     pub(crate) fn cluster(&self) -> Result<&'a dyn Cluster, StoreError> {
-        let none = || LogError::Replica {
+        let no_cluster = || LogError::Replica {
             path: self.log.path().to_owned(),
         };
-        Ok(self.store.cluster().ok_or_else(none)?)
+        Ok(self.store.cluster().ok_or_else(no_cluster)?)
     }
 
     /// Waits until every commit that was acknowledged on this machine is visible or lost. Without a

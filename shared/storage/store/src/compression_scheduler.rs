@@ -71,13 +71,18 @@ impl Worker {
     fn run(self, mut request: Request) {
         while self.is_open() {
             match self.compressor.pending(request.end) {
-                Ok(pending) => pending
-                    .into_iter()
-                    .for_each(|segment| self.compress_when_due(segment, request.limits)),
+                Ok(pending) => {
+                    for segment in pending {
+                        self.compress_when_due(segment, request.limits);
+                    }
+                }
                 Err(error) => tracing::warn!(%error, "cannot list the segments to compress"),
             }
+            // Stop unless another request has arrived meanwhile.
             let mut newest = self.scheduler.request.lock();
-            newest.take_if(|newest| *newest == request);
+            if *newest == Some(request) {
+                *newest = None;
+            }
             let Some(next) = *newest else { return };
             request = next;
         }
@@ -89,13 +94,14 @@ impl Worker {
 
     /// Returns true if the log is open, and its disk has space for a second copy of the segment.
     fn can_copy(&self, segment: ClosedSegment, limits: SizeLimits) -> bool {
-        self.log.upgrade().is_some_and(|log| {
-            let length = self
-                .disk
-                .stat(&segment_path(log.path(), segment.first))
-                .map_or(0, |stat| stat.length);
-            maintenance_budget(&log, limits).is_ok_and(|budget| length <= budget)
-        })
+        let Some(log) = self.log.upgrade() else {
+            return false;
+        };
+        let length = self
+            .disk
+            .stat(&segment_path(log.path(), segment.first))
+            .map_or(0, |stat| stat.length);
+        maintenance_budget(&log, limits).is_ok_and(|budget| length <= budget)
     }
 
     fn compress_when_due(&self, segment: ClosedSegment, limits: SizeLimits) {
@@ -119,8 +125,9 @@ impl Worker {
             tracing::warn!(segment = %segment.first, %error, "cannot compress a segment");
         }
         if !is_urgent() {
-            self.disk
-                .sleep(Duration::from_nanos(self.disk.monotonic_ns() - began) * PAUSE_FACTOR);
+            // Pause in proportion to the work, to leave the processor and the disk to commits.
+            let elapsed = Duration::from_nanos(self.disk.monotonic_ns() - began);
+            self.disk.sleep(elapsed * PAUSE_FACTOR);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The file `CORRUPT`, by which any process tells a cluster's node that its copy has failed a check.
+//! The file `CORRUPT`, by which any process notifies a cluster's node that its copy has failed a
+//! check.
 
 use std::fmt::Display;
 use std::path::PathBuf;

@@ -72,32 +72,29 @@ impl Entry {
         store: &Arc<Store>,
         branch: BranchId,
     ) -> Result<Vec<PageNo>, StoreError> {
-        let epochs = store.epochs();
-        epochs.refresh()?;
-        let pages = epochs
-            .reaching(
-                &epochs.current(),
-                Version(self.version.0 - 1),
-                Reach::Archive,
-            )
-            .and_then(|epoch| {
-                let snapshot = |at| {
-                    Snapshot::from_lineage(
-                        store,
-                        &epoch,
-                        branch,
-                        &[(self.branch, at)],
-                        Reach::Archive,
-                    )
-                };
-                snapshot(self.base)?.differing_pages(&snapshot(self.version)?)
-            });
-        match pages {
-            Err(StoreError::HistoryPruned { .. }) => store
-                .snapshot(branch, self.base)?
-                .differing_pages(&store.snapshot(branch, self.version)?),
+        store.epochs().refresh()?;
+        match self.differing_pages_in_one_epoch(store, branch) {
+            Err(StoreError::HistoryPruned { .. }) => {
+                let before = store.snapshot(branch, self.base)?;
+                before.differing_pages(&store.snapshot(branch, self.version)?)
+            }
             pages => pages,
         }
+    }
+
+    /// Compares both versions in the epoch that contains the entry.
+    fn differing_pages_in_one_epoch(
+        &self,
+        store: &Arc<Store>,
+        branch: BranchId,
+    ) -> Result<Vec<PageNo>, StoreError> {
+        let epochs = store.epochs();
+        let previous = Version(self.version.0 - 1);
+        let epoch = epochs.reaching(&epochs.current(), previous, Reach::Archive)?;
+        let snapshot = |at| {
+            Snapshot::from_lineage(store, &epoch, branch, &[(self.branch, at)], Reach::Archive)
+        };
+        snapshot(self.base)?.differing_pages(&snapshot(self.version)?)
     }
 }
 
@@ -126,6 +123,14 @@ pub struct Entries {
     /// True if entries other than transactions are skipped.
     transactions: bool,
     reach: Reach,
+}
+
+/// The outcome of looking for the epoch of the next entry.
+enum EpochSearch {
+    /// The iterator's epoch now contains the entry.
+    Found,
+    /// No entry before this version is wanted, so the iteration continues there.
+    SkipTo(Version),
 }
 
 impl Iterator for Entries {
@@ -213,8 +218,8 @@ impl Entries {
         while self.next <= self.head {
             let version = self.next;
             match self.find_epoch(version) {
-                Ok(None) => self.next = version.next(),
-                Ok(Some(later)) => {
+                Ok(EpochSearch::Found) => self.next = version.next(),
+                Ok(EpochSearch::SkipTo(later)) => {
                     self.next = later;
                     continue;
                 }
@@ -227,78 +232,60 @@ impl Entries {
             let (segment, offset) = {
                 let index = self.epoch.index.read();
                 let meta = index.entry(version)?;
-                if !meta.takes_effect
-                    || (self.transactions && !meta.is_transaction)
-                    || !self
+                let is_wanted = meta.takes_effect
+                    && (!self.transactions || meta.is_transaction)
+                    && self
                         .lineage
                         .iter()
-                        .any(|(branch, limit)| *branch == meta.branch && version <= *limit)
-                {
+                        .any(|(branch, limit)| *branch == meta.branch && version <= *limit);
+                if !is_wanted {
                     continue;
                 }
                 (meta.segment, meta.offset)
             };
             // Keep only one segment in memory at a time.
-            if let Some(done) = self
-                .segment
-                .replace(segment)
-                .filter(|done| *done != segment)
+            if let Some(previous) = self.segment.replace(segment)
+                && previous != segment
             {
-                self.epoch.log_reader.segment(done).release();
+                self.epoch.log_reader.segment(previous).release();
             }
             return Some(Ok((segment, offset)));
         }
         None
     }
 
-    /// Switches to the epoch that contains `version`. Returns a later version to resume at instead,
-    /// if the entries before that one can be skipped.
-    fn find_epoch(&mut self, version: Version) -> Result<Option<Version>, StoreError> {
+    /// Switches to the epoch that contains `version`, unless that entry can be skipped.
+    fn find_epoch(&mut self, version: Version) -> Result<EpochSearch, StoreError> {
         let is_here = {
             let index = self.epoch.index.read();
             index.start() < version && version <= index.last()
         };
         if is_here {
-            return Ok(None);
+            return Ok(EpochSearch::Found);
         }
         if self.transactions
             && let Some(start) = self.skip_to_checkpoint(version)
         {
-            return Ok(Some(start));
+            return Ok(EpochSearch::SkipTo(start));
         }
+
         // Keep only one segment in memory at a time.
         self.segment = None;
         self.epoch.log_reader.release();
         let before = Version(version.0 - 1);
-        match self
-            .store
-            .epochs()
-            .containing(&self.store.epochs().current(), before)
-        {
-            Ok(epoch) => {
-                self.epoch = epoch;
-                Ok(None)
-            }
-            // Pruned entries can be skipped if none was a transaction of this lineage.
+        let epochs = self.store.epochs();
+        self.epoch = match epochs.containing(&epochs.current(), before) {
+            Ok(epoch) => epoch,
             Err(error @ StoreError::HistoryPruned { .. }) => {
-                match self
-                    .store
-                    .epochs()
-                    .equivalent_checkpoint(&self.lineage, before)
-                {
-                    Ok(Some(oldest)) => Ok(Some(oldest.next())),
-                    _ => {
-                        self.epoch = self.store.epochs().archived(
-                            self.reach,
-                            VersionRef::Version(before),
-                            error,
-                        )?;
-                        Ok(None)
-                    }
+                // Pruned entries can be skipped if none was a transaction of this lineage.
+                if let Ok(Some(oldest)) = epochs.equivalent_checkpoint(&self.lineage, before) {
+                    return Ok(EpochSearch::SkipTo(oldest.next()));
                 }
+                epochs.archived(self.reach, VersionRef::Version(before), error)?
             }
-            Err(error) => Err(error),
-        }
+            Err(error) => return Err(error),
+        };
+        Ok(EpochSearch::Found)
     }
 
     /// Returns the first version after the newest checkpoint, if the lineage has no transaction
@@ -306,11 +293,15 @@ impl Entries {
     fn skip_to_checkpoint(&self, version: Version) -> Option<Version> {
         let epoch = self.store.epochs().current();
         let index = epoch.index.read();
-        let visible = self.lineage.iter().find_map(|(branch, limit)| {
+        let last_commit = self.lineage.iter().find_map(|(branch, limit)| {
             let before = index.branch_or_dropped(*branch)?.checkpoint_head()?;
             Some(before.min(*limit))
-        });
-        (visible? < version && version <= index.start()).then(|| index.start().next())
+        })?;
+        if last_commit < version && version <= index.start() {
+            Some(index.start().next())
+        } else {
+            None
+        }
     }
 
     fn read(&self, segment: u32, offset: u64) -> Result<Entry, StoreError> {
@@ -324,14 +315,18 @@ impl Entries {
             entry.check_body().map_err(corrupt)?;
         }
         let mut changeset = entry.changeset().map_err(corrupt)?.into_owned();
-        let references =
-            (header.derived && !changeset.is_empty()).then(|| std::mem::take(&mut changeset));
+        // A derived entry stores row references in the place of its changeset.
+        let references = if header.derived && !changeset.is_empty() {
+            Some(std::mem::take(&mut changeset))
+        } else {
+            None
+        };
         let note = if header.kind == Some(EntryKind::Transaction) && header.note_len > 0 {
             TransactionNote::decode(&entry.note().map_err(corrupt)?).unwrap_or_default()
         } else {
             TransactionNote::default()
         };
-        let read = Entry {
+        let decoded = Entry {
             version: header.version,
             branch: header.branch,
             base: header.base,
@@ -356,6 +351,6 @@ impl Entries {
         if header.length > TARGET_BYTES {
             segment.release();
         }
-        Ok(read)
+        Ok(decoded)
     }
 }

@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
 
 use crate::error::StoreError;
-use crate::index::{Index, Location};
+use crate::index::{FrameLocation, Index};
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::tail_cache::TailCache;
@@ -38,7 +38,7 @@ pub(crate) struct Epoch {
     pub packs: Option<Packs>,
     /// Caches pages that were assembled from differences, and the plaintext of recently written
     /// encrypted pages. The key is the location of the page's newest frame.
-    pub assembled: Mutex<LruCache<Location, Arc<[u8]>, FxBuildHasher>>,
+    pub assembled: Mutex<LruCache<FrameLocation, Arc<[u8]>, FxBuildHasher>>,
 }
 
 const CACHED_PAGES: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
@@ -87,7 +87,8 @@ impl Epoch {
                 if let Some((epoch, _)) = newest_checkpoint(log, log.visible(), &|_| true)? {
                     return Ok(epoch);
                 }
-                // A checkpoint of a version that was not visible yet may have replaced all others.
+                // A checkpoint of a version that was not visible yet may have replaced all others,
+                // so start over if the list has changed.
                 let whole = Epoch::from_log_start(log)?;
                 if checkpoints()? == before {
                     return Ok(whole);
@@ -98,12 +99,15 @@ impl Epoch {
 
     /// Returns the header of an entry, if it is indexed. The caller must not hold the index's lock.
     pub(crate) fn header(&self, version: Version) -> Result<Option<Header>, StoreError> {
+        let index = self.index.read();
+        let Some(position) = index.entry(version) else {
+            return Ok(None);
+        };
         let entry = self
-            .index
-            .read()
-            .entry(version)
-            .map(|at| self.log_reader.segment(at.segment).entry(at.offset));
-        Ok(entry.transpose()?.map(|entry| entry.header))
+            .log_reader
+            .segment(position.segment)
+            .entry(position.offset)?;
+        Ok(Some(entry.header))
     }
 
     /// Returns true if the entry commits atomically with the next one.
@@ -119,10 +123,10 @@ impl Epoch {
         while index.last() < target {
             let entry = self.log_reader.read(index.last(), &mut cursor)?;
             let Cursor { segment, offset } = *cursor;
-            if let Some(checkpoint) = entry
-                .bulk_checkpoint()
-                .filter(|at| *at != index.start() || self.packs.is_none())
+            if let Some(checkpoint) = entry.bulk_checkpoint()
+                && (checkpoint != index.start() || self.packs.is_none())
             {
+                // A segment's path is `<store>/log/<name>`.
                 let path = self
                     .log_reader
                     .segment(segment)
@@ -150,9 +154,9 @@ impl Epoch {
 /// Opens all packs of a checkpoint, so that they stay readable after their files are removed.
 pub(crate) fn open_packs(log: &Log, manifest: &Manifest) -> Result<Packs, StoreError> {
     let packs = manifest.packs(log);
-    packs
-        .numbers()
-        .try_for_each(|number| packs.pack(number).map(drop))?;
+    for number in packs.numbers() {
+        packs.pack(number)?;
+    }
     Ok(packs)
 }
 
@@ -173,26 +177,26 @@ pub(crate) fn newest_checkpoint(
     let (before, after) =
         checkpoints.split_at(checkpoints.partition_point(|version| *version <= max));
     let mut next = after.first().copied();
-    let mut unreadable = None;
+    let mut first_error = None;
     for version in before.iter().rev().copied() {
-        let manifest = Manifest::read(log, version);
-        let epoch = match &manifest {
-            Ok(manifest) if !fits(manifest) => {
+        let epoch = match Manifest::read(log, version) {
+            Ok(manifest) if !fits(&manifest) => {
                 next = Some(version);
                 continue;
             }
-            _ => manifest.and_then(|manifest| Epoch::from_checkpoint(log, &manifest)),
+            Ok(manifest) => Epoch::from_checkpoint(log, &manifest),
+            Err(error) => Err(error),
         };
         match epoch {
             Ok(epoch) => return Ok(Some((epoch, next))),
             Err(error) if error.kind() == Kind::NewerFormat => return Err(error),
             Err(error) => {
                 tracing::warn!(%version, %error, "skipping an unreadable checkpoint");
-                unreadable = unreadable.or(Some(error));
+                first_error = first_error.or(Some(error));
             }
         }
     }
-    match unreadable {
+    match first_error {
         Some(error) if log.start()? > Version(0) => Err(error),
         _ => Ok(None),
     }
@@ -203,13 +207,13 @@ pub(crate) fn retry_during_pruning<T>(
     log: &Log,
     read: impl Fn() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
-    let there = || Ok::<_, StoreError>((catalog::versions(log)?, log.list()?));
+    let list_files = || Ok::<_, StoreError>((catalog::versions(log)?, log.list()?));
     loop {
-        let before = there()?;
+        let before = list_files()?;
         match read() {
-            Err(error) if there()? == before => return Err(error),
+            Err(error) if list_files()? == before => return Err(error),
             Err(error) => tracing::debug!(%error, "files changed during a read; retrying"),
-            done => return done,
+            result => return result,
         }
     }
 }

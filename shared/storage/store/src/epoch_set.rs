@@ -81,21 +81,23 @@ impl EpochSet {
     pub(crate) fn refresh(&self) -> Result<Version, StoreError> {
         let target = self.log.visible();
         loop {
-            let now = self.current.read();
-            if now.index.read().last() >= target {
+            let current = self.current.read();
+            if current.index.read().last() >= target {
                 return Ok(target);
             }
-            let epoch = now.clone();
-            drop(now);
+            let epoch = current.clone();
+            drop(current);
             match epoch.read_to(target) {
-                // Another process has pruned entries that this process has not read.
+                // Another process has pruned entries that this process has not read, so continue
+                // from a newer checkpoint.
                 Err(error @ StoreError::Log(LogError::Purged { .. })) => {
                     self.switch_if_outdated()?;
                     if self.current().index.read().last() < self.log.start()? {
                         // The log was reset without a checkpoint, because it had no pages.
                         self.switch_to_newest()?;
                     }
-                    // Another thread may have switched to an epoch that has not read as far.
+                    // Fail only if the epoch is unchanged. Another thread may have switched to one
+                    // that has not read as far, which the loop then advances.
                     if Arc::ptr_eq(&epoch, &self.current()) && epoch.index.read().last() < target {
                         return Err(error);
                     }
@@ -122,6 +124,7 @@ impl EpochSet {
             (index.start(), index.length())
         };
 
+        // Check once for each `poll_interval` entries and for each segment, in only one thread.
         let next = (start.0 + entries / self.poll_interval * self.poll_interval)
             .max(self.log.head().end().segment.0.saturating_sub(1));
         if next > start.0
@@ -135,10 +138,11 @@ impl EpochSet {
 
     /// Switches to the newest checkpoint if it is visible and newer than the current epoch's.
     pub(crate) fn switch_if_outdated(&self) -> Result<(), StoreError> {
-        let newest = catalog::versions(&self.log)?.last().copied();
-        if newest.is_some_and(|newest| {
-            newest > self.current.read().index.read().start() && newest <= self.log.visible()
-        }) {
+        let Some(newest) = catalog::versions(&self.log)?.last().copied() else {
+            return Ok(());
+        };
+        let start = self.current.read().index.read().start();
+        if newest > start && newest <= self.log.visible() {
             self.switch_to_newest()?;
         }
         Ok(())
@@ -149,7 +153,7 @@ impl EpochSet {
         loop {
             let visible = self.log.visible();
             match retry_during_pruning(&self.log, || self.switch_to(Epoch::newest(&self.log)?)) {
-                // A replica has a checkpoint before its log reaches that version.
+                // A replica has a checkpoint before its log reaches that version, so try again.
                 Err(StoreError::MissingCheckpoint { checkpoint, .. }) if checkpoint > visible => (),
                 switched => return switched,
             }
@@ -159,32 +163,31 @@ impl EpochSet {
     /// Makes `epoch` the current epoch if it starts later. Existing snapshots are not affected.
     pub(crate) fn switch_to(&self, epoch: Epoch) -> Result<(), StoreError> {
         epoch.read_to(self.log.visible())?;
-        let mut now = self.current.write();
+        let mut current = self.current.write();
         let (start, last) = {
-            let index = now.index.read();
+            let index = current.index.read();
             (index.start(), index.last())
         };
-        // Another thread may have switched to a newer checkpoint already.
-        if epoch.index.read().start() > start {
-            // Catch up with the old epoch, so that no reader goes back in time.
-            epoch.read_to(last)?;
-            let old = std::mem::replace(&mut *now, Arc::new(epoch));
-            let is_repacked = old
-                .packs
-                .iter()
-                .flat_map(|packs| packs.numbers())
-                .all(|number| {
-                    now.packs
-                        .as_ref()
-                        .is_none_or(|packs| packs.numbers().all(|new| new != number))
-                });
-            drop(now);
-            // An erasure replaces all packs, and its versions must not stay readable from a cache.
-            if is_repacked {
-                self.clear_past();
-            }
-            self.release_outdated();
+        // Another thread may have switched to a newer checkpoint already. Keep that one.
+        if epoch.index.read().start() <= start {
+            return Ok(());
         }
+
+        // Catch up with the old epoch, so that no reader goes back in time.
+        epoch.read_to(last)?;
+        let old = std::mem::replace(&mut *current, Arc::new(epoch));
+        let shares_packs = match (&old.packs, &current.packs) {
+            (Some(old_packs), Some(new_packs)) => old_packs
+                .numbers()
+                .any(|number| new_packs.numbers().any(|new| new == number)),
+            _ => false,
+        };
+        drop(current);
+        // An erasure replaces all packs, and its versions must not stay readable from a cache.
+        if !shares_packs {
+            self.clear_past();
+        }
+        self.release_outdated();
         Ok(())
     }
 
@@ -220,8 +223,8 @@ impl EpochSet {
                 .iter()
                 .filter(|(after, epoch)| **after < start && Arc::strong_count(epoch) == 1);
             let pruned: Vec<Version> = pruned.map(|(after, _)| *after).collect();
-            for after in pruned.iter() {
-                drop(past.pop(after));
+            for after in &pruned {
+                past.pop(after);
             }
         }
     }
@@ -247,8 +250,10 @@ impl EpochSet {
         version: Version,
         reach: Reach,
     ) -> Result<Arc<Epoch>, StoreError> {
-        self.containing(epoch, version)
-            .or_else(|error| self.archived(reach, VersionRef::Version(version), error))
+        match self.containing(epoch, version) {
+            Ok(epoch) => Ok(epoch),
+            Err(error) => self.archived(reach, VersionRef::Version(version), error),
+        }
     }
 
     /// Returns an epoch before `later` that has a branch as of `at`, and the version to read in it.
@@ -259,12 +264,12 @@ impl EpochSet {
         (branch, at): (BranchId, Version),
         reach: Reach,
     ) -> Result<(Arc<Epoch>, Version), StoreError> {
-        let (local, error) = match self.containing(later, at) {
+        let (oldest_local, error) = match self.containing(later, at) {
             Err(error @ StoreError::HistoryPruned { oldest, .. }) => (oldest, error),
             epoch => return Ok((epoch?, at)),
         };
-        // An archived epoch ends before the local checkpoints.
-        let is_local = later.index.read().start() >= local || reach == Reach::Local;
+        // An archived epoch ends before the local checkpoints, so search from the current one then.
+        let is_local = later.index.read().start() >= oldest_local || reach == Reach::Local;
         let later = &if is_local {
             later.clone()
         } else {
@@ -274,7 +279,8 @@ impl EpochSet {
             return Ok((self.containing(later, oldest)?, oldest));
         }
         match self.archived(reach, VersionRef::Version(at), error) {
-            Err(error @ StoreError::HistoryPruned { oldest, .. }) if oldest < local => {
+            Err(error @ StoreError::HistoryPruned { oldest, .. }) if oldest < oldest_local => {
+                // The bucket starts after `at` too, but its oldest checkpoint may still serve.
                 let epoch = self.reaching(later, oldest, reach)?;
                 let head = epoch
                     .index
@@ -314,13 +320,13 @@ impl EpochSet {
     ) -> Result<T, StoreError> {
         loop {
             let start = self.current.read().index.read().start();
-            let done = run();
-            if !matches!(done, Err(StoreError::HistoryPruned { .. })) {
-                return done;
+            let result = run();
+            if !matches!(result, Err(StoreError::HistoryPruned { .. })) {
+                return result;
             }
             self.switch_if_outdated()?;
             if self.current.read().index.read().start() == start {
-                return done;
+                return result;
             }
         }
     }
@@ -335,8 +341,8 @@ impl EpochSet {
         if epoch.index.read().start() <= version {
             return Ok(epoch.clone());
         }
-        let has = |index: &Index| index.start() <= version && version < index.last();
-        self.past_epoch(epoch, &has, version, &|_| true, &|| {
+        let contains = |index: &Index| index.start() <= version && version < index.last();
+        self.past_epoch(epoch, &contains, version, &|_| true, &|| {
             format!("version {version}")
         })
     }
@@ -351,76 +357,81 @@ impl EpochSet {
         if begins_by(&epoch.index.read()) {
             return Ok(epoch.clone());
         }
-        let has = |index: &Index| begins_by(index) && time_ms < index.last_time_ms();
+        let contains = |index: &Index| begins_by(index) && time_ms < index.last_time_ms();
         self.past_epoch(
             epoch,
-            &has,
+            &contains,
             Version(u64::MAX),
             &|manifest| manifest.time_ms <= time_ms,
             &|| format!("the state at {}", time_text(time_ms)),
         )
     }
 
-    /// Returns an epoch before `later`: a cached one that satisfies `has`, or else that of the
+    /// Returns an epoch before `later`: a cached one that satisfies `contains`, or else that of the
     /// newest checkpoint up to `max` that `fits`.
     fn past_epoch(
         &self,
         later: &Epoch,
-        has: &dyn Fn(&Index) -> bool,
+        contains: &dyn Fn(&Index) -> bool,
         max: Version,
         fits: &dyn Fn(&Manifest) -> bool,
         asked: &dyn Fn() -> String,
     ) -> Result<Arc<Epoch>, StoreError> {
         // Hold the lock while reading, so that two threads do not read the same epoch.
         let mut past = self.past.lock();
-        let known = past
+        let cached_start = past
             .iter()
-            .find(|(_, epoch)| has(&epoch.index.read()))
+            .find(|(_, epoch)| contains(&epoch.index.read()))
             .map(|(start, _)| *start);
-        if let Some(epoch) = known.and_then(|start| past.get(&start)) {
+        if let Some(epoch) = cached_start.and_then(|start| past.get(&start)) {
             return Ok(epoch.clone());
         }
-        let begins_now = self.current.read().index.read().start();
-        // `later` may start at a checkpoint to which this process has not switched yet.
-        let begins_now = begins_now.max(later.index.read().start());
-        let max = max.min(Version(begins_now.0.saturating_sub(1)));
+
+        // `later` may start at a checkpoint to which this process has not switched yet, so use the
+        // later of the two starts.
+        let current_start = self.current.read().index.read().start();
+        let newest_start = current_start.max(later.index.read().start());
+        let max = max.min(Version(newest_start.0.saturating_sub(1)));
         let epoch = Arc::new(retry_during_pruning(&self.log, || {
-            self.read_past(max, fits, begins_now, asked)
+            self.read_past(max, fits, newest_start, asked)
         })?);
         let start = epoch.index.read().start();
         past.put(start, epoch.clone());
         Ok(epoch)
     }
 
+    /// Reads the epoch of the newest checkpoint up to `max` that `fits`. It ends at the next
+    /// checkpoint, or at `newest_start`. `asked` describes the request for an error message.
     fn read_past(
         &self,
         max: Version,
         fits: &dyn Fn(&Manifest) -> bool,
-        begins_now: Version,
+        newest_start: Version,
         asked: &dyn Fn() -> String,
     ) -> Result<Epoch, StoreError> {
         let (epoch, end) = match newest_checkpoint(&self.log, max, fits)? {
-            Some(found) => found,
+            Some(checkpoint) => checkpoint,
             None => {
                 let first = catalog::versions(&self.log)?.first().copied();
-                if let Some(oldest) =
-                    first.filter(|_| self.log.start().is_ok_and(|start| start > Version(0)))
+                if let Some(oldest) = first
+                    && self.log.start().is_ok_and(|start| start > Version(0))
                 {
                     return Err(self.pruned_error(asked(), oldest));
                 }
                 (Epoch::from_log_start(&self.log)?, first)
             }
         };
-        match (
-            epoch.read_to(end.unwrap_or(begins_now).min(begins_now)),
-            end,
-        ) {
-            // Checkpoints are pruned before their log, which a cluster's node may keep for long.
-            (Err(StoreError::MissingCheckpoint { .. }), Some(oldest)) if epoch.packs.is_none() => {
-                Err(self.pruned_error(asked(), oldest))
-            }
-            (read, _) => read.map(|()| epoch),
+        let read = epoch.read_to(end.unwrap_or(newest_start).min(newest_start));
+        // Checkpoints are pruned before their log, which a cluster's node may keep for long. Report
+        // a bulk transaction whose checkpoint is gone as pruned instead of as corrupt.
+        if matches!(read, Err(StoreError::MissingCheckpoint { .. }))
+            && epoch.packs.is_none()
+            && let Some(oldest) = end
+        {
+            return Err(self.pruned_error(asked(), oldest));
         }
+        read?;
+        Ok(epoch)
     }
 
     /// Searches `epoch` and the earlier ones for the last commit at or before a time.
@@ -430,23 +441,25 @@ impl EpochSet {
         time_ms: i64,
         reach: Reach,
     ) -> Result<TimeSearch, StoreError> {
-        let first = self
-            .at_time(epoch, time_ms)
-            .or_else(|error| self.archived(reach, VersionRef::Time(time_ms), error))?;
+        let first = match self.at_time(epoch, time_ms) {
+            Ok(first) => first,
+            Err(error) => self.archived(reach, VersionRef::Time(time_ms), error)?,
+        };
         let start = first.index.read().start();
-        let search = self.search_from(first, epoch, time_ms, reach);
+        let search = self.search_from(first, epoch, time_ms, reach)?;
         // The commit at the checkpoint may have stepped back, which only its predecessor shows.
-        let earlier = start
-            .0
-            .checked_sub(1)
-            .filter(|_| search.as_ref().is_ok_and(|search| search.found() == start));
-        earlier
-            .and_then(|version| self.containing(epoch, Version(version)).ok())
-            .map_or(search, |earlier| {
-                self.search_from(earlier, epoch, time_ms, reach)
-            })
+        // Search again from the previous epoch, if that can be read.
+        if search.found() == start
+            && let Some(previous) = start.0.checked_sub(1)
+            && let Ok(earlier) = self.containing(epoch, Version(previous))
+        {
+            return self.search_from(earlier, epoch, time_ms, reach);
+        }
+        Ok(search)
     }
 
+    /// Visits the commits from the start of `current` until the search is complete, at most to the
+    /// end of `epoch`.
     fn search_from(
         &self,
         mut current: Arc<Epoch>,
@@ -479,7 +492,7 @@ impl EpochSet {
     /// had no commit between the two.
     pub(crate) fn equivalent_checkpoint(
         &self,
-        line: &[(BranchId, Version)],
+        lineage: &[(BranchId, Version)],
         at: Version,
     ) -> Result<Option<Version>, StoreError> {
         retry_during_pruning(&self.log, || {
@@ -487,13 +500,12 @@ impl EpochSet {
                 return Ok(None);
             };
             let branches = Manifest::read(&self.log, oldest)?.branches;
-            let visible = line.iter().find_map(|(branch, limit)| {
-                let then = branches.get(branch).filter(|then| !then.dropped)?;
-                Some(then.head.min(*limit))
+            let last_commit = lineage.iter().find_map(|(branch, limit)| {
+                let record = branches.get(branch).filter(|record| !record.dropped)?;
+                Some(record.head.min(*limit))
             });
-            Ok(visible
-                .filter(|visible| *visible <= at && at < oldest)
-                .map(|_| oldest))
+            let is_equivalent = last_commit.is_some_and(|last| last <= at && at < oldest);
+            Ok(is_equivalent.then_some(oldest))
         })
     }
 
@@ -505,15 +517,19 @@ impl EpochSet {
         branch: BranchId,
         at: Version,
     ) -> Result<Option<Version>, StoreError> {
-        Ok(match index.earlier_dependency(branch, at) {
-            Some((of, at)) if checkpoints.first().is_none_or(|first| *first > at) => self
-                .equivalent_checkpoint(&[(of, Version(u64::MAX))], at)?
-                .is_none()
-                .then_some(at),
-            _ => None,
-        })
+        let Some((ancestor, needed)) = index.earlier_dependency(branch, at) else {
+            return Ok(None);
+        };
+        if checkpoints.first().is_some_and(|first| *first <= needed) {
+            return Ok(None);
+        }
+        match self.equivalent_checkpoint(&[(ancestor, Version(u64::MAX))], needed)? {
+            Some(_) => Ok(None),
+            None => Ok(Some(needed)),
+        }
     }
 
+    /// Builds a `HistoryPruned` error, or returns the error of reading the checkpoint `oldest`.
     pub(crate) fn pruned_error(&self, asked: String, oldest: Version) -> StoreError {
         match Manifest::read(&self.log, oldest) {
             Ok(Manifest { time_ms, .. }) => {
@@ -546,19 +562,18 @@ impl EpochSet {
         index: &'a Index,
         id: BranchId,
     ) -> Result<&'a BranchState, StoreError> {
-        index
-            .branch(id)
-            .ok_or_else(|| match index.branch_or_dropped(id) {
-                Some(state) => StoreError::BranchDropped {
-                    path: self.log.path().to_owned(),
-                    name: state.name.clone(),
-                },
-                None if index.is_forgotten(id) => StoreError::BranchDropped {
-                    path: self.log.path().to_owned(),
-                    name: format!("#{id}"),
-                },
-                None => self.no_such_branch(index, &format!("#{id}")),
-            })
+        if let Some(state) = index.branch(id) {
+            return Ok(state);
+        }
+        let name = match index.branch_or_dropped(id) {
+            Some(state) => state.name.clone(),
+            None if index.is_forgotten(id) => format!("#{id}"),
+            None => return Err(self.no_such_branch(index, &format!("#{id}"))),
+        };
+        Err(StoreError::BranchDropped {
+            path: self.log.path().to_owned(),
+            name,
+        })
     }
 
     /// Fails with `HistoryPruned` for a version of a forgotten branch.
@@ -583,12 +598,14 @@ impl EpochSet {
 
     pub(crate) fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
         let mut names = index.branches().map(|(_, state)| state.name.as_str());
-        let mut known = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));
-        known.extend(names.next().map(|_| "and more"));
+        let mut listed = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));
+        if names.next().is_some() {
+            listed.push("and more");
+        }
         StoreError::NoSuchBranch {
             path: self.log.path().to_owned(),
             name: name.to_owned(),
-            known: known.join(", "),
+            known: listed.join(", "),
         }
     }
 

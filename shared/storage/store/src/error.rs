@@ -317,10 +317,12 @@ impl StoreError {
     /// such a file could lose data.
     pub(crate) fn readable<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
         match read {
+            Ok(value) => Ok(Some(value)),
             Err(error) if error.kind() == Kind::NewerFormat => Err(error),
-            read => Ok(read
-                .inspect_err(|error| tracing::debug!(%error, "skipping an unreadable file"))
-                .ok()),
+            Err(error) => {
+                tracing::debug!(%error, "skipping an unreadable file");
+                Ok(None)
+            }
         }
     }
 

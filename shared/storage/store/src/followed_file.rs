@@ -46,19 +46,16 @@ impl<'a> FollowedFile<'a> {
         let setting = self.log.path().join(NAME);
         let changed = match path {
             Some(path) => replace_whole(disk, &setting, |file| {
-                file.write_all_at(path.as_os_str().as_encoded_bytes(), 0)
-                    .and_then(|()| file.sync_data())
+                file.write_all_at(path.as_os_str().as_encoded_bytes(), 0)?;
+                file.sync_data()
             }),
-            None => disk.remove(&setting).or_else(|error| {
-                if error.kind() == NotFound {
-                    Ok(())
-                } else {
-                    Err(error)
-                }
-            }),
+            None => match disk.remove(&setting) {
+                Err(error) if error.kind() == NotFound => Ok(()),
+                removed => removed,
+            },
         };
-        changed
-            .and_then(|()| disk.sync_directory(self.log.path()))
+        changed.map_err(StoreError::io(&setting, "write"))?;
+        disk.sync_directory(self.log.path())
             .map_err(StoreError::io(&setting, "write"))
     }
 }
@@ -66,12 +63,13 @@ impl<'a> FollowedFile<'a> {
 /// Returns the compression of new packs. No application reads the store of a followed file, so its
 /// default is Zstandard. The first checkpoint records the default as the setting.
 pub(crate) fn effective_compression(log: &Log, index: &Index) -> Compression {
-    let is_followed = || log.disk().stat(&log.path().join(NAME)).is_ok();
-    index.compression().unwrap_or_else(|| {
-        Compression::new(if is_followed() {
-            Method::Zstd
-        } else {
-            Method::None
-        })
+    if let Some(compression) = index.compression() {
+        return compression;
+    }
+    let is_followed = log.disk().stat(&log.path().join(NAME)).is_ok();
+    Compression::new(if is_followed {
+        Method::Zstd
+    } else {
+        Method::None
     })
 }

@@ -19,7 +19,7 @@ impl FreeSpace {
             .disk()
             .space(log.path())
             .map_err(StoreError::io(log.path(), "measure the file system of"))?;
-        // Some file systems report no capacity at all.
+        // Some file systems report no capacity at all. Treat them as unlimited.
         let free = if space.total == 0 {
             u64::MAX
         } else {

@@ -45,12 +45,13 @@ pub struct FsckIssue {
 }
 
 impl FsckIssue {
-    fn new(store: &Path, error: StoreError, then: &str) -> FsckIssue {
+    /// Describes an error in a file of `store`, and appends `suffix` to its reason.
+    fn new(store: &Path, error: StoreError, suffix: &str) -> FsckIssue {
         let kind = match &error {
             StoreError::Log(LogError::Io { source, .. }) if is_denied_or_exhausted(source) => {
                 Kind::Unavailable
             }
-            // The cause of a wrapped error is unknown.
+            // The cause of a wrapped error is unknown, so do not call the file corrupt.
             StoreError::Log(LogError::Io { source, .. })
                 if source.kind() == std::io::ErrorKind::Other =>
             {
@@ -82,7 +83,7 @@ impl FsckIssue {
         FsckIssue {
             file,
             offset,
-            reason: reason + then,
+            reason: reason + suffix,
             kind,
         }
     }
@@ -106,12 +107,14 @@ pub fn fsck(
     options: OpenOptions,
     key: &KeyChoice,
 ) -> Result<Vec<FsckIssue>, StoreError> {
-    let refused = match Store::open_with(path, options, key) {
+    let open_error = match Store::open_with(path, options, key) {
         Ok(store) => return Fsck::new(&store).check(),
-        // It has no key, or the wrong one, or there is no store.
+        // A missing key, a wrong key or a missing store is the caller's error, not corruption.
         Err(error) if error.kind() == Kind::Input || !Store::is_at(path) => return Err(error),
         Err(error) => error,
     };
+
+    // The store cannot be opened, so check its files directly.
     let disk = disk_at(path, options.partial_disk)?;
     let path = disk
         .resolve(path)
@@ -126,24 +129,22 @@ pub fn fsck(
         None => open_key(&*disk, &path, None).map(|_| None),
     };
     let keys = match keys {
-        // Without its key, nothing else can be read.
+        // Without its key, nothing else can be read, so this is the only issue.
         Err(error) => return Ok(vec![FsckIssue::new(&path, error.into(), "")]),
         Ok(keys) => keys,
     };
-    let issues = FileCheck {
+    let check = FileCheck {
         disk: &disk,
         path: &path,
         keys,
         issues: Vec::new(),
-    }
-    .run()?
-    .issues;
+    };
+    let issues = check.run()?.issues;
     // If the check found nothing, report the error that prevented opening.
-    Ok(if issues.is_empty() {
-        vec![FsckIssue::new(&path, refused, "")]
-    } else {
-        issues
-    })
+    if issues.is_empty() {
+        return Ok(vec![FsckIssue::new(&path, open_error, "")]);
+    }
+    Ok(issues)
 }
 
 /// Checks the files of an open store for corruption.
@@ -169,11 +170,11 @@ impl<'a> Fsck<'a> {
     pub fn check(&self) -> Result<Vec<FsckIssue>, StoreError> {
         self.store.check_process()?;
         let seen = self.epochs.refresh()?;
-        let lock = self
-            .store
-            .is_writable()
-            .then(|| CheckpointLock::wait(self.log))
-            .transpose()?;
+        let lock = if self.store.is_writable() {
+            Some(CheckpointLock::wait(self.log)?)
+        } else {
+            None
+        };
         let report = self.check_locked(seen);
         drop(lock);
         match report.as_deref() {
@@ -193,17 +194,17 @@ impl<'a> Fsck<'a> {
         let disk = self.log.disk();
         let path = self.log.path();
         let keys = self.log.shared_keys();
-        let there = || Ok::<_, StoreError>((catalog::list(&**disk, path)?, self.log.start()?));
+        let list_files = || Ok::<_, StoreError>((catalog::list(&**disk, path)?, self.log.start()?));
         let mut earlier: Vec<FsckIssue> = Vec::new();
         loop {
-            let before = there()?;
-            let mut report = FileCheck {
+            let before = list_files()?;
+            let check = FileCheck {
                 disk,
                 path,
                 keys: keys.clone(),
                 issues: Vec::new(),
-            }
-            .run()?;
+            };
+            let mut report = check.run()?;
             if report.issues.is_empty() && report.end < seen {
                 let reason = format!(
                     "readers have seen version {seen}, and the log ends with version {}",
@@ -216,14 +217,17 @@ impl<'a> Fsck<'a> {
             if report.issues.is_empty() {
                 self.compare_checkpoints(&mut report.issues)?;
             }
+            if report.issues.is_empty() {
+                return Ok(report.issues);
+            }
+
             // A concurrent truncation can look like corruption, so require it in two passes.
-            let was_there =
+            let was_reported =
                 |issue: &FsckIssue| earlier.iter().any(|other| other.file == issue.file);
-            let lasts = report.issues.iter().any(was_there);
-            // Without the lock, files may have been pruned during the pass.
-            if report.issues.is_empty()
-                || (lasts && (self.store.is_writable() || there()? == before))
-            {
+            let is_repeated = report.issues.iter().any(was_reported);
+            // A read-only store holds no lock, so files may have been pruned during the pass. Trust
+            // the pass only if they were not.
+            if is_repeated && (self.store.is_writable() || list_files()? == before) {
                 return Ok(report.issues);
             }
             earlier = report.issues;
@@ -232,54 +236,68 @@ impl<'a> Fsck<'a> {
 
     /// Compares each checkpoint with the result of replaying the log from the previous one.
     fn compare_checkpoints(&self, issues: &mut Vec<FsckIssue>) -> Result<(), StoreError> {
-        let whole = self.log.start()? == Version(0);
-        let mut before: Option<Manifest> = None;
+        let has_whole_log = self.log.start()? == Version(0);
+        let mut previous: Option<Manifest> = None;
         for version in catalog::versions(self.log)? {
             let manifest = Manifest::read(self.log, version)?;
-            let epoch = match &before {
-                Some(before) => Some(Epoch::from_checkpoint(self.log, before)?),
-                None if whole => Some(Epoch::from_log_start(self.log)?),
+            let epoch = match &previous {
+                Some(previous) => Some(Epoch::from_checkpoint(self.log, previous)?),
+                None if has_whole_log => Some(Epoch::from_log_start(self.log)?),
                 None => None,
             };
             if let Some(epoch) = epoch {
                 let epoch = Arc::new(epoch);
                 match epoch.read_to(version) {
+                    Ok(()) => self.compare_trees(&epoch, version, &manifest, issues)?,
                     Err(error @ StoreError::MissingCheckpoint { checkpoint, .. }) => {
-                        // Before the first checkpoint, it has been pruned ahead of its log.
-                        let issue =
-                            FsckIssue::corrupt(catalog::file_of(checkpoint), error.to_string());
-                        issues.extend(before.replace(manifest).map(|_| issue));
-                        continue;
+                        // Before the first checkpoint this is no issue: the missing one has been
+                        // pruned ahead of its log.
+                        if previous.is_some() {
+                            issues.push(FsckIssue::corrupt(
+                                catalog::file_of(checkpoint),
+                                error.to_string(),
+                            ));
+                        }
                     }
-                    read => read?,
-                }
-                let heads = manifest
-                    .branches
-                    .iter()
-                    .filter(|(_, branch)| !branch.dropped);
-                let heads = heads.map(|(id, branch)| (*id, version, branch.head, &branch.root));
-                // Compare only the pinned versions that are in this epoch.
-                let pins = manifest
-                    .pins
-                    .iter()
-                    .filter(|pin| pin.at > epoch.index.read().start());
-                let pins = pins.map(|pin| (pin.branch, pin.at, pin.version, &pin.root));
-                for (id, at, visible, root) in heads.chain(pins) {
-                    let snapshot = match Snapshot::from_epoch(self.store, &epoch, id, at) {
-                        // The branch has since been dropped, and its fork point pruned.
-                        Err(StoreError::HistoryPruned { .. }) => continue,
-                        snapshot => snapshot?,
-                    };
-                    if let Some(reason) = self.compare(&snapshot, &manifest, visible, root)? {
-                        let name = &manifest.branches[&id].name;
-                        let reason = format!(
-                            "branch \"{name}\" at version {at} does not match the log: {reason}"
-                        );
-                        issues.push(FsckIssue::corrupt(catalog::file_of(version), reason));
-                    }
+                    Err(error) => return Err(error),
                 }
             }
-            before = Some(manifest);
+            previous = Some(manifest);
+        }
+        Ok(())
+    }
+
+    /// Compares the heads and pins of the checkpoint at `version` with an epoch that ends there.
+    fn compare_trees(
+        &self,
+        epoch: &Arc<Epoch>,
+        version: Version,
+        manifest: &Manifest,
+        issues: &mut Vec<FsckIssue>,
+    ) -> Result<(), StoreError> {
+        let heads = manifest
+            .branches
+            .iter()
+            .filter(|(_, branch)| !branch.dropped)
+            .map(|(id, branch)| (*id, version, branch.head, &branch.root));
+        // Compare only the pinned versions that are in this epoch.
+        let pins = manifest
+            .pins
+            .iter()
+            .filter(|pin| pin.at > epoch.index.read().start())
+            .map(|pin| (pin.branch, pin.at, pin.version, &pin.root));
+        for (id, at, visible, root) in heads.chain(pins) {
+            let snapshot = match Snapshot::from_epoch(self.store, epoch, id, at) {
+                // The branch has since been dropped and its fork point pruned, so skip it.
+                Err(StoreError::HistoryPruned { .. }) => continue,
+                snapshot => snapshot?,
+            };
+            if let Some(reason) = self.compare(&snapshot, manifest, visible, root)? {
+                let name = &manifest.branches[&id].name;
+                let reason =
+                    format!("branch \"{name}\" at version {at} does not match the log: {reason}");
+                issues.push(FsckIssue::corrupt(catalog::file_of(version), reason));
+            }
         }
         Ok(())
     }
@@ -295,11 +313,13 @@ impl<'a> Fsck<'a> {
         if (snapshot.version(), snapshot.page_count()) != (visible, root.pages) {
             let pages = root.pages;
             let expected = snapshot.version();
-            let more = snapshot.page_count();
+            let expected_pages = snapshot.page_count();
             return Ok(Some(format!(
-                "version {visible} with {pages} pages, and not version {expected} with {more}"
+                "version {visible} with {pages} pages, and not version {expected} with {expected_pages}"
             )));
         }
+
+        // Compare only the pages that the log or the new tree has changed.
         let packs = manifest.packs(self.log);
         let (mut pages, old) = snapshot.checkpoint_base();
         let (old_packs, old) = old.unwrap_or((&packs, Root::EMPTY));
@@ -311,11 +331,11 @@ impl<'a> Fsck<'a> {
             let logged = snapshot
                 .page(page)
                 .map_err(|error| snapshot.read_error(&error))?;
-            let same = match packs.page(root, page)? {
+            let is_equal = match packs.page(root, page)? {
                 Some(stored) => stored == logged,
                 None => logged.iter().all(|byte| *byte == 0),
             };
-            if !same {
+            if !is_equal {
                 return Ok(Some(format!("page {page} differs")));
             }
         }
@@ -323,6 +343,7 @@ impl<'a> Fsck<'a> {
     }
 }
 
+/// One pass over a store's files, which needs no open store.
 struct FileCheck<'a> {
     disk: &'a Arc<dyn Disk>,
     path: &'a Path,
@@ -341,8 +362,8 @@ impl FileCheck<'_> {
     fn run(mut self) -> Result<FileReport, StoreError> {
         let path = self.path;
         let issues = &mut self.issues;
-        let found = &mut |error: LogError| issues.push(FsckIssue::new(path, error.into(), ""));
-        let Inspected { store, end } = inspect(&**self.disk, path, self.keys.as_deref(), found)?;
+        let report = &mut |error: LogError| issues.push(FsckIssue::new(path, error.into(), ""));
+        let Inspected { store, end } = inspect(&**self.disk, path, self.keys.as_deref(), report)?;
         if let Some(store) = store {
             self.check_checkpoints(store)?;
         }
@@ -374,17 +395,20 @@ impl FileCheck<'_> {
             }
         }
         for version in catalog::list(disk, path)? {
-            let manifest = files.read_original(version).or_else(|error| {
-                let copy = files.read_copy(version);
-                let advice = if copy.is_ok() {
-                    " (an intact copy exists; maniac_rebuild() restores it)"
-                } else {
-                    ""
-                };
-                self.issues.push(FsckIssue::new(path, error, advice));
-                copy
-            });
-            let Ok(manifest) = manifest else { continue };
+            let manifest = match files.read_original(version) {
+                Ok(manifest) => manifest,
+                Err(error) => {
+                    let copy = files.read_copy(version);
+                    let advice = if copy.is_ok() {
+                        " (an intact copy exists; maniac_rebuild() restores it)"
+                    } else {
+                        ""
+                    };
+                    self.issues.push(FsckIssue::new(path, error, advice));
+                    let Ok(copy) = copy else { continue };
+                    copy
+                }
+            };
             let segment = segment_path(path, manifest.segment);
             if disk.stat(&segment).is_err() {
                 let reason = format!(
@@ -401,6 +425,8 @@ impl FileCheck<'_> {
         Ok(())
     }
 
+    /// Checks the packs and trees of a checkpoint. The two sets hold what earlier checkpoints
+    /// share with it, so that nothing is checked twice.
     fn check_databases(
         &mut self,
         store: StoreId,
@@ -411,20 +437,20 @@ impl FileCheck<'_> {
         let path = self.path;
         let version = manifest.version;
         let packs = manifest.packs_in(self.disk, path, store, self.keys.clone());
-        let mut whole = true;
+        let mut are_packs_readable = true;
         for number in packs.sorted_numbers() {
-            whole &= packs.pack(number).is_ok();
+            are_packs_readable &= packs.pack(number).is_ok();
             if packs_seen.insert(number)
                 && let Err(error) = packs.check_names(number)
             {
                 self.issues.push(FsckIssue::new(path, error.into(), ""));
             }
         }
-        if !whole {
+        if !are_packs_readable {
             // Do not report each page of an unreadable pack separately.
             return;
         }
-        let mut check = |root: &Root, of: String| {
+        let mut check = |root: &Root, description: String| {
             packs.check(root, seen, &mut |pages, error| {
                 let pages = if pages.start() == pages.end() {
                     format!("page {}", pages.start())
@@ -434,7 +460,7 @@ impl FileCheck<'_> {
                 self.issues.push(FsckIssue::new(
                     path,
                     error.into(),
-                    &format!(": {pages} of {of}"),
+                    &format!(": {pages} of {description}"),
                 ));
             });
         };
@@ -444,15 +470,18 @@ impl FileCheck<'_> {
                 format!("branch \"{}\" at version {version}", branch.name),
             );
         }
-        for root in manifest.bulk_root.iter() {
+        if let Some(root) = &manifest.bulk_root {
             check(
                 root,
                 format!("the large transaction after version {version}"),
-            )
+            );
         }
         for pin in &manifest.pins {
-            let of = &manifest.branches[&pin.branch].name;
-            check(&pin.root, format!("branch \"{of}\" at version {}", pin.at));
+            let name = &manifest.branches[&pin.branch].name;
+            check(
+                &pin.root,
+                format!("branch \"{name}\" at version {}", pin.at),
+            );
         }
         packs.release();
     }

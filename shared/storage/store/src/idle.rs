@@ -4,7 +4,6 @@
 //! Only the open files and the indexes are kept. The `Store` itself is dropped, which ends its
 //! uploads and background checkpoints.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -36,8 +35,26 @@ struct IdleStore {
     expires_ns: u64,
 }
 
-/// Identifies the history that an index describes. It changes if the files are overwritten in place,
-/// but not if another process commits.
+impl IdleStore {
+    /// Suspends the log of an open store. Returns `None` if it cannot be suspended.
+    fn suspend(directory: DirectoryId, state: &OpenState) -> Result<Option<IdleStore>, StoreError> {
+        let fingerprint = Fingerprint::read(state)?;
+        let expires_ns = Os.monotonic_ns() + IDLE_TIMEOUT.as_nanos() as u64;
+        let Some(log) = SuspendedLog::new(&state.log)? else {
+            return Ok(None);
+        };
+        Ok(Some(IdleStore {
+            directory,
+            state: state.clone(),
+            log,
+            fingerprint,
+            expires_ns,
+        }))
+    }
+}
+
+/// Identifies the history that an index describes. It changes if the files are overwritten in
+/// place, but not if another process commits.
 #[derive(PartialEq)]
 struct Fingerprint {
     manifest: Option<Stat>,
@@ -49,18 +66,18 @@ impl Fingerprint {
     fn read(state: &OpenState) -> Result<Fingerprint, StoreError> {
         let epoch = state.epochs.current();
         let index = epoch.index.read();
-        let path: Option<PathBuf> = index
-            .checkpoint_ms()
-            .map(|_| catalog::path_of(state.log.path(), index.start()));
-        let manifest = path
-            .map(|path| {
+        let manifest = if index.checkpoint_ms().is_some() {
+            let path = catalog::path_of(state.log.path(), index.start());
+            Some(
                 state
                     .log
                     .disk()
                     .stat(&path)
-                    .map_err(StoreError::io(&path, "look at"))
-            })
-            .transpose()?;
+                    .map_err(StoreError::io(&path, "look at"))?,
+            )
+        } else {
+            None
+        };
         let (segment, offset) = index
             .entry(index.last())
             .map_or((0, 0), |last| (last.segment, last.offset));
@@ -103,34 +120,32 @@ fn close_before_forks() {
 
 /// Keeps the state of a store that has just lost its last user. If that fails, the store is closed.
 pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
-    let suspend = || {
-        let fingerprint = Fingerprint::read(state)?;
-        let expires_ns = Os.monotonic_ns() + IDLE_TIMEOUT.as_nanos() as u64;
-        let idle = |log| IdleStore {
-            directory,
-            state: state.clone(),
-            log,
-            fingerprint,
-            expires_ns,
-        };
-        Ok::<_, StoreError>(SuspendedLog::new(&state.log)?.map(idle))
+    let store = match IdleStore::suspend(directory, state) {
+        Ok(Some(store)) => store,
+        Ok(None) => return,
+        Err(error) => {
+            tracing::debug!(%error, "cannot keep a closed store idle");
+            return;
+        }
     };
-    let suspended =
-        suspend().inspect_err(|error| tracing::debug!(%error, "cannot keep a closed store idle"));
-    let Ok(Some(store)) = suspended else { return };
     state.epochs.clear_past();
     close_before_forks();
+
     let mut idle = IDLE.lock();
-    if !idle.has_timer_thread
-        && Os
-            .spawn("maniac-idle", Box::new(threads::restarting(close_expired)))
-            .is_err()
-    {
-        return;
+    if !idle.has_timer_thread {
+        let spawned = Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired)));
+        // Without the thread nothing would close the store later, so close it now.
+        if spawned.is_err() {
+            return;
+        }
     }
     idle.has_timer_thread = true;
     idle.stores.push(store);
-    let evicted = (idle.stores.len() > MAX_IDLE_STORES).then(|| idle.stores.remove(0));
+    let evicted = if idle.stores.len() > MAX_IDLE_STORES {
+        Some(idle.stores.remove(0))
+    } else {
+        None
+    };
     // Close files only after releasing the lock.
     drop(idle);
     drop(evicted);
@@ -138,7 +153,7 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
 
 /// Returns the state of the idle store in a directory, if it is still valid and `key` suits it.
 pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<OpenState> {
-    let found: Vec<IdleStore> = IDLE
+    let matching: Vec<IdleStore> = IDLE
         .lock()
         .stores
         .extract_if(.., |store| store.directory == directory)
@@ -148,13 +163,17 @@ pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<Ope
         log,
         fingerprint,
         ..
-    } = found.into_iter().next_back()?;
+    } = matching.into_iter().next_back()?;
     let resume =
         || Ok::<_, StoreError>(Fingerprint::read(&state)? == fingerprint && log.resume(key)?);
-    // After an error the caller opens the store from the start, which reports any lasting cause.
-    let resumed =
-        resume().inspect_err(|error| tracing::debug!(%error, "cannot resume an idle store"));
-    resumed.unwrap_or(false).then_some(state)
+    match resume() {
+        Ok(is_valid) => is_valid.then_some(state),
+        Err(error) => {
+            // The caller then opens the store from the start, which reports any lasting cause.
+            tracing::debug!(%error, "cannot resume an idle store");
+            None
+        }
+    }
 }
 
 /// Closes each idle store when it expires, and returns when none is left.

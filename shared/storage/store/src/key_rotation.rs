@@ -116,13 +116,8 @@ impl<'a> KeyRotation<'a> {
             .filter(|number| self.has_older_key(keys, *number));
         paths.extend(old.map(|number| pack_path(&pack_directory(self.log), number)));
         // Skip files that were pruned meanwhile.
-        Ok(Some(
-            paths
-                .iter()
-                .filter_map(|path| disk.stat(path).ok())
-                .map(|stat| stat.length)
-                .sum(),
-        ))
+        let stats = paths.iter().filter_map(|path| disk.stat(path).ok());
+        Ok(Some(stats.map(|stat| stat.length).sum()))
     }
 
     /// Re-encrypts one file, and returns true if more may remain. Without `wait`, it skips the work
@@ -144,6 +139,8 @@ impl<'a> KeyRotation<'a> {
         self.reencrypt_locked(keys)
     }
 
+    /// Re-encrypts one segment, pack or manifest, in this order of preference. If there is none, it
+    /// retires the old keys. Returns true if more may remain.
     fn reencrypt_locked(&self, keys: &Keys) -> Result<bool, StoreError> {
         reload_keys(self.log)?;
         // Restore lost manifests first, or the pages that only they need would be omitted.
@@ -154,6 +151,7 @@ impl<'a> KeyRotation<'a> {
                 return Ok(true);
             }
         }
+
         let disk = self.log.disk();
         let store = self.log.path();
         let manifests = Manifest::read_all(self.log)?;
@@ -174,6 +172,7 @@ impl<'a> KeyRotation<'a> {
                 .reencrypt(*number, &roots)?;
             return Ok(true);
         }
+
         let older = self.manifests_with_older_keys(keys)?;
         if let Some(manifest) = manifests
             .iter()
@@ -183,24 +182,25 @@ impl<'a> KeyRotation<'a> {
             catalog::copy(&**disk, store, manifest.version)?;
             return Ok(true);
         }
+
         self.log.rekeying().retire_old_keys(false)?;
         if !segments.is_empty() {
-            // Entries in these segments are still being committed.
+            // Entries in these segments are still being committed, so pause before the next try.
             disk.sleep(Duration::from_millis(1));
         }
         Ok(!segments.is_empty())
     }
 
     fn has_older_key(&self, keys: &Keys, pack: u32) -> bool {
-        let found = salt_of(&**self.log.disk(), &pack_directory(self.log), pack);
-        found.is_some_and(|(_, mark)| mark != keys.newest().mark())
+        let salt = salt_of(&**self.log.disk(), &pack_directory(self.log), pack);
+        salt.is_some_and(|(_, mark)| mark != keys.newest().mark())
     }
 
     fn manifests_with_older_keys(&self, keys: &Keys) -> Result<Vec<Version>, StoreError> {
         let disk = &**self.log.disk();
         let store = self.log.path();
         let mut versions = catalog::list(disk, store)?;
-        let key_of = |version| {
+        let key_numbers = |version| {
             let files = [
                 catalog::path_of(store, version),
                 catalog::path_of_copy(store, version),
@@ -211,7 +211,7 @@ impl<'a> KeyRotation<'a> {
                 .collect::<Vec<u32>>()
         };
         versions.retain(|version| {
-            key_of(*version)
+            key_numbers(*version)
                 .into_iter()
                 .any(|key| key < keys.newest_number())
         });
@@ -220,13 +220,10 @@ impl<'a> KeyRotation<'a> {
 
     /// Starts a new segment if the active one uses an older data key.
     fn end_old_segment(&self) -> Result<(), StoreError> {
-        if self
-            .log
-            .rekeying()
-            .with_older_keys()?
-            .contains(&self.log.head().end().segment)
-        {
-            // An empty segment cannot be ended. The new version also triggers an upload.
+        let old_segments = self.log.rekeying().with_older_keys()?;
+        if old_segments.contains(&self.log.head().end().segment) {
+            // An empty segment cannot be ended, so append an entry first. Its version also triggers
+            // an upload.
             Settings::new(self.store).append_noop()?;
             self.log.end_segment(0)?;
         }

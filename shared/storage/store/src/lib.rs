@@ -7,7 +7,27 @@
 //! ```
 //!
 //! The crate handles pages, branches and versions, and does not interpret the content of a page.
-//! Start at [`Store`]. Each row below depends only on itself and on the rows under it:
+//! It leaves the log's format to `maniac_log`, and that of packs to `maniac_chunk`. It uses no
+//! network: a cluster comes in through the [`Cluster`] trait, and a bucket's client works with
+//! [`ReplicationSource`] and [`ReplicationTarget`].
+//!
+//! Start at [`Store`], whose page shows a commit. A [`Snapshot`] reads a branch at a version, a
+//! [`Transaction`] collects the pages of a commit, and [`Refs`] manages branches and tags.
+//!
+//! ```
+//! use maniac_base::BranchId;
+//! use maniac_store::{OpenOptions, Store};
+//!
+//! let directory = tempfile::tempdir()?;
+//! let options = OpenOptions { create: true, ..OpenOptions::default() };
+//! let store = Store::open(&directory.path().join("shop.maniac"), options)?;
+//!
+//! let dev = store.refs().create_branch("dev", "main", None)?;
+//! assert_eq!(dev.parent, Some(BranchId::MAIN));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Each row below depends only on itself and on the rows under it:
 //!
 //! ```text
 //!   Backup, Rebuilder, Fsck, ReplicationTarget

@@ -12,8 +12,8 @@ pub struct Limits {
     pub age_ms: u64,
     /// A checkpoint ends the active segment if it has this size, so that it can be pruned later.
     pub segment_bytes: u64,
-    /// A transaction keeps this many bytes of pages in memory. It writes the others to packs of this
-    /// size, and then commits with a checkpoint.
+    /// A transaction keeps this many bytes of pages in memory. It writes the others to packs of
+    /// this size, and then commits with a checkpoint.
     pub transaction_bytes: u64,
 }
 

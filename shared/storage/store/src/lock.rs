@@ -9,20 +9,25 @@ use maniac_log::{LockFile, LockName, Log, LogError};
 
 use crate::error::StoreError;
 
+/// The first number of each range of locks. A branch or a pack number is added to it.
+const WRITER_LOCKS: u64 = 4096;
+const PENDING_LOCKS: u64 = 1 << 40;
+const BULK_WRITER_LOCKS: u64 = 1 << 43;
+
 /// Returns the name of a branch's write lock.
 pub(crate) fn writer(branch: BranchId) -> LockName {
-    LockName::Other(4096 + u64::from(branch.0))
+    LockName::Other(WRITER_LOCKS + u64::from(branch.0))
 }
 
 /// Returns the name of the lock that writers share after releasing the write lock early, until
 /// their commits are visible.
 pub(crate) fn pending(branch: BranchId) -> LockName {
-    LockName::Other((1 << 40) + u64::from(branch.0))
+    LockName::Other(PENDING_LOCKS + u64::from(branch.0))
 }
 
 /// Returns the name of the lock that a bulk transaction holds on its pack numbers.
 pub(crate) fn bulk_writer(first_pack: u32) -> LockName {
-    LockName::Other((1 << 43) + u64::from(first_pack))
+    LockName::Other(BULK_WRITER_LOCKS + u64::from(first_pack))
 }
 
 /// Held while checkpoints are written, pruned, re-encrypted, copied or checked.
@@ -80,15 +85,15 @@ impl TaskLock {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<TaskLock, StoreError> {
         loop {
-            match TaskLock::take(&**log.disk(), log.path(), task)? {
-                Some(lock) => return Ok(lock),
-                None if should_continue() => log.disk().sleep(Duration::from_millis(5)),
-                None => {
-                    return Err(StoreError::Interrupted {
-                        what: "the wait for another connection",
-                    });
-                }
+            if let Some(lock) = TaskLock::take(&**log.disk(), log.path(), task)? {
+                return Ok(lock);
             }
+            if !should_continue() {
+                return Err(StoreError::Interrupted {
+                    what: "the wait for another connection",
+                });
+            }
+            log.disk().sleep(Duration::from_millis(5));
         }
     }
 
@@ -128,7 +133,9 @@ impl CheckpointLock {
             let waited = Duration::from_nanos(disk.monotonic_ns() - start_ns);
             if waited >= timeout {
                 return Ok(None);
-            } else if timeout == Duration::MAX && waited >= LONG_WAIT && marker.is_none() {
+            }
+            // Hold a task lock during a long wait, so that other processes can report it.
+            if timeout == Duration::MAX && waited >= LONG_WAIT && marker.is_none() {
                 marker = TaskLock::take(&**disk, log.path(), Task::AwaitCheckpoint)?;
             }
             disk.sleep(Duration::from_millis(10));
@@ -162,7 +169,10 @@ pub(crate) fn with_checkpoint_lock<T>(
 /// Reloads the data keys, so that no file is encrypted with a retired one. Call this under the
 /// checkpoint lock, before writing packs or manifests.
 pub(crate) fn reload_keys(log: &Log) -> Result<(), StoreError> {
-    Ok(log.keys().map_or(Ok(()), |keys| keys.reload())?)
+    if let Some(keys) = log.keys() {
+        keys.reload()?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub struct OpenOptions {
 
 /// The open stores of this process by directory (device and inode), so that connections share one
 /// index.
-type OpenStores = HashMap<(u64, u64), Weak<Store>>;
+type OpenStores = HashMap<idle::DirectoryId, Weak<Store>>;
 static OPEN: ProcessLocal<Mutex<OpenStores>> = ProcessLocal::new(Mutex::default);
 
 impl Store {
@@ -81,14 +81,13 @@ impl Store {
         let mut open = OPEN.lock();
         let identity = open_directory(&(Arc::new(Os) as _), path, options)?;
         open.retain(|_, store| store.strong_count() > 0);
-        if let Some(store) = open
-            .get(&identity)
-            .and_then(Weak::upgrade)
-            .filter(|store| store.is_in_place())
+        if let Some(store) = open.get(&identity).and_then(Weak::upgrade)
+            && store.is_in_place()
         {
             store.log().check_key(key.as_ref())?;
             return Ok(store);
         }
+
         let store = match idle::take(identity, key.as_ref()) {
             Some(state) => Store::from_state(state, options)?,
             None => Store::open_on_with(
@@ -98,6 +97,7 @@ impl Store {
                 key.as_ref(),
             )?,
         };
+        // A partly downloaded store has the file `ORIGIN`, and does not stay idle.
         if options.stays_idle && store.is_writable() && Os.stat(&path.join(ORIGIN)).is_err() {
             store.stay_idle_in(identity);
         }
@@ -129,9 +129,10 @@ impl Store {
                 path: path.to_owned(),
                 reason,
             })?;
-            let keys = key_file
-                .map(|file| open_key_file(path, file, given.as_ref()).map(|keys| (file, keys)));
-            let keys = keys.transpose()?;
+            let keys = match key_file {
+                Some(file) => Some((file, open_key_file(path, file, given.as_ref())?)),
+                None => None,
+            };
             let disk: Arc<dyn Disk> = Arc::new(Os);
             disk.create_directory_for(path, process_access().private())
                 .map_err(StoreError::io(path, "create the directory"))?;
@@ -192,9 +193,10 @@ impl Store {
     /// # Errors
     /// As for [`Store::open_with`].
     pub fn replacement(&self) -> Result<Option<Arc<Store>>, StoreError> {
-        self.is_empty_and_replaced()
-            .then(|| self.reopen())
-            .transpose()
+        if !self.is_empty_and_replaced() {
+            return Ok(None);
+        }
+        Ok(Some(self.reopen()?))
     }
 
     /// Returns true if this was an empty store that has joined a cluster since.
@@ -220,9 +222,9 @@ impl Store {
             reencryption,
         ));
         let head = store.refresh()?;
-        if let Some(compression) = options
-            .compression
-            .filter(|_| head == Version(0) && store.is_writable())
+        if let Some(compression) = options.compression
+            && head == Version(0)
+            && store.is_writable()
         {
             Settings::new(&store).set_compression(compression)?;
         }
@@ -250,8 +252,11 @@ fn check_format(
     path: &Path,
     key: Option<&GivenKey>,
 ) -> Result<(), StoreError> {
-    let log = Log::open_to_read(disk.clone(), path.to_owned(), key).map_err(StoreError::from);
-    match log.and_then(|log| Store::from_log(Arc::new(log), OpenOptions::default())) {
+    let open = || {
+        let log = Log::open_to_read(disk.clone(), path.to_owned(), key)?;
+        Store::from_log(Arc::new(log), OpenOptions::default())
+    };
+    match open() {
         Err(error) if error.kind() == Kind::NewerFormat => Err(error),
         _ => Ok(()),
     }
@@ -262,7 +267,7 @@ fn open_directory(
     disk: &Arc<dyn Disk>,
     path: &Path,
     options: OpenOptions,
-) -> Result<(u64, u64), StoreError> {
+) -> Result<idle::DirectoryId, StoreError> {
     if options.create {
         remove_placeholder(&**disk, path)?;
     }
@@ -329,15 +334,17 @@ fn create_log(
     key: Option<&GivenKey>,
 ) -> Result<(), StoreError> {
     // A joining store has no log while that is being replaced, or if the process was killed then.
+    // Give it a new one without the checks below.
     if disk.stat(&path.join("JOINING")).is_ok() && disk.stat(&path.join("RAFT")).is_err() {
         return Ok(maniac_log::create_log(disk, path, key)?);
     }
-    let known = ["LOCK", "HEAD", "HEAD.new", "log", "KEY"];
+    // Refuse a directory with files other than those of a store that is being created.
+    let expected = ["LOCK", "HEAD", "HEAD.new", "log", "KEY"];
     for name in disk.list(path).map_err(StoreError::io(path, "list"))? {
-        let is_key = name
+        let is_temporary_key = name
             .to_str()
             .is_some_and(|name| name.starts_with("KEY-") && name.ends_with(".new"));
-        if !is_key && !known.iter().any(|known| name == *known) {
+        if !is_temporary_key && !expected.iter().any(|expected| name == *expected) {
             return Err(not_a_store(
                 path,
                 format!("it has no log, but holds {}", name.to_string_lossy()),

@@ -39,7 +39,7 @@ pub(crate) fn watch(store: &Arc<Store>) {
     }
 }
 
-/// Returns when no store is left.
+/// Visits the watched stores at each interval, and returns when no store is left.
 fn visit_stores() {
     loop {
         Os.sleep(INTERVAL);
@@ -61,7 +61,7 @@ fn visit_stores() {
 }
 
 fn release_files(store: &Store) -> Result<(), StoreError> {
-    // The path of a replaced store leads to another store's checkpoints.
+    // The path of a replaced store leads to another store's checkpoints, so leave it alone.
     if !store.is_in_place() {
         return Ok(());
     }

@@ -24,12 +24,13 @@ impl<'a> Permissions<'a> {
     /// # Errors
     /// `Log` if the directory cannot be examined.
     pub fn access(&self) -> Result<Access, StoreError> {
-        Ok(self
+        let path = self.log.path();
+        let stat = self
             .log
             .disk()
-            .stat(self.log.path())
-            .map_err(StoreError::io(self.log.path(), "look at"))?
-            .access)
+            .stat(path)
+            .map_err(StoreError::io(path, "look at"))?;
+        Ok(stat.access)
     }
 
     /// Closes the store to the users who cannot read `file`, which has `access`. Root also gives an
@@ -42,7 +43,8 @@ impl<'a> Permissions<'a> {
         let path = self.log.path();
         let access = limit_by_directories(access, file, path);
         restrict(path, access).map_err(StoreError::io(path, "restrict"))?;
-        // A link that the owner has made may have led to any other directory.
+        // A link that the owner has made may have led to any other directory, so hand the store
+        // over only if its parent has the file or belongs to the owner.
         let is_owners = |parent: &Path| {
             disk.resolve(file)
                 .is_ok_and(|file| file.parent() == Some(parent))

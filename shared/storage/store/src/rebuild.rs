@@ -9,7 +9,7 @@ use rustc_hash::FxHashSet;
 
 use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
 use crate::checkpoint::pruner::{Pruner, Pruning};
-use crate::epoch::Epoch;
+use crate::epoch::{Epoch, open_packs};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::fsck::Fsck;
@@ -44,73 +44,82 @@ impl<'a> Rebuilder<'a> {
     /// `Unrecoverable` if corruption remains, and `Log` if a write fails. Completed repairs are
     /// kept.
     pub fn rebuild(&self) -> Result<usize, StoreError> {
-        with_checkpoint_lock(self.log, || {
-            let mut files = restore_catalog(self.log)? + repair_manifests(self.log)?;
-            let corrupt = self.corrupt_checkpoints()?;
-            let obstacle = if corrupt.is_empty() {
-                None
-            } else {
-                self.check_readable_without(&corrupt).err()
-            };
-            if !corrupt.is_empty() && obstacle.is_none() {
-                for version in &corrupt {
-                    catalog::remove(&**self.log.disk(), self.store.path(), *version)?;
+        with_checkpoint_lock(self.log, || self.rebuild_locked())
+    }
+
+    fn rebuild_locked(&self) -> Result<usize, StoreError> {
+        let mut repaired = restore_catalog(self.log)? + repair_manifests(self.log)?;
+
+        // Replace the corrupt checkpoints, unless some pages would be lost with them.
+        let corrupt = self.corrupt_checkpoints()?;
+        let mut obstacle = None;
+        if !corrupt.is_empty() {
+            match self.check_readable_without(&corrupt) {
+                Ok(()) => {
+                    self.replace_checkpoints(&corrupt)?;
+                    repaired += corrupt.len();
                 }
-                tracing::warn!(store = %self.log.path().display(), versions = ?corrupt, "removed corrupt checkpoints");
-                files += corrupt.len();
-                self.epochs.discard_checkpoints(&corrupt)?;
-                // Other processes switch only to a newer checkpoint, which needs a new version.
-                Settings::new(self.store).append_noop()?;
-                Checkpointer::new(self.store).run_locked(Trigger::Request)?;
-                Pruner::new(self.epochs, self.store.limits()).prune(Pruning::Automatic)?;
+                Err(error) => obstacle = Some(error),
             }
-            let lost = Fsck::new(self.store).check_locked(self.store.head())?;
-            let Some(first) = lost.first() else {
-                return Ok(files);
-            };
-            let obstacle = obstacle.map_or(String::new(), |error| {
-                format!("; its checkpoint holds the only copy of some pages: {error}")
-            });
-            let first = format!("{}: {}{obstacle}", first.file.display(), first.reason);
-            Err(StoreError::Unrecoverable {
-                path: self.store.path().to_owned(),
-                issues: lost.len(),
-                first,
-            })
+        }
+
+        // Report the corruption that remains.
+        let issues = Fsck::new(self.store).check_locked(self.store.head())?;
+        let Some(first) = issues.first() else {
+            return Ok(repaired);
+        };
+        let obstacle = obstacle.map_or(String::new(), |error| {
+            format!("; its checkpoint holds the only copy of some pages: {error}")
+        });
+        let first = format!("{}: {}{obstacle}", first.file.display(), first.reason);
+        Err(StoreError::Unrecoverable {
+            path: self.store.path().to_owned(),
+            issues: issues.len(),
+            first,
         })
+    }
+
+    /// Removes the corrupt checkpoints, and writes a new one of the head.
+    fn replace_checkpoints(&self, corrupt: &[Version]) -> Result<(), StoreError> {
+        for version in corrupt {
+            catalog::remove(&**self.log.disk(), self.store.path(), *version)?;
+        }
+        tracing::warn!(store = %self.log.path().display(), versions = ?corrupt, "removed corrupt checkpoints");
+        self.epochs.discard_checkpoints(corrupt)?;
+        // Other processes switch only to a newer checkpoint, which needs a new version.
+        Settings::new(self.store).append_noop()?;
+        Checkpointer::new(self.store).run_locked(Trigger::Request)?;
+        Pruner::new(self.epochs, self.store.limits()).prune(Pruning::Automatic)?;
+        Ok(())
     }
 
     /// Returns the corrupt checkpoints that follow an intact checkpoint or a complete log.
     fn corrupt_checkpoints(&self) -> Result<Vec<Version>, StoreError> {
-        let mut sound = FxHashSet::default();
+        let mut verified = FxHashSet::default();
         let mut corrupt = Vec::new();
-        let mut has_other = self.log.start()? == Version(0);
+        let mut has_replacement = self.log.start()? == Version(0);
         for version in catalog::versions(self.log)? {
             let mut is_intact = false;
             let mut has_bulk_tree = false;
             if let Some(manifest) = StoreError::readable(Manifest::read(self.log, version))? {
                 has_bulk_tree = manifest.bulk_root.is_some();
-                let packs = manifest.packs(self.log);
-                let opened = packs
-                    .numbers()
-                    .try_for_each(|number| packs.pack(number).map(drop));
-                is_intact = StoreError::readable(opened.map_err(StoreError::from))?.is_some();
-                if is_intact {
-                    manifest.roots().for_each(|root| {
-                        packs.check(root, &mut sound, &mut |_, _| is_intact = false)
-                    });
+                if let Some(packs) = StoreError::readable(open_packs(self.log, &manifest))? {
+                    is_intact = true;
+                    for root in manifest.roots() {
+                        packs.check(root, &mut verified, &mut |_, _| is_intact = false);
+                    }
+                    packs.release();
                 }
-                packs.release();
             }
             if is_intact {
-                has_other = true;
+                has_replacement = true;
                 continue;
             }
             // Check shared chunks again, because the next checkpoint may use the corrupt one.
-            sound.clear();
+            verified.clear();
             // The log cannot replace a bulk tree, nor any checkpoint that builds on it.
-            has_other &= !has_bulk_tree;
-            if has_other {
+            has_replacement &= !has_bulk_tree;
+            if has_replacement {
                 corrupt.push(version);
             }
         }
@@ -120,17 +129,18 @@ impl<'a> Rebuilder<'a> {
     /// Checks that all branches and pinned versions are readable without the corrupt checkpoints. A
     /// checkpoint with one corrupt page may hold the only copy of another.
     fn check_readable_without(&self, corrupt: &[Version]) -> Result<(), StoreError> {
-        // Cached epochs may hold files open that have been removed.
+        // Cached epochs may hold files open that have been removed, so discard them.
         self.epochs.clear_past();
         let head = self.store.head();
         let all = catalog::versions(self.log)?;
-        let epoch = Arc::new(
-            match all.into_iter().rfind(|version| !corrupt.contains(version)) {
-                Some(sound) => Epoch::from_checkpoint(self.log, &Manifest::read(self.log, sound)?)?,
-                None => Epoch::from_log_start(self.log)?,
-            },
-        );
+        let epoch = match all.into_iter().rfind(|version| !corrupt.contains(version)) {
+            Some(intact) => Epoch::from_checkpoint(self.log, &Manifest::read(self.log, intact)?)?,
+            None => Epoch::from_log_start(self.log)?,
+        };
+        let epoch = Arc::new(epoch);
         epoch.read_to(head)?;
+
+        // Collect the heads, and the pins of the corrupt checkpoints that are still referenced.
         let pins = corrupt
             .iter()
             .filter_map(|version| Manifest::read(self.log, *version).ok())
@@ -148,6 +158,7 @@ impl<'a> Rebuilder<'a> {
                 .chain(older.filter(|at| pins.contains(at)))
                 .collect()
         };
+
         for (branch, at) in needed {
             // Check this separately, because a snapshot could use a pin of a corrupt checkpoint.
             let before = epoch.index.read().earlier_dependency(branch, at);

@@ -96,8 +96,8 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `NoSuchBranch` if there is none.
     pub fn branch(&self, name: &str) -> Result<Branch, StoreError> {
-        let mut found = self.describe(|index| Ok(vec![self.find_branch(index, name)?]))?;
-        Ok(found.remove(0))
+        let mut branches = self.describe(|index| Ok(vec![self.find_branch(index, name)?]))?;
+        Ok(branches.remove(0))
     }
 
     /// Returns the branch with this id.
@@ -105,48 +105,50 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
     pub fn branch_by_id(&self, id: BranchId) -> Result<Branch, StoreError> {
-        let mut found =
-            self.describe(|index| self.epochs.known_branch(index, id).map(|_| vec![id]))?;
-        Ok(found.remove(0))
+        let mut branches = self.describe(|index| {
+            self.epochs.known_branch(index, id)?;
+            Ok(vec![id])
+        })?;
+        Ok(branches.remove(0))
     }
 
+    /// Describes the branches that `select` picks from the index.
     fn describe(
         &self,
-        which: impl Fn(&Index) -> Result<Vec<BranchId>, StoreError>,
+        select: impl Fn(&Index) -> Result<Vec<BranchId>, StoreError>,
     ) -> Result<Vec<Branch>, StoreError> {
         self.epochs.retry_if_pruned(|| {
             self.epochs.refresh()?;
             let epoch = self.epochs.current();
-            let found: Vec<(Branch, Option<u32>)> = {
-                let index = epoch.index.read();
-                let describe = |id| {
-                    let state = self.epochs.known_branch(&index, id)?;
-                    let branch = Branch {
-                        id,
-                        name: state.name.clone(),
-                        parent: state.parent,
-                        fork: state.fork,
-                        head: state.head(),
-                        created_ms: state.created_ms,
-                        pages: 0,
-                        commits: state.commit_count(),
-                    };
-                    Ok((branch, index.pages_at_head(id)))
+            let index = epoch.index.read();
+            let mut selected = Vec::new();
+            for id in select(&index)? {
+                let state = self.epochs.known_branch(&index, id)?;
+                let branch = Branch {
+                    id,
+                    name: state.name.clone(),
+                    parent: state.parent,
+                    fork: state.fork,
+                    head: state.head(),
+                    created_ms: state.created_ms,
+                    pages: 0,
+                    commits: state.commit_count(),
                 };
-                which(&index)?
-                    .into_iter()
-                    .map(describe)
-                    .collect::<Result<_, StoreError>>()?
-            };
-            let pages = |(branch, pages): (Branch, Option<u32>)| match pages {
-                Some(pages) => Ok(Branch { pages, ..branch }),
-                None => {
-                    let pages = Snapshot::from_epoch(self.store, &epoch, branch.id, branch.head)?
-                        .page_count();
-                    Ok(Branch { pages, ..branch })
-                }
-            };
-            found.into_iter().map(pages).collect()
+                selected.push((branch, index.pages_at_head(id)));
+            }
+            drop(index);
+
+            // A page count that the index lacks needs a snapshot, which locks the index itself.
+            let mut branches = Vec::with_capacity(selected.len());
+            for (branch, indexed_pages) in selected {
+                let pages = match indexed_pages {
+                    Some(pages) => pages,
+                    None => Snapshot::from_epoch(self.store, &epoch, branch.id, branch.head)?
+                        .page_count(),
+                };
+                branches.push(Branch { pages, ..branch });
+            }
+            Ok(branches)
         })
     }
 
@@ -184,6 +186,8 @@ impl<'a> Refs<'a> {
         } else {
             Version(0)
         };
+
+        // Turn the reference into a version of the store.
         let last = match *version_ref {
             VersionRef::Version(version) if version > head => {
                 return Err(future(format!("version {version}")));
@@ -198,11 +202,11 @@ impl<'a> Refs<'a> {
                 let tag = index
                     .tag(name)
                     .ok_or_else(|| self.no_such_tag(&index, name))?;
-                let line = index.lineage(branch, head);
-                if !line
+                let is_in_lineage = index
+                    .lineage(branch, head)
                     .iter()
-                    .any(|(branch, limit)| *branch == tag.branch && tag.version <= *limit)
-                {
+                    .any(|(branch, limit)| *branch == tag.branch && tag.version <= *limit);
+                if !is_in_lineage {
                     let of = index
                         .branch_or_dropped(tag.branch)
                         .map_or_else(String::new, |of| of.name.clone());
@@ -222,32 +226,30 @@ impl<'a> Refs<'a> {
                 .search_time(&epoch, ms, reach)?
                 .finish(self.store.now_ms())?,
         };
-        let visible = lacks_base.then(|| epoch.index.read().version_at(branch, last));
-        let visible = visible.map_or_else(
-            || {
-                Ok(
-                    Snapshot::from_lineage(self.store, &epoch, branch, &[(branch, last)], reach)?
-                        .version(),
-                )
-            },
-            Ok::<_, StoreError>,
-        )?;
-        match *version_ref {
-            VersionRef::Time(ms) if visible <= start && state.head > visible => {
-                let oldest = self.epochs.reaching(&epoch, start, reach)?;
-                let first = oldest
-                    .index
-                    .read()
-                    .entry(start.next())
-                    .map(|entry| time_text(entry.time_ms));
-                Err(before_history(
-                    &state.name,
-                    time_text(ms),
-                    first.unwrap_or_default(),
-                ))
-            }
-            _ => Ok(visible),
+
+        // Find the branch's newest commit as of that version.
+        let visible = if lacks_base {
+            epoch.index.read().version_at(branch, last)
+        } else {
+            Snapshot::from_lineage(self.store, &epoch, branch, &[(branch, last)], reach)?.version()
+        };
+        if let VersionRef::Time(ms) = *version_ref
+            && visible <= start
+            && state.head > visible
+        {
+            let oldest = self.epochs.reaching(&epoch, start, reach)?;
+            let first = oldest
+                .index
+                .read()
+                .entry(start.next())
+                .map(|entry| time_text(entry.time_ms));
+            return Err(before_history(
+                &state.name,
+                time_text(ms),
+                first.unwrap_or_default(),
+            ));
         }
+        Ok(visible)
     }
 
     /// Creates a branch from the branch `from`, as of `at` or else at its head.
@@ -262,12 +264,14 @@ impl<'a> Refs<'a> {
     ) -> Result<Branch, StoreError> {
         check_branch_name(name)?;
         let parent = self.branch(from)?.id;
-        let fork = at
-            .map(|version_ref| self.resolve(parent, version_ref))
-            .transpose()?;
-        let _pinned = fork
-            .map(|fork| self.pin_archived(parent, fork))
-            .transpose()?;
+        let fork = match at {
+            Some(version_ref) => Some(self.resolve(parent, version_ref)?),
+            None => None,
+        };
+        let _checkpoint_lock = match fork {
+            Some(fork) => self.pin_archived(parent, fork)?,
+            None => None,
+        };
         // No entry in the tail can affect a new branch, so pass an id that matches none.
         self.append_reference(BranchId(u32::MAX), &|index| {
             if index.is_taken(name, index.next_branch()) {
@@ -315,37 +319,42 @@ impl<'a> Refs<'a> {
                 .map(|(id, _)| id),
         );
         ids.push(id);
+
         // The locks ensure that no transaction is open on the branches.
         let mut locks = ids
             .iter()
             .map(|id| WriteLock::new(self.store, *id))
             .collect::<Result<Vec<_>, _>>()?;
-        locks.iter_mut().try_for_each(WriteLock::acquire)?;
+        for lock in &mut locks {
+            lock.acquire()?;
+        }
         let mut tags = self.tags()?;
         tags.retain(|tag| tag.branch == id && tag.name.starts_with(RESERVED_PREFIX));
         check_drop(&self.epochs.current().index.read(), name, &ids, &tags)?;
-        let append_drop = |id: &BranchId| {
-            let entry = |index: &Index| {
-                let head = self.epochs.known_branch(index, *id)?.head();
-                check_drop(index, name, &[*id], &[])?;
-                Ok(control_entry(
-                    EntryKind::BranchDropped,
-                    *id,
-                    head,
-                    Vec::new(),
-                ))
-            };
-            Appender::new(self.store)
-                .append_control(*id, |index, _| entry(index))
-                .map(drop)
-        };
-        ids.iter()
-            .filter(|other| **other != id)
-            .try_for_each(append_drop)?;
-        for tag in tags.iter() {
+
+        // Drop the internal branches and tags first, because they would keep the branch alive.
+        for internal in ids.iter().filter(|other| **other != id) {
+            self.append_drop(*internal, name)?;
+        }
+        for tag in &tags {
             self.drop_tag(&tag.name)?;
         }
-        append_drop(&id)
+        self.append_drop(id, name)
+    }
+
+    /// Appends the entry that drops the branch `id`. An error message calls the branch `name`.
+    fn append_drop(&self, id: BranchId, name: &str) -> Result<(), StoreError> {
+        Appender::new(self.store).append_control(id, |index, _| {
+            let head = self.epochs.known_branch(index, id)?.head();
+            check_drop(index, name, &[id], &[])?;
+            Ok(control_entry(
+                EntryKind::BranchDropped,
+                id,
+                head,
+                Vec::new(),
+            ))
+        })?;
+        Ok(())
     }
 
     /// Renames a branch.
@@ -399,11 +408,16 @@ impl<'a> Refs<'a> {
         if !matches!(VersionRef::parse(name), Ok(VersionRef::Tag(_))) {
             return Err(refuse("it would be parsed as a version or a time"));
         }
+
         let head = self.branch_by_id(branch)?.head;
-        let at = at
-            .map(|version_ref| self.resolve(branch, version_ref))
-            .transpose()?;
-        let _pinned = at.map(|at| self.pin_archived(branch, at)).transpose()?;
+        let at = match at {
+            Some(version_ref) => Some(self.resolve(branch, version_ref)?),
+            None => None,
+        };
+        let _checkpoint_lock = match at {
+            Some(at) => self.pin_archived(branch, at)?,
+            None => None,
+        };
         let version = at.unwrap_or(head);
         self.append_reference(branch, &|index| {
             if index.tag(name).is_some() {
@@ -424,6 +438,7 @@ impl<'a> Refs<'a> {
                 note,
             })
         })?;
+
         self.epochs.refresh()?;
         let epoch = self.epochs.current();
         let index = epoch.index.read();
@@ -432,7 +447,7 @@ impl<'a> Refs<'a> {
             .tag(name)
             .cloned()
             .ok_or_else(|| self.no_such_tag(&index, name))?;
-        // Another node of a cluster may have been first.
+        // Another node of a cluster may have been first, so check that the tag is this one.
         if (tag.branch, tag.version) == (branch, version) {
             Ok(tag)
         } else {
@@ -446,9 +461,9 @@ impl<'a> Refs<'a> {
     /// `NoSuchTag` if there is none.
     pub fn drop_tag(&self, name: &str) -> Result<(), StoreError> {
         Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
-            index
-                .tag(name)
-                .ok_or_else(|| self.no_such_tag(index, name))?;
+            if index.tag(name).is_none() {
+                return Err(self.no_such_tag(index, name));
+            }
             let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
             Ok(control_entry(
                 EntryKind::Untagged,
@@ -460,8 +475,8 @@ impl<'a> Refs<'a> {
         Ok(())
     }
 
-    /// Returns true if the retention covers a version of a branch, and the log after it is well within
-    /// the size limit, so that no node has pruned it.
+    /// Returns true if the retention covers a version of a branch, and the log after it is well
+    /// within the size limit, so that no node has pruned it.
     ///
     /// # Errors
     /// Fails if the branch is unknown, or the start of the retention cannot be resolved.
@@ -473,28 +488,23 @@ impl<'a> Refs<'a> {
             .map(|(first, _)| *first)
             .rfind(|first| *first <= at)
             .unwrap_or(at);
-        // Other nodes divide and compress their logs differently.
-        if usage.log_bytes_from(first)
-            > self
-                .epochs
-                .current()
-                .index
-                .read()
-                .size_limits()
-                .max_bytes_for(0)
-                / 4
-        {
+        // Other nodes divide and compress their logs differently, so rely on only a quarter of the
+        // size limit.
+        let size_limits = self.epochs.current().index.read().size_limits();
+        if usage.log_bytes_from(first) > size_limits.max_bytes_for(0) / 4 {
             return Ok(false);
         }
+
         let since_ms = match self.epochs.retention()? {
             Retention::Versions(versions) => {
                 return Ok(at.0 >= self.store.head().0.saturating_sub(versions));
             }
             Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),
         };
-        match self.epochs.retry_if_pruned(|| {
+        let oldest = self.epochs.retry_if_pruned(|| {
             self.resolve_once(branch, &VersionRef::Time(since_ms), Reach::Local)
-        }) {
+        });
+        match oldest {
             Err(StoreError::BeforeHistory { .. } | StoreError::HistoryPruned { .. }) => Ok(true),
             oldest => Ok(oldest? <= at),
         }
@@ -577,12 +587,13 @@ impl<'a> Refs<'a> {
         refer: &dyn Fn(&Index) -> Result<Reference, StoreError>,
     ) -> Result<Version, StoreError> {
         loop {
-            // Other processes may not be able to read what this one still has in memory.
+            // Other processes may not be able to read what this one still has in memory, so check
+            // against the newest checkpoint.
             self.epochs.switch_if_outdated()?;
-            let moved = Cell::new(false);
+            let is_epoch_outdated = Cell::new(false);
             let appended = Appender::new(self.store).append_control(about, |index, _| {
                 let checkpoints = catalog::versions(self.log)?;
-                moved.set(
+                is_epoch_outdated.set(
                     checkpoints
                         .last()
                         .is_some_and(|newest| *newest > index.start()),
@@ -593,24 +604,28 @@ impl<'a> Refs<'a> {
                     to: (referred, at),
                     note,
                 } = refer(index)?;
-                match self
+                let pruned = self
                     .epochs
-                    .pruned_dependency(index, &checkpoints, referred, at)?
+                    .pruned_dependency(index, &checkpoints, referred, at)?;
+                if let Some(pruned) = pruned
+                    && (is_epoch_outdated.get() || self.log.start()? > Version(0))
                 {
-                    Some(at) if moved.get() || self.log.start()? > Version(0) => Err(self
+                    return Err(self
                         .epochs
-                        .pruned_error(format!("version {at}"), checkpoints[0])),
-                    _ if moved.get() => Err(StoreError::Interrupted {
-                        what: "the change of branches",
-                    }),
-                    _ => Ok(control_entry(kind, branch, at, note)),
+                        .pruned_error(format!("version {pruned}"), checkpoints[0]));
                 }
+                if is_epoch_outdated.get() {
+                    return Err(StoreError::Interrupted {
+                        what: "the change of branches",
+                    });
+                }
+                Ok(control_entry(kind, branch, at, note))
             });
             match appended {
-                Err(error) if moved.get() => {
+                Err(error) if is_epoch_outdated.get() => {
                     tracing::debug!(%error, "a checkpoint intervened; retrying the change")
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -622,11 +637,11 @@ impl<'a> Refs<'a> {
     }
 
     fn no_such_tag(&self, index: &Index, name: &str) -> StoreError {
-        let known: Vec<&str> = index.tags().map(|tag| tag.name.as_str()).collect();
-        let known = if known.is_empty() {
+        let names: Vec<&str> = index.tags().map(|tag| tag.name.as_str()).collect();
+        let known = if names.is_empty() {
             "there are none".to_owned()
         } else {
-            known.join(", ")
+            names.join(", ")
         };
         StoreError::NoSuchTag {
             path: self.log.path().to_owned(),

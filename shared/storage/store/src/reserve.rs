@@ -23,11 +23,13 @@ pub(crate) fn with_reserve(
     write: impl Fn() -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let mut written = write();
-    while written
-        .as_ref()
-        .is_err_and(|error| error.kind() == Kind::Full)
-        && release(log).unwrap_or(false)
+    while let Err(error) = &written
+        && error.kind() == Kind::Full
     {
+        let has_released = release(log).unwrap_or(false);
+        if !has_released {
+            break;
+        }
         written = write();
     }
     if let Err(error) = fill(log) {
@@ -36,7 +38,7 @@ pub(crate) fn with_reserve(
     written
 }
 
-/// Returns false if the reserve is used up.
+/// Frees one step of the reserve. Returns false if the reserve is used up.
 fn release(log: &Log) -> io::Result<bool> {
     let file = log.disk().open(&log.path().join(NAME), Open::Write)?;
     let length = file.stat()?.length;
@@ -52,7 +54,7 @@ fn fill(log: &Log) -> io::Result<()> {
     if length >= BYTES {
         return Ok(());
     }
-    // A file system that compresses would allocate nothing for zeroes.
+    // A file system that compresses would allocate nothing for zeroes, so write noise.
     let noise: Vec<u8> = (length..BYTES)
         .step_by(8)
         .flat_map(|at| checksum(&at.to_le_bytes()).to_le_bytes())

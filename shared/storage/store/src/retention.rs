@@ -25,6 +25,9 @@ impl Default for Retention {
 
 /// Bytes of an encoded retention.
 pub(crate) const RETENTION: usize = 9;
+/// The first byte of an encoded retention.
+const KIND_TIME: u8 = 0;
+const KIND_VERSIONS: u8 = 1;
 
 /// History is pruned in steps of `1 / STEPS` of the retention, so up to one step more is kept.
 pub(crate) const STEPS: u64 = 8;
@@ -72,21 +75,22 @@ impl Retention {
 
     /// Encodes the kind (u8: 0 for time, 1 for versions) and the amount (u64).
     pub(crate) fn encode(self) -> [u8; RETENTION] {
-        let (what, amount) = match self {
-            Retention::Time(ms) => (0, ms),
-            Retention::Versions(versions) => (1, versions),
+        let (kind, amount) = match self {
+            Retention::Time(ms) => (KIND_TIME, ms),
+            Retention::Versions(versions) => (KIND_VERSIONS, versions),
         };
-        let mut out = [what; RETENTION];
+        let mut out = [0; RETENTION];
+        out[0] = kind;
         out[1..].copy_from_slice(&amount.to_le_bytes());
         out
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Retention> {
-        let (what, amount) = bytes.split_first()?;
+        let (kind, amount) = bytes.split_first()?;
         let amount = u64::from_le_bytes(amount.try_into().ok()?);
-        match what {
-            0 => Some(Retention::Time(amount)),
-            1 => Some(Retention::Versions(amount)),
+        match *kind {
+            KIND_TIME => Some(Retention::Time(amount)),
+            KIND_VERSIONS => Some(Retention::Versions(amount)),
             _ => None,
         }
     }

@@ -23,14 +23,21 @@ const MIN_CHECKPOINT_PAUSE: Duration = Duration::from_millis(50);
 const MIN_REENCRYPTION_PAUSE: Duration = Duration::from_millis(10);
 const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// The failure of an automatic checkpoint.
+struct CheckpointFailure {
+    /// The time of the failure, by the monotonic clock.
+    at_ns: u64,
+    message: String,
+}
+
 /// Runs at most one automatic checkpoint at a time in this process.
 #[derive(Default)]
 pub(crate) struct CheckpointScheduler {
     running: AtomicBool,
     /// The earliest start of the next checkpoint, by the monotonic clock.
     next_start_ns: AtomicU64,
-    /// The monotonic time in nanoseconds and the error of the last checkpoint, if it failed.
-    failure: Mutex<Option<(u64, String)>>,
+    /// The failure of the last checkpoint, if it failed.
+    failure: Mutex<Option<CheckpointFailure>>,
     /// A checkpoint before this version should be replaced when the store is closed.
     due_at_close: AtomicU64,
     /// The MiB of log after the newest checkpoint when the free space was last measured.
@@ -64,7 +71,10 @@ impl CheckpointScheduler {
             if let Some(store) = store.upgrade() {
                 let began = clock.monotonic_ns();
                 if let Err(panic) = threads::catch(|| checkpoint(&store)) {
-                    *scheduler.failure.lock() = Some((clock.monotonic_ns(), panic));
+                    *scheduler.failure.lock() = Some(CheckpointFailure {
+                        at_ns: clock.monotonic_ns(),
+                        message: panic,
+                    });
                 }
                 let ended = clock.monotonic_ns();
                 let pause =
@@ -81,13 +91,13 @@ impl CheckpointScheduler {
         }
     }
 
-    /// Returns true if `log_bytes` after the newest checkpoint are a step of the free space or more.
-    /// `measure` returns the free bytes, and is called once for each MiB of log.
+    /// Returns true if `log_bytes` after the newest checkpoint are a step of the free space or
+    /// more. `measure` returns the free bytes, and is called once for each MiB of log.
     pub(crate) fn is_short_of_space(&self, log_bytes: u64, measure: impl FnOnce() -> u64) -> bool {
         let mib = log_bytes >> 20;
         if self.measured_at_mib.load(Acquire) != mib {
-            self.free_bytes
-                .store(if mib > 0 { measure() } else { u64::MAX }, Release);
+            let free_bytes = if mib > 0 { measure() } else { u64::MAX };
+            self.free_bytes.store(free_bytes, Release);
             self.measured_at_mib.store(mib, Release);
         }
         mib > 0 && log_bytes >= self.free_bytes.load(Acquire) / STEPS
@@ -110,20 +120,26 @@ impl CheckpointScheduler {
         if let Some(error) = &error {
             tracing::error!(%error, "automatic checkpoint failed");
         }
-        let failure = error.map(|error| (disk.monotonic_ns(), error.to_string()));
+        let failure = error.map(|error| CheckpointFailure {
+            at_ns: disk.monotonic_ns(),
+            message: error.to_string(),
+        });
         *self.failure.lock() = failure;
     }
 
     /// Returns true if the last checkpoint failed and it is too early to retry.
     pub(crate) fn failed_recently(&self, disk: &dyn Disk) -> bool {
-        let is_recent = |(failed_ns, _): &(u64, String)| {
-            Duration::from_nanos(disk.monotonic_ns() - failed_ns) < CHECKPOINT_RETRY_DELAY
+        let is_recent = |failure: &CheckpointFailure| {
+            Duration::from_nanos(disk.monotonic_ns() - failure.at_ns) < CHECKPOINT_RETRY_DELAY
         };
         self.failure.lock().as_ref().is_some_and(is_recent)
     }
 
     pub(crate) fn last_error(&self) -> Option<String> {
-        self.failure.lock().as_ref().map(|(_, error)| error.clone())
+        self.failure
+            .lock()
+            .as_ref()
+            .map(|failure| failure.message.clone())
     }
 }
 
@@ -161,13 +177,16 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
         let run = Box::new(move || {
             while let Some(store) = store.upgrade() {
                 let began = disk.monotonic_ns();
-                match step(&store) {
-                    Ok(true) => (),
-                    Ok(false) => return running.store(false, Release),
+                let has_more = match step(&store) {
+                    Ok(has_more) => has_more,
                     Err(error) => {
                         tracing::error!(%error, "background re-encryption failed; this process will not retry");
                         return;
                     }
+                };
+                if !has_more {
+                    running.store(false, Release);
+                    return;
                 }
                 drop(store);
                 let elapsed = Duration::from_nanos(disk.monotonic_ns() - began);

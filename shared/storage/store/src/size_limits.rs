@@ -6,6 +6,8 @@ use maniac_disk::Space;
 const DEFAULT_MAX_BYTES: u64 = 10_000_000_000;
 /// By default, a twentieth of the file system is kept free, but no more than this.
 const DEFAULT_MIN_FREE_BYTES: u64 = 2_000_000_000;
+/// The bytes of one encoded limit: a flag and a value.
+const LIMIT_BYTES: usize = 9;
 
 /// Limits that end the retention early. `None` selects the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,7 +20,7 @@ pub struct SizeLimits {
 
 impl SizeLimits {
     /// The length of the encoding.
-    pub(crate) const BYTES: usize = 18;
+    pub(crate) const BYTES: usize = 2 * LIMIT_BYTES;
 
     /// Returns the maximum size of the history, given the bytes of the newest checkpoint.
     pub(crate) fn max_bytes_for(self, database_bytes: u64) -> u64 {
@@ -34,38 +36,36 @@ impl SizeLimits {
     /// Returns the size to which a history of `bytes` must shrink to satisfy both limits. It is at
     /// least `bytes` if they are satisfied.
     pub(crate) fn allowance(self, bytes: u64, database_bytes: u64, space: Space) -> u64 {
-        // Some file systems report no capacity at all.
+        // Some file systems report no capacity at all. Treat them as unlimited.
         let free = if space.total == 0 {
             u64::MAX
         } else {
             space.free
         };
-        self.max_bytes_for(database_bytes).min(
-            bytes
-                .saturating_add(free)
-                .saturating_sub(self.min_free_bytes_of(space)),
-        )
+        let within_min_free = bytes
+            .saturating_add(free)
+            .saturating_sub(self.min_free_bytes_of(space));
+        self.max_bytes_for(database_bytes).min(within_min_free)
     }
 
     /// Encodes each limit as a flag that is 1 if it is set (u8), and its value (u64).
     pub(crate) fn encode(self) -> Vec<u8> {
-        let encode = |limit: Option<u64>| {
-            [u8::from(limit.is_some())]
-                .into_iter()
-                .chain(limit.unwrap_or(0).to_le_bytes())
-        };
-        [self.max_bytes, self.min_free_bytes]
-            .into_iter()
-            .flat_map(encode)
-            .collect()
+        let mut out = Vec::with_capacity(SizeLimits::BYTES);
+        for limit in [self.max_bytes, self.min_free_bytes] {
+            out.push(u8::from(limit.is_some()));
+            out.extend_from_slice(&limit.unwrap_or(0).to_le_bytes());
+        }
+        out
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<SizeLimits> {
-        let ([max, min_free], []) = bytes.as_chunks::<9>() else {
+        let ([max, min_free], []) = bytes.as_chunks::<LIMIT_BYTES>() else {
             return None;
         };
-        let decode = |[is_set, value @ ..]: &[u8; 9]| {
-            (*is_set <= 1).then(|| (*is_set == 1).then_some(u64::from_le_bytes(*value)))
+        let decode = |[is_set, value @ ..]: &[u8; LIMIT_BYTES]| match is_set {
+            0 => Some(None),
+            1 => Some(Some(u64::from_le_bytes(*value))),
+            _ => None,
         };
         Some(SizeLimits {
             max_bytes: decode(max)?,

@@ -29,12 +29,19 @@ const LARGE_BYTES: u64 = 1 << 20;
 /// How long a write waits for a running checkpoint, which may free the space that it needs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The device and the bytes of each large write that is in progress in this process.
-static CLAIMS: ProcessLocal<Mutex<Vec<(u64, u64)>>> = ProcessLocal::new(Mutex::default);
+/// The space that a large write needs on a device.
+#[derive(Clone, Copy, PartialEq)]
+struct DeviceClaim {
+    device: u64,
+    bytes: u64,
+}
+
+/// The large writes that are in progress in this process.
+static CLAIMS: ProcessLocal<Mutex<Vec<DeviceClaim>>> = ProcessLocal::new(Mutex::default);
 
 /// Keeps other stores of this process from counting on the space of an admitted write, until it is
 /// dropped.
-pub struct SpaceClaim(Option<(u64, u64)>);
+pub struct SpaceClaim(Option<DeviceClaim>);
 
 impl Drop for SpaceClaim {
     fn drop(&mut self) {
@@ -90,9 +97,9 @@ impl<'a> SpaceGuard<'a> {
             .page_images();
         let checkpointed = (logged + pages).min(transaction.page_count() as usize);
         let page_bytes = transaction.page_size() as u64 + PAGE_OVERHEAD_BYTES;
-        let admit = |more: usize| {
+        let admit = |changeset_bytes: usize| {
             self.admit_with(
-                pages as u64 * page_bytes + more as u64,
+                pages as u64 * page_bytes + changeset_bytes as u64,
                 checkpointed as u64 * page_bytes,
             )
         };
@@ -115,7 +122,7 @@ impl<'a> SpaceGuard<'a> {
         self.admit_with(bytes, 0)
     }
 
-    /// `later_bytes` must also fit, but a background task writes them.
+    /// Admits a write of `bytes`. `later_bytes` must also fit, but a background task writes them.
     fn admit_with(&self, bytes: u64, later_bytes: u64) -> Result<SpaceClaim, StoreError> {
         let needed = bytes + later_bytes;
         let mut space = self.measure()?;
@@ -129,14 +136,18 @@ impl<'a> SpaceGuard<'a> {
         if space.shortfall(needed) > 0 {
             let is_enough = self.reclaim(needed, LOCK_TIMEOUT)?;
             space = self.measure()?;
-            // The writer's own snapshot keeps removed files allocated until it has committed.
-            if space.shortfall(needed) > 0 && !(is_enough && bytes <= space.borrowable()) {
+            // The writer's own snapshot keeps removed files allocated until it has committed, so
+            // let it borrow from `min_free` if enough files were removed.
+            let may_borrow = is_enough && bytes <= space.borrowable();
+            if space.shortfall(needed) > 0 && !may_borrow {
                 return refuse(space);
             }
         }
         if bytes < LARGE_BYTES {
             return Ok(SpaceClaim(None));
         }
+
+        // A large write must also fit beside those of other stores on the same device.
         let (device, _) = self
             .log
             .disk()
@@ -146,14 +157,18 @@ impl<'a> SpaceGuard<'a> {
         let mut claims = CLAIMS.lock();
         let claimed: u64 = claims
             .iter()
-            .filter(|claim| claim.0 == device)
-            .map(|claim| claim.1)
+            .filter(|claim| claim.device == device)
+            .map(|claim| claim.bytes)
             .sum();
         if claimed > 0 && space.shortfall(claimed + needed) > 0 {
             return refuse(space);
         }
-        claims.push((device, needed));
-        Ok(SpaceClaim(Some((device, needed))))
+        let claim = DeviceClaim {
+            device,
+            bytes: needed,
+        };
+        claims.push(claim);
+        Ok(SpaceClaim(Some(claim)))
     }
 
     /// Prunes history if less than `min_free` is free. It needs no commit, and does not wait for a
@@ -192,13 +207,10 @@ impl<'a> SpaceGuard<'a> {
         let Some(_lock) = CheckpointLock::take(self.log, timeout)? else {
             return Ok(false);
         };
-        self.reclaim_locked(bytes).or_else(|error| {
-            if error.kind() == Kind::Full {
-                Ok(false)
-            } else {
-                Err(error)
-            }
-        })
+        match self.reclaim_locked(bytes) {
+            Err(error) if error.kind() == Kind::Full => Ok(false),
+            result => result,
+        }
     }
 
     fn reclaim_locked(&self, bytes: u64) -> Result<bool, StoreError> {
@@ -215,8 +227,8 @@ impl<'a> SpaceGuard<'a> {
             0
         };
         let total = |usage: &DiskUsage| usage.history_bytes() + usage.database_bytes();
-        let is_enough = |now: &DiskUsage, bytes| {
-            total(&before).saturating_sub(total(now)) >= space.shortfall(bytes)
+        let is_enough = |after: &DiskUsage, bytes| {
+            total(&before).saturating_sub(total(after)) >= space.shortfall(bytes)
         };
         let prune = || {
             Pruner::new(self.store.epochs(), self.store.limits())
@@ -225,11 +237,13 @@ impl<'a> SpaceGuard<'a> {
             self.store.epochs().clear_past();
             usage()
         };
-        let mut now = prune()?;
-        if !is_enough(&now, headroom) && self.checkpoint(&now)? {
-            now = prune()?;
+
+        // Prune, and if that is not enough, write a checkpoint so that more log can be pruned.
+        let mut after = prune()?;
+        if !is_enough(&after, headroom) && self.checkpoint(&after)? {
+            after = prune()?;
         }
-        Ok(is_enough(&now, bytes))
+        Ok(is_enough(&after, bytes))
     }
 
     /// Writes a checkpoint that allows the rest of the log to be pruned. Returns false if that rest
@@ -249,13 +263,14 @@ impl<'a> SpaceGuard<'a> {
             return Ok(false);
         }
         if newest.is_some_and(|newest| newest.version == self.store.head()) {
-            // A version has at most one checkpoint, and this one has not ended its segment.
+            // A version has at most one checkpoint, and this one has not ended its segment, so add
+            // a version.
             Settings::new(self.store).append_noop()?;
         }
-        let made = checkpointer.run_locked(Trigger::GarbageCollection)?;
+        let checkpoint = checkpointer.run_locked(Trigger::GarbageCollection)?;
         self.store
             .checkpoint_scheduler()
             .record_outcome(&**self.log.disk(), None);
-        Ok(made.is_some())
+        Ok(checkpoint.is_some())
     }
 }

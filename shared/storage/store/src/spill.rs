@@ -18,18 +18,20 @@ const BLOCK: usize = 4096;
 /// An unnamed temporary file, which disappears when it is dropped.
 pub struct SpillFile {
     file: Box<dyn File>,
-    encrypted: Option<Box<Mutex<Blocks>>>,
+    encrypted: Option<Box<Mutex<EncryptedBlocks>>>,
 }
 
 /// The state of an encrypted spill file.
-struct Blocks {
+struct EncryptedBlocks {
     cipher: Cipher,
     /// The nonce counter of each block, or 0 if the block was never written.
     numbers: Vec<u64>,
+    /// The last nonce counter that was used.
     last: u64,
-    /// The index of the block in `bytes`. `changed` is true if it must be written back.
+    /// The index of the block in `bytes`.
     current: Option<usize>,
     bytes: Vec<u8>,
+    /// True if `bytes` must be written back.
     changed: bool,
 }
 
@@ -48,26 +50,12 @@ impl SpillFile {
         encrypted: bool,
     ) -> io::Result<SpillFile> {
         let file = disk.create_unnamed(directory)?;
-        let blocks = encrypted.then(|| {
-            let mut key = [0; 32];
-            key[..16].copy_from_slice(&disk.random()?.to_le_bytes());
-            key[16..].copy_from_slice(&disk.random()?.to_le_bytes());
-            let cipher = DataKey::new(0, 0, key).cipher(Purpose::Spill, &[]);
-            let bytes = Vec::with_capacity(BLOCK + TAG);
-            let blocks = Blocks {
-                cipher,
-                numbers: Vec::new(),
-                last: 0,
-                current: None,
-                bytes,
-                changed: false,
-            };
-            Ok::<_, io::Error>(Box::new(Mutex::new(blocks)))
-        });
-        Ok(SpillFile {
-            file,
-            encrypted: blocks.transpose()?,
-        })
+        let encrypted = if encrypted {
+            Some(Box::new(Mutex::new(EncryptedBlocks::new(disk)?)))
+        } else {
+            None
+        };
+        Ok(SpillFile { file, encrypted })
     }
 
     /// Reads at a byte offset. Gaps before written data read as zeroes.
@@ -117,7 +105,22 @@ fn piece(offset: u64, left: usize) -> (usize, usize, usize) {
     (n, at, left.min(BLOCK - at))
 }
 
-impl Blocks {
+impl EncryptedBlocks {
+    /// Starts an empty file with a random key.
+    fn new(disk: &dyn Disk) -> io::Result<EncryptedBlocks> {
+        let mut key = [0; 32];
+        key[..16].copy_from_slice(&disk.random()?.to_le_bytes());
+        key[16..].copy_from_slice(&disk.random()?.to_le_bytes());
+        Ok(EncryptedBlocks {
+            cipher: DataKey::new(0, 0, key).cipher(Purpose::Spill, &[]),
+            numbers: Vec::new(),
+            last: 0,
+            current: None,
+            bytes: Vec::with_capacity(BLOCK + TAG),
+            changed: false,
+        })
+    }
+
     /// Makes block `n` current. `needed` is false if the caller will overwrite all of it.
     fn load(&mut self, file: &dyn File, n: usize, needed: bool) -> io::Result<()> {
         if self.current == Some(n) {
@@ -143,10 +146,14 @@ impl Blocks {
         Ok(())
     }
 
+    /// Writes the current block back if it has changed, with a new nonce.
     fn flush(&mut self, file: &dyn File) -> io::Result<()> {
-        let Some(n) = self.current.filter(|_| self.changed) else {
+        let Some(n) = self.current else {
             return Ok(());
         };
+        if !self.changed {
+            return Ok(());
+        }
         self.last += 1;
         // Encrypt a copy, so that the buffer is intact after an error.
         let mut encrypted = self.bytes.clone();

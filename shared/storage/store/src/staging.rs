@@ -32,10 +32,9 @@ pub fn check_staging(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError
             .iter()
             .any(|ours| name == *ours || (name.starts_with(ours) && name.ends_with(".new")))
     };
-    // The caller's next step reports a directory that cannot be read.
-    match disk
-        .list(directory)
-        .unwrap_or_default()
+    // Treat an unreadable directory as empty, because the caller's next step reports it.
+    let names = disk.list(directory).unwrap_or_default();
+    match names
         .iter()
         .find(|name| !name.to_str().is_some_and(is_ours))
     {

@@ -74,18 +74,19 @@ impl HistoryStatus {
         let log = store.log();
         let limits = store.epochs().current().index.read().size_limits();
         retry_during_pruning(log, || {
-            // The status must also be available while a manifest is corrupt.
+            // The status must also be available while a manifest is corrupt, so skip unreadable
+            // ones.
             let versions = catalog::versions(log)?;
             let checkpoints: Vec<Manifest> = versions
                 .into_iter()
-                .flat_map(|version| Manifest::read(log, version))
+                .filter_map(|version| Manifest::read(log, version).ok())
                 .collect();
             let usage = DiskUsage::read(log, &checkpoints)?;
             let start = log.start()?;
-            let base = checkpoints.first().filter(|_| start > Version(0));
-            let (oldest_version, oldest_ms) = base.map_or((start, log.created_ms()), |base| {
-                (base.version, base.time_ms)
-            });
+            let (oldest_version, oldest_ms) = match checkpoints.first() {
+                Some(base) if start > Version(0) => (base.version, base.time_ms),
+                _ => (start, log.created_ms()),
+            };
             Ok(HistoryStatus {
                 bytes: usage.history_bytes(),
                 max_bytes: limits.max_bytes_for(usage.database_bytes()),
@@ -106,30 +107,30 @@ impl Status {
         let history = HistoryStatus::read(store)?;
         let epoch = store.epochs().current();
         let index = epoch.index.read();
-        let packs: Vec<u32> = epoch
-            .packs
-            .iter()
-            .flat_map(|packs| packs.numbers())
-            .collect();
+        let mut pack_count = 0;
         let mut pack_bytes = 0;
         let mut plain_bytes = 0;
-        for number in &packs {
-            let pack = epoch
-                .packs
-                .as_ref()
-                .expect("there are packs")
-                .pack(*number)?;
-            pack_bytes += pack.length();
-            plain_bytes += pack.plain_bytes();
+        if let Some(packs) = &epoch.packs {
+            for number in packs.numbers() {
+                let pack = packs.pack(number)?;
+                pack_count += 1;
+                pack_bytes += pack.length();
+                plain_bytes += pack.plain_bytes();
+            }
         }
+        let has_checkpoint = index.checkpoint_ms().is_some();
         Ok(Status {
             head,
             durable: store.log().head().durable(),
             log_bytes,
             segments: segments as u64,
-            checkpoint: index.checkpoint_ms().map_or(Version(0), |_| index.start()),
+            checkpoint: if has_checkpoint {
+                index.start()
+            } else {
+                Version(0)
+            },
             pack_bytes,
-            packs: packs.len() as u64,
+            packs: pack_count,
             plain_bytes,
             retention: index.retention(),
             history,

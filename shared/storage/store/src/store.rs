@@ -157,7 +157,8 @@ pub trait Cluster: Any + Send + Sync {
 /// lock.acquire()?;
 /// let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN)?);
 /// transaction.write(PageNo(1), &[7; 512])?;
-/// let (changed, payload) = (&transaction.changed()?, &Payload::default());
+/// let changed = &transaction.changed()?;
+/// let payload = &Payload::default();
 /// let commit = Commit { transaction: &transaction, lock: &lock, changed, payload };
 /// store.commit(&[commit], Durability::Full, &mut |_, _| ())?;
 /// lock.release();

@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
-use crate::index::Location;
+use crate::index::{FrameLocation, OFFSET_UNIT};
 
 /// An entry that is written, and was not visible when it was read.
 pub(crate) struct TailEntry {
     pub header: Header,
     pub position: Cursor,
     /// In ascending order.
-    pub pages: SmallVec<[(PageNo, Location); 4]>,
+    pub pages: SmallVec<[(PageNo, FrameLocation); 4]>,
     /// Full plaintext images of the pages that this entry stores as differences or encrypted.
     pub assembled: Mutex<FxHashMap<PageNo, Arc<[u8]>>>,
 }
@@ -32,20 +32,14 @@ impl TailEntry {
         mut position: Cursor,
     ) -> Result<TailEntry, LogError> {
         let entry = log_reader.read(last, &mut position)?;
-        let locate = |FrameRef {
-                          page,
-                          stored,
-                          offset,
-                      }| {
-            (
-                page,
-                Location {
-                    segment: position.segment,
-                    entry: position.offset,
-                    offset: (offset / 8) as u32,
-                    stored,
-                },
-            )
+        let locate = |frame: FrameRef| {
+            let location = FrameLocation {
+                segment: position.segment,
+                entry: position.offset,
+                offset: (frame.offset / OFFSET_UNIT) as u32,
+                stored: frame.stored,
+            };
+            (frame.page, location)
         };
         let pages = entry.frames().map(locate).collect();
         Ok(TailEntry {
@@ -63,7 +57,7 @@ impl TailEntry {
         }
     }
 
-    pub(crate) fn find(&self, page: PageNo) -> Option<Location> {
+    pub(crate) fn find(&self, page: PageNo) -> Option<FrameLocation> {
         self.pages
             .binary_search_by_key(&page, |(no, _)| *no)
             .ok()
@@ -88,7 +82,12 @@ impl TailCache {
         if self.truncations != Some(truncations) {
             self.entries.clear();
             // The count rises before the log shrinks, so doomed entries may still be readable.
-            self.truncations = (!log.head().append_was_cut_short()).then_some(truncations);
+            // Cache nothing until the truncation is complete.
+            self.truncations = if log.head().append_was_cut_short() {
+                None
+            } else {
+                Some(truncations)
+            };
         }
         truncations
     }
@@ -116,10 +115,10 @@ impl TailCache {
     }
 
     pub(crate) fn evict_up_to(&mut self, version: Version) {
-        while self
-            .entries
-            .pop_front_if(|entry| entry.header.version <= version)
-            .is_some()
-        {}
+        while let Some(oldest) = self.entries.front()
+            && oldest.header.version <= version
+        {
+            self.entries.pop_front();
+        }
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct TailItem<'a> {
 
 /// A visitor's result, the epoch that was read, and the last version of its index.
 pub(crate) struct Visited<T> {
-    pub found: T,
+    pub collected: T,
     pub epoch: Arc<Epoch>,
     pub end: Version,
 }
@@ -79,22 +79,24 @@ impl<'a> TailReader<'a> {
     ) -> Result<Visited<T>, StoreError> {
         loop {
             let epoch = self.epochs.current();
-            let mut found = T::default();
-            match self.visit_epoch(&epoch, &mut |item| visit(&mut found, item)) {
-                // Another process has pruned entries that this process has not read.
+            let mut collected = T::default();
+            match self.visit_epoch(&epoch, &mut |item| visit(&mut collected, item)) {
+                Ok(end) => {
+                    return Ok(Visited {
+                        collected,
+                        epoch,
+                        end,
+                    });
+                }
+                // Another process has pruned entries that this process has not read. Start again
+                // if that leads to a newer epoch.
                 Err(error @ StoreError::Log(LogError::Purged { .. })) => {
                     self.epochs.refresh()?;
                     if Arc::ptr_eq(&epoch, &self.epochs.current()) {
                         return Err(error);
                     }
                 }
-                end => {
-                    return Ok(Visited {
-                        found,
-                        end: end?,
-                        epoch,
-                    });
-                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -124,20 +126,19 @@ impl<'a> TailReader<'a> {
                 entry => entry?,
             };
             let header = &entry.header;
-            let known = || {
-                epoch
+
+            // Decide as the index will whether the entry takes effect.
+            let branch_head = || match heads.get(&header.branch) {
+                Some(head) => Some(*head),
+                None => epoch
                     .index
                     .read()
                     .branch(header.branch)
-                    .map(BranchState::head)
+                    .map(BranchState::head),
             };
             let commits = header.kind == Some(EntryKind::Transaction)
                 && [0, header.page_size].contains(&page_size)
-                && heads
-                    .get(&header.branch)
-                    .copied()
-                    .or_else(known)
-                    .is_none_or(|head| conflict::takes_effect(header.base, head));
+                && branch_head().is_none_or(|head| conflict::takes_effect(header.base, head));
             if commits {
                 heads.insert(header.branch, header.version);
                 page_size = header.page_size;
@@ -151,14 +152,16 @@ impl<'a> TailReader<'a> {
                 || header
                     .kind
                     .is_some_and(|kind| !changes_nothing.contains(&kind));
+
             cursor = entry.end();
             last = header.version;
-            if !visit(&TailItem {
+            let item = TailItem {
                 entry,
                 epoch,
                 commits,
                 changes_branches,
-            })? {
+            };
+            if !visit(&item)? {
                 break;
             }
         }
@@ -183,7 +186,7 @@ impl<'a> TailReader<'a> {
             }
             Ok(true)
         })?;
-        Ok(visited.found)
+        Ok(visited.collected)
     }
 
     /// Returns true if the tail has an entry of this branch, or changes branches, tags or settings.
@@ -192,16 +195,16 @@ impl<'a> TailReader<'a> {
             *touches = item.entry.header.branch == branch || item.changes_branches;
             Ok(!*touches)
         })?;
-        Ok(visited.found)
+        Ok(visited.collected)
     }
 
     /// Returns true if `version` is a transaction in the tail that has no conflict.
     pub(crate) fn will_take_effect(&self, version: Version) -> Result<bool, StoreError> {
         let visited = self.visit(|takes_effect: &mut bool, item| {
-            let is_it = item.entry.header.version == version;
-            *takes_effect = is_it && item.commits;
-            Ok(!is_it)
+            let is_wanted = item.entry.header.version == version;
+            *takes_effect = is_wanted && item.commits;
+            Ok(!is_wanted)
         })?;
-        Ok(visited.found)
+        Ok(visited.collected)
     }
 }

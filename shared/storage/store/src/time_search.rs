@@ -11,57 +11,69 @@ use crate::version_ref::time_text;
 
 /// Searches commits, in log order, for the last one at or before a time. Times are ms since 1970.
 pub struct TimeSearch {
-    wanted: i64,
-    /// The last commit at or before that time, and the time of its successor.
-    found: (Version, i64),
+    wanted_ms: i64,
+    /// The last commit at or before the wanted time, and its time.
+    best: Version,
+    best_ms: i64,
+    /// The time of that commit's successor.
     next: Option<i64>,
     /// The time from which the log stepped back to that commit.
     stepped_from: Option<i64>,
     /// A later commit has shown that the time of the successor is wrong.
     is_next_wrong: bool,
-    last: i64,
+    /// The time of the last visited commit.
+    last_ms: i64,
 }
 
 impl TimeSearch {
     /// Starts after a commit. That one or a later one must not be after `wanted`.
     pub fn new(wanted: i64, start: (Version, i64)) -> TimeSearch {
+        let (version, time_ms) = start;
         TimeSearch {
-            wanted,
-            found: start,
+            wanted_ms: wanted,
+            best: version,
+            best_ms: time_ms,
             next: None,
             stepped_from: None,
             is_next_wrong: false,
-            last: start.1,
+            last_ms: time_ms,
         }
     }
 
     /// Examines the next commit.
     pub fn visit(&mut self, version: Version, time_ms: i64) {
-        if time_ms <= self.wanted {
-            let stepped_from = if time_ms == self.last {
-                self.stepped_from
-            } else {
-                Some(self.last).filter(|last| *last > self.wanted)
-            };
-            *self = TimeSearch {
-                stepped_from,
-                ..TimeSearch::new(self.wanted, (version, time_ms))
-            };
-        } else {
-            self.is_next_wrong |= time_ms < *self.next.get_or_insert(time_ms);
-            self.last = time_ms;
+        if time_ms > self.wanted_ms {
+            let next_ms = *self.next.get_or_insert(time_ms);
+            if time_ms < next_ms {
+                self.is_next_wrong = true;
+            }
+            self.last_ms = time_ms;
+            return;
         }
+
+        // This commit is the new best match, so the search starts again from it.
+        let stepped_from = if time_ms == self.last_ms {
+            self.stepped_from
+        } else if self.last_ms > self.wanted_ms {
+            Some(self.last_ms)
+        } else {
+            None
+        };
+        *self = TimeSearch {
+            stepped_from,
+            ..TimeSearch::new(self.wanted_ms, (version, time_ms))
+        };
     }
 
     /// Returns true if no later commit can change the result.
     pub fn is_complete(&self) -> bool {
         self.next
-            .is_some_and(|next| !may_step_back(self.found.1, next, self.last))
+            .is_some_and(|next| !may_step_back(self.best_ms, next, self.last_ms))
     }
 
     /// Returns the best match so far.
     pub fn found(&self) -> Version {
-        self.found.0
+        self.best
     }
 
     /// Returns the time of the commit after the one that was found.
@@ -74,20 +86,21 @@ impl TimeSearch {
     /// # Errors
     /// `WrongClock` if the answer depends on a commit whose time is wrong.
     pub fn finish(self, now_ms: i64) -> Result<Version, StoreError> {
-        let is_in_doubt = self.is_next_wrong
-            || self
-                .next
-                .is_some_and(|next| next > now_ms.saturating_add(CLOCK_TOLERANCE_MS))
-            || self
-                .stepped_from
-                .is_some_and(|from| self.next.unwrap_or(now_ms) >= from);
-        if is_in_doubt {
+        let is_next_in_future = self
+            .next
+            .is_some_and(|next| next > now_ms.saturating_add(CLOCK_TOLERANCE_MS));
+        // If time has reached the point from which the log stepped back, either side of that step
+        // may be the wrong one.
+        let is_step_ambiguous = self
+            .stepped_from
+            .is_some_and(|from| self.next.unwrap_or(now_ms) >= from);
+        if self.is_next_wrong || is_next_in_future || is_step_ambiguous {
             Err(StoreError::WrongClock {
-                asked: time_text(self.wanted),
-                near: self.found.0,
+                asked: time_text(self.wanted_ms),
+                near: self.best,
             })
         } else {
-            Ok(self.found.0)
+            Ok(self.best)
         }
     }
 }

@@ -106,13 +106,19 @@ pub struct UploadRecord {
 impl UploadRecord {
     /// Returns `None` if the directory is a copy, or has no readable destination.
     pub fn read(disk: &dyn Disk, store: &Path) -> Option<UploadRecord> {
-        let (remote, inode) = read(disk, &store.join(REMOTE)).ok()??;
+        let Ok(Some((remote, inode))) = read(disk, &store.join(REMOTE)) else {
+            return None;
+        };
         let writer = u128::from_str_radix(remote.get("writer")?, 16).ok()?;
         let shipped = read(disk, &store.join(SHIPPED)).ok().flatten();
         let version = shipped
             .and_then(|(lines, _)| lines.get("version")?.parse().ok())
             .filter(|version| *version > 0);
-        (*remote.get("file")? == inode.to_string()).then_some(UploadRecord {
+        // The file records its own inode, which a copy does not have.
+        if *remote.get("file")? != inode.to_string() {
+            return None;
+        }
+        Some(UploadRecord {
             writer,
             version: version.map(Version),
         })
@@ -130,8 +136,8 @@ impl DivergedCount {
         match read(disk, &store.join(DIVERGED)) {
             Ok(None) => DivergedCount(0),
             // The file exists only while there is a history, so an unreadable one counts as 1.
-            file => {
-                let lines = file.ok().flatten().unwrap_or_default().0;
+            Err(_) => DivergedCount(1),
+            Ok(Some((lines, _))) => {
                 let count = lines.get("histories").and_then(|text| text.parse().ok());
                 DivergedCount(count.unwrap_or(1))
             }
@@ -149,7 +155,7 @@ impl DivergedCount {
         } else if self.0 == 0 {
             remove_file(disk, &path)
         } else {
-            write(disk, &path, false, &|_| {
+            write(disk, &path, Fsync::No, &|_| {
                 vec![("histories", self.0.to_string())]
             })
         }
@@ -190,27 +196,20 @@ impl<'a> UploadState<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn remote_setting(&self) -> Result<RemoteSetting, StoreError> {
-        Ok(self.last_remote()?.map_or_else(
-            RemoteSetting::default,
-            |RemoteFile {
-                 remote,
-                 is_disabled,
-                 serial,
-             }| {
-                if is_disabled {
-                    RemoteSetting {
-                        serial,
-                        ..RemoteSetting::default()
-                    }
-                } else {
-                    RemoteSetting {
-                        serial,
-                        url: Some(remote.url),
-                        options: remote.options,
-                    }
-                }
-            },
-        ))
+        let Some(file) = self.last_remote()? else {
+            return Ok(RemoteSetting::default());
+        };
+        if file.is_disabled {
+            return Ok(RemoteSetting {
+                serial: file.serial,
+                ..RemoteSetting::default()
+            });
+        }
+        Ok(RemoteSetting {
+            serial: file.serial,
+            url: Some(file.remote.url),
+            options: file.remote.options,
+        })
     }
 
     /// Returns true if the destination was set in another boot, or on another device. A clone of a
@@ -240,22 +239,22 @@ impl<'a> UploadState<'a> {
             return Ok(None);
         };
         let field = |name: &str| lines.get(name).cloned().unwrap_or_default();
-        let ours = field("file") == inode.to_string()
+        let is_ours = field("file") == inode.to_string()
             && field("store") == format!("{:032x}", self.log.id().0);
-        let writer = u128::from_str_radix(&field("writer"), 16)
-            .ok()
-            .filter(|_| ours);
-        let remote = writer.map(|writer| Remote {
-            url: field("url"),
-            options: field("options"),
-            writer,
-        });
-        let is_disabled = lines.contains_key("over");
-        let serial = field("serial").parse().unwrap_or(0);
-        Ok(remote.map(|remote| RemoteFile {
-            remote,
-            is_disabled,
-            serial,
+        if !is_ours {
+            return Ok(None);
+        }
+        let Ok(writer) = u128::from_str_radix(&field("writer"), 16) else {
+            return Ok(None);
+        };
+        Ok(Some(RemoteFile {
+            remote: Remote {
+                url: field("url"),
+                options: field("options"),
+                writer,
+            },
+            is_disabled: lines.contains_key("over"),
+            serial: field("serial").parse().unwrap_or(0),
         }))
     }
 
@@ -274,7 +273,10 @@ impl<'a> UploadState<'a> {
         let last = self.last_remote()?.map(|file| file.remote);
         let disk = &**self.log.disk();
         let path = self.log.path().join(REMOTE);
-        // A node that starts and sets the same bucket again must not reset the others' progress.
+
+        // Reset the progress, but keep what is known about the bucket itself if that stays the
+        // same. A node that starts and sets the same bucket again must not reset the others'
+        // progress.
         if adopted.is_none() || self.remote()?.as_ref() != remote {
             let UploadProgress {
                 orphans_ms,
@@ -289,17 +291,18 @@ impl<'a> UploadState<'a> {
                 verified_ms,
                 ..UploadProgress::default()
             };
-            if kept != UploadProgress::default()
-                && last
-                    .as_ref()
-                    .is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url))
-            {
+            let is_same_bucket = last
+                .as_ref()
+                .is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url));
+            if kept != UploadProgress::default() && is_same_bucket {
                 self.set_progress(&kept)?;
             }
         }
-        // A node must remember that uploads were turned off, even if it never knew the bucket.
-        let unknown = self.log.is_replica().then(Remote::default);
-        if let Some(stored) = remote.or(last.as_ref()).or(unknown.as_ref()) {
+
+        // A node must remember that uploads were turned off, even if it never knew the bucket, so
+        // it stores an empty destination then.
+        let placeholder = self.log.is_replica().then(Remote::default);
+        if let Some(stored) = remote.or(last.as_ref()).or(placeholder.as_ref()) {
             let mount = self.mount()?;
             let lines = |inode: u64| {
                 let mut lines = vec![
@@ -311,10 +314,12 @@ impl<'a> UploadState<'a> {
                     ("options", stored.options.clone()),
                     ("serial", serial.to_string()),
                 ];
-                lines.extend(remote.is_none().then(|| ("over", "true".to_owned())));
+                if remote.is_none() {
+                    lines.push(("over", "true".to_owned()));
+                }
                 lines
             };
-            with_reserve(self.log, || write(disk, &path, true, &lines))?;
+            with_reserve(self.log, || write(disk, &path, Fsync::Yes, &lines))?;
         } else {
             remove_file(disk, &path)?;
         }
@@ -382,27 +387,28 @@ impl<'a> UploadState<'a> {
                 ("fenced", u8::from(progress.is_fenced).to_string()),
                 ("verified", progress.verified_ms.to_string()),
             ];
-            lines.extend(progress.warning.clone().map(|warning| ("warning", warning)));
-            lines.extend(progress.gc_error.clone().map(|error| ("gc_error", error)));
-            lines.extend(
-                progress
-                    .foreign
-                    .map(|version| ("foreign", version.to_string())),
-            );
-            lines.extend(
-                progress
-                    .corruption
-                    .clone()
-                    .map(|corruption| ("corruption", corruption)),
-            );
-            lines.extend(progress.error.clone().map(|error| ("error", error)));
+            let optional = [
+                ("warning", progress.warning.clone()),
+                ("gc_error", progress.gc_error.clone()),
+                (
+                    "foreign",
+                    progress.foreign.map(|version| version.to_string()),
+                ),
+                ("corruption", progress.corruption.clone()),
+                ("error", progress.error.clone()),
+            ];
+            for (name, value) in optional {
+                if let Some(value) = value {
+                    lines.push((name, value));
+                }
+            }
             lines
         };
         with_reserve(self.log, || {
             write(
                 &**self.log.disk(),
                 &self.log.path().join(SHIPPED),
-                false,
+                Fsync::No,
                 &lines,
             )
         })?;
@@ -433,26 +439,19 @@ impl<'a> UploadState<'a> {
     pub fn bytes_behind(&self, progress: &UploadProgress) -> Result<u64, StoreError> {
         let end = self.log.head().end();
         let mut behind = 0;
-        for first in self
-            .log
-            .list()?
-            .into_iter()
-            .filter(|first| *first >= progress.segment)
-        {
-            let path = segment_path(self.log.path(), first);
-            behind += match first == end.segment {
-                true => end.position,
+        for first in self.log.list()? {
+            if first < progress.segment {
+                continue;
+            }
+            behind += if first == end.segment {
+                end.position
+            } else if first == progress.segment {
                 // The rest of a partly uploaded segment is sent uncompressed.
-                false if first == progress.segment => {
-                    self.log.shipping().segment(first)?.file_length()?
-                }
-                false => {
-                    self.log
-                        .disk()
-                        .stat(&path)
-                        .map_err(StoreError::io(&path, "look at"))?
-                        .length
-                }
+                self.log.shipping().segment(first)?.file_length()?
+            } else {
+                let path = segment_path(self.log.path(), first);
+                let stat = self.log.disk().stat(&path);
+                stat.map_err(StoreError::io(&path, "look at"))?.length
             };
         }
         Ok(behind.saturating_sub(progress.offset))
@@ -507,7 +506,15 @@ impl<'a> UploadState<'a> {
     }
 }
 
+/// The values of a text file, by name. Each line is a name, a space and a value.
 type Lines = BTreeMap<String, String>;
+
+/// Selects whether a new file is synced before it replaces the old one.
+#[derive(Clone, Copy, PartialEq)]
+enum Fsync {
+    Yes,
+    No,
+}
 
 /// Returns the values of a file by name, and its inode. Malformed lines are ignored.
 fn read(disk: &dyn Disk, path: &Path) -> Result<Option<(Lines, u64)>, StoreError> {
@@ -520,32 +527,33 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Option<(Lines, u64)>, StoreError
     file.read_exact_at(&mut bytes, 0)
         .map_err(StoreError::io(path, "read"))?;
     let text = String::from_utf8_lossy(&bytes);
-    let lines = text.lines().filter_map(|line| line.split_once(' '));
-    Ok(Some((
-        lines
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect(),
-        stat.identity.1,
-    )))
+    let lines = text
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let (_, inode) = stat.identity;
+    Ok(Some((lines, inode)))
 }
 
 /// Replaces a file atomically. `lines` receives the inode of the new file.
 fn write(
     disk: &dyn Disk,
     path: &Path,
-    durable: bool,
+    fsync: Fsync,
     lines: &dyn Fn(u64) -> Vec<(&'static str, String)>,
 ) -> Result<(), StoreError> {
     let written = replace_whole(disk, path, |file| {
         let line = |(name, value): (&str, String)| {
             format!("{name} {}\n", value.replace(['\n', '\r'], " "))
         };
-        let text: String = lines(file.stat()?.identity.1)
-            .into_iter()
-            .map(line)
-            .collect();
+        let (_, inode) = file.stat()?.identity;
+        let text: String = lines(inode).into_iter().map(line).collect();
         file.write_all_at(text.as_bytes(), 0)?;
-        if durable { file.sync_all() } else { Ok(()) }
+        if fsync == Fsync::Yes {
+            file.sync_all()?;
+        }
+        Ok(())
     });
     written.map_err(StoreError::io(path, "write"))
 }

@@ -37,31 +37,39 @@ impl VersionRef {
                 Os.now_ms().saturating_sub_unsigned(age_ms),
             ));
         }
-        let zoned = text.parse::<jiff::Timestamp>().map(|t| t.as_millisecond());
-        let civil = || {
-            let time = text.parse::<jiff::civil::DateTime>()?;
-            time.to_zoned(jiff::tz::TimeZone::UTC)
-                .map(|zoned| zoned.timestamp().as_millisecond())
-        };
-        match zoned.or_else(|_| civil()) {
-            Ok(ms) => Ok(VersionRef::Time(ms)),
-            Err(_) if check_name(text).is_ok() => Ok(VersionRef::Tag(text.to_owned())),
-            Err(_) => Err(StoreError::BadVersionRef {
-                asked: text.to_owned(),
-            }),
+        if let Some(ms) = parse_time(text) {
+            return Ok(VersionRef::Time(ms));
         }
+        if check_name(text).is_err() {
+            return Err(StoreError::BadVersionRef {
+                asked: text.to_owned(),
+            });
+        }
+        Ok(VersionRef::Tag(text.to_owned()))
     }
+}
+
+/// Parses an ISO-8601 date or time as milliseconds since the Unix epoch. Without an offset, it is
+/// in UTC.
+fn parse_time(text: &str) -> Option<i64> {
+    if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
+        return Some(timestamp.as_millisecond());
+    }
+    let civil = text.parse::<jiff::civil::DateTime>().ok()?;
+    let zoned = civil.to_zoned(jiff::tz::TimeZone::UTC).ok()?;
+    Some(zoned.timestamp().as_millisecond())
 }
 
 /// Validates the name of a branch or a tag, and returns the reason if it is invalid.
 pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
-    match name {
-        "" => Err("it is empty"),
-        _ if name.len() > 255 => Err("it has more than 255 bytes"),
-        _ if name.trim() != name || name.chars().any(char::is_control) => {
-            Err("it starts or ends with a space, or holds a control character")
-        }
-        _ => Ok(()),
+    if name.is_empty() {
+        Err("it is empty")
+    } else if name.len() > 255 {
+        Err("it has more than 255 bytes")
+    } else if name.trim() != name || name.chars().any(char::is_control) {
+        Err("it starts or ends with a space, or holds a control character")
+    } else {
+        Ok(())
     }
 }
 

@@ -148,7 +148,7 @@ fn a_lost_catalog_comes_back() {
         let store = small(&path);
         assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);
         if by_itself {
-            drop(store.checkpointer().run().unwrap().unwrap())
+            store.checkpointer().run().unwrap().unwrap();
         } else {
             assert_eq!(store.rebuilder().rebuild().unwrap(), catalog.len())
         }

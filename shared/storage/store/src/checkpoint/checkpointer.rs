@@ -49,11 +49,12 @@ const CLOSING_COMPRESSION_TIME: Duration = Duration::from_secs(2);
 /// The interval between attempts to take the checkpoint lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// If opening the store has read one of these fractions of the automatic limits, closing it writes a
-/// checkpoint, so that the next process opens it faster.
+/// If opening the store has read one of these fractions of the automatic limits, closing it writes
+/// a checkpoint, so that the next process opens it faster.
 const OPENING_ENTRIES_DIVISOR: u64 = 64;
 const OPENING_BYTES_DIVISOR: u64 = 8;
-/// With a long retention, automatic checkpoints let segments grow to this multiple of the usual size.
+/// With a long retention, automatic checkpoints let segments grow to this multiple of the usual
+/// size.
 const LONG_RETENTION_FACTOR: u64 = 16;
 
 /// The cause of a checkpoint.
@@ -63,6 +64,13 @@ pub(crate) enum Trigger {
     Request,
     /// The checkpoint always ends the segment, and looks for sparse packs to compact.
     GarbageCollection,
+}
+
+/// The outcome of an attempt to write a checkpoint without waiting for the checkpoint lock.
+enum CheckpointAttempt {
+    LockBusy,
+    /// The attempt got the lock. Contains the checkpoint, if one was written.
+    Finished(Option<Checkpoint>),
 }
 
 /// The result of a checkpoint.
@@ -87,31 +95,31 @@ pub(crate) struct BulkTree<'a> {
 impl BulkTree<'_> {
     /// Moves the transaction's packs into the directory of `packs`, and returns the union.
     fn move_into(&self, log: &Log, packs: &Packs) -> Result<Packs, StoreError> {
-        let own = self.pages.packs();
+        let bulk_packs = self.pages.packs();
         let dir = packs.directory();
-        for number in own.sorted_numbers() {
+        for number in bulk_packs.sorted_numbers() {
             let path = pack_path(dir, number);
             log.disk()
-                .rename(&pack_path(own.directory(), number), &path)
+                .rename(&pack_path(bulk_packs.directory(), number), &path)
                 .map_err(StoreError::io(&path, "rename a pack to"))?;
         }
         log.disk()
             .sync_directory(dir)
             .map_err(StoreError::io(dir, "fsync"))?;
-        Ok(packs.and(own))
+        Ok(packs.and(bulk_packs))
     }
 
     fn write(&self, base: &Root, writer: &mut Writer) -> Result<Root, StoreError> {
         let root = self
             .pages
             .write_tree(base, self.transaction.page_count(), writer)?;
-        let failed = |error| {
+        let to_store_error = |error| {
             StoreError::io(self.pages.packs().directory(), "read a page for")(
                 std::io::Error::other(error),
             )
         };
         writer.update(&root, root.pages, self.buffered, &mut |no| {
-            self.transaction.page(no).map_err(failed)
+            self.transaction.page(no).map_err(to_store_error)
         })
     }
 }
@@ -142,7 +150,10 @@ impl<'a> Checkpointer<'a> {
     /// `Log` if the store is read-only or a file operation fails. If only the pruning failed, the
     /// checkpoint exists.
     pub fn run(&self) -> Result<Option<Checkpoint>, StoreError> {
-        Ok(self.try_run(Trigger::Request)?.flatten())
+        match self.try_run(Trigger::Request)? {
+            CheckpointAttempt::Finished(checkpoint) => Ok(checkpoint),
+            CheckpointAttempt::LockBusy => Ok(None),
+        }
     }
 
     /// Like [`Checkpointer::run`], but waits for the lock while `should_continue` returns true.
@@ -154,21 +165,23 @@ impl<'a> Checkpointer<'a> {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<Option<Checkpoint>, StoreError> {
         loop {
-            match self.try_run(Trigger::Request)? {
-                Some(made) => return Ok(made),
-                None if should_continue() => self.log.disk().sleep(POLL_INTERVAL),
-                None => return Ok(None),
+            if let CheckpointAttempt::Finished(checkpoint) = self.try_run(Trigger::Request)? {
+                return Ok(checkpoint);
             }
+            if !should_continue() {
+                return Ok(None);
+            }
+            self.log.disk().sleep(POLL_INTERVAL);
         }
     }
 
     /// Compresses the log before the newest checkpoint without waiting for the background thread,
-    /// and removes the checkpoints that this makes needless. Stops early if `should_continue` returns
-    /// false.
+    /// and removes the checkpoints that this makes obsolete. Stops early if `should_continue`
+    /// returns false.
     ///
     /// # Errors
-    /// `Log` if the store is read-only, a segment is corrupt or a file operation fails. All segments
-    /// stay readable.
+    /// `Log` if the store is read-only, a segment is corrupt or a file operation fails. All
+    /// segments stay readable.
     pub fn compress_history(&self, should_continue: &dyn Fn() -> bool) -> Result<(), StoreError> {
         let Some(newest) =
             with_checkpoint_lock(self.log, || Ok(Manifest::read_all(self.log)?.pop()))?
@@ -176,15 +189,15 @@ impl<'a> Checkpointer<'a> {
             return Ok(());
         };
         let compressor = self.log.compressor();
-        for segment in compressor
-            .pending(newest.segment)?
-            .into_iter()
-            .take_while(|_| should_continue())
-        {
+        for segment in compressor.pending(newest.segment)? {
+            if !should_continue() {
+                break;
+            }
             compress(&compressor, segment, should_continue)?;
         }
         with_checkpoint_lock(self.log, || {
-            self.pruner().prune(Pruning::Thorough).map(drop)
+            self.pruner().prune(Pruning::Thorough)?;
+            Ok(())
         })
     }
 
@@ -230,12 +243,10 @@ impl<'a> Checkpointer<'a> {
 
     /// Returns the free bytes of the file system, or the maximum if they are unknown.
     fn free_bytes(&self) -> u64 {
-        self.log
-            .disk()
-            .space(self.log.path())
-            .ok()
-            .filter(|space| space.total > 0)
-            .map_or(u64::MAX, |space| space.free)
+        match self.log.disk().space(self.log.path()) {
+            Ok(space) if space.total > 0 => space.free,
+            _ => u64::MAX,
+        }
     }
 
     /// Writes a checkpoint if the caller holds the process's last reference to the store, and a
@@ -243,24 +254,30 @@ impl<'a> Checkpointer<'a> {
     /// complete one.
     pub fn run_before_close(&self) {
         // The background thread also holds a reference, except while it sleeps.
-        let others = || Arc::strong_count(self.store) - 1;
-        let background = usize::from(self.store.checkpoint_scheduler().is_running());
+        let other_references = || Arc::strong_count(self.store) - 1;
+        let background_references = usize::from(self.store.checkpoint_scheduler().is_running());
         let opened_slowly = || {
             let start = self.epochs.borrow_current().index.read().start();
             start < self.store.checkpoint_scheduler().due_at_close() && self.store.is_writable()
         };
         let is_due = || self.is_due() || opened_slowly() || self.is_log_obsolete();
-        if others() > background || self.store.check_process().is_err() || !is_due() {
+        if other_references() > background_references
+            || self.store.check_process().is_err()
+            || !is_due()
+        {
             return;
         }
+
+        // Give a running background checkpoint a moment to finish and drop its reference.
         let disk = self.log.disk();
-        let timeout = disk.monotonic_ns() + TIMEOUT.as_nanos() as u64;
-        while others() > 0 && disk.monotonic_ns() < timeout {
+        let deadline_ns = disk.monotonic_ns() + TIMEOUT.as_nanos() as u64;
+        while other_references() > 0 && disk.monotonic_ns() < deadline_ns {
             disk.sleep(Duration::from_millis(1));
         }
-        if others() == 0 && is_due() && self.can_append() {
+        if other_references() == 0 && is_due() && self.can_append() {
             self.run_automatic();
-            // Otherwise the checkpoint lock may be busy, and a compression would wait for it.
+            // If a checkpoint is still due, the checkpoint lock may be busy. Skip the compression
+            // then, because it would wait for that lock.
             if !is_due() {
                 self.compress_if_followed(CLOSING_COMPRESSION_TIME);
             }
@@ -312,11 +329,12 @@ impl<'a> Checkpointer<'a> {
         }
     }
 
+    /// Returns true if an automatic checkpoint should start now.
     fn is_due(&self) -> bool {
-        let now = self.epochs.borrow_current();
-        let index = now.index.read();
+        let epoch = self.epochs.borrow_current();
+        let index = epoch.index.read();
         let (entries, bytes) = index.length();
-        let due = entries >= self.store.limits().entries
+        let reached_a_limit = entries >= self.store.limits().entries
             || index.has_replaced_tree()
             || index.fast_forward_count() >= MAX_FAST_FORWARDS
             || bytes >= self.store.limits().bytes.min(self.size_step(&index))
@@ -325,7 +343,8 @@ impl<'a> Checkpointer<'a> {
                 .checkpoint_scheduler()
                 .is_short_of_space(bytes, || self.free_bytes())
             || index.spans_step(self.store.limits().age_ms);
-        due && self.store.is_writable()
+        reached_a_limit
+            && self.store.is_writable()
             && !self
                 .store
                 .checkpoint_scheduler()
@@ -342,9 +361,12 @@ impl<'a> Checkpointer<'a> {
     fn segment_bytes(&self, index: &Index, trigger: Trigger, created_ms: i64) -> u64 {
         let limits = self.store.limits();
         let step_ms = index.retention().step_ms(limits.age_ms);
+        if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) {
+            return 0;
+        }
         match (trigger, index.retention()) {
-            _ if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) => 0,
-            // If checkpoints are more frequent than steps, none of them spans one.
+            // If checkpoints are more frequent than retention steps, none of them spans a step. End
+            // the segment by its own age then.
             (_, Retention::Time(1..))
                 if index.last_time_ms() >= created_ms.saturating_add_unsigned(step_ms) =>
             {
@@ -365,15 +387,14 @@ impl<'a> Checkpointer<'a> {
     /// Returns true if no history is retained and the log is large relative to the packs.
     fn is_log_obsolete(&self) -> bool {
         let (retention, min_bytes) = {
-            let now = self.epochs.borrow_current();
-            let index = now.index.read();
-            (
-                index.retention(),
-                self.store
-                    .limits()
-                    .segment_bytes
-                    .max(index.live_bytes() / 4),
-            )
+            let epoch = self.epochs.borrow_current();
+            let index = epoch.index.read();
+            let min_bytes = self
+                .store
+                .limits()
+                .segment_bytes
+                .max(index.live_bytes() / 4);
+            (index.retention(), min_bytes)
         };
         // The size includes entries before the newest checkpoint whose segment is still in use.
         matches!(retention, Retention::Versions(0) | Retention::Time(0))
@@ -382,17 +403,17 @@ impl<'a> Checkpointer<'a> {
     }
 
     fn run_automatic(&self) {
-        // A failure loses no data, because the log still has all of it.
-        let failure = self
-            .try_run(Trigger::Automatic)
-            .inspect_err(|error| self.store.corruption_marker().record(error.kind(), error))
-            .err();
+        // A failure loses no data, because the log still has all of it, so it is only recorded.
+        let failure = self.try_run(Trigger::Automatic).err();
+        if let Some(error) = &failure {
+            self.store.corruption_marker().record(error.kind(), error);
+        }
         self.store
             .checkpoint_scheduler()
             .record_outcome(&**self.log.disk(), failure);
     }
 
-    /// Has the log before the newest checkpoint compressed in the background.
+    /// Schedules the background compression of the log before the newest checkpoint.
     fn schedule_compression(&self) -> Result<(), StoreError> {
         let checkpoints = Manifest::read_all(self.log)?;
         let Some(newest) = checkpoints.last() else {
@@ -417,8 +438,8 @@ impl<'a> Checkpointer<'a> {
         Ok(())
     }
 
-    /// Returns the outer `None` if the checkpoint lock is busy.
-    fn try_run(&self, trigger: Trigger) -> Result<Option<Option<Checkpoint>>, StoreError> {
+    /// Writes a checkpoint and prunes, unless the checkpoint lock is busy.
+    fn try_run(&self, trigger: Trigger) -> Result<CheckpointAttempt, StoreError> {
         self.store.check_process()?;
         if !self.store.is_writable() {
             return Err(maniac_log::LogError::ReadOnly {
@@ -427,23 +448,37 @@ impl<'a> Checkpointer<'a> {
             .into());
         }
         let Some(_lock) = CheckpointLock::take(self.log, Duration::ZERO)? else {
-            return Ok(None);
+            return Ok(CheckpointAttempt::LockBusy);
         };
-        let made = match self.run_locked(trigger) {
-            // Pruning may free the space that the next attempt needs.
-            Err(error) if error.kind() == Kind::Full => {
-                self.pruner().prune(Pruning::Thorough).and(Err(error))
-            }
-            made => made.and_then(|made| self.pruner().prune(Pruning::Automatic).map(|_| made)),
-        };
+        let outcome = self.write_and_prune(trigger);
+        // Schedule the compression even after a failure, but return the checkpoint's error first.
         let scheduled = if trigger == Trigger::Automatic {
             self.schedule_compression()
         } else {
             Ok(())
         };
-        made.and_then(|made| scheduled.map(|()| Some(made)))
+        let checkpoint = outcome?;
+        scheduled?;
+        Ok(CheckpointAttempt::Finished(checkpoint))
     }
 
+    /// Writes a checkpoint and prunes. The caller must hold the checkpoint lock.
+    fn write_and_prune(&self, trigger: Trigger) -> Result<Option<Checkpoint>, StoreError> {
+        match self.run_locked(trigger) {
+            Ok(checkpoint) => {
+                self.pruner().prune(Pruning::Automatic)?;
+                Ok(checkpoint)
+            }
+            Err(error) if error.kind() == Kind::Full => {
+                // Pruning may free the space that the next attempt needs.
+                self.pruner().prune(Pruning::Thorough)?;
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the bytes of disk space that maintenance may use.
     fn budget(&self) -> Result<u64, StoreError> {
         let limits = self.epochs.borrow_current().index.read().size_limits();
         maintenance_budget(self.log, limits)
@@ -483,7 +518,7 @@ impl<'a> Checkpointer<'a> {
     ) -> Result<Option<Checkpoint>, StoreError> {
         reload_keys(self.log)?;
         restore_catalog(self.log)?;
-        // Another process may have written a checkpoint meanwhile.
+        // Another process may have written a checkpoint meanwhile, so start from the newest one.
         self.epochs.switch_if_outdated()?;
         let version = self.epochs.refresh()?;
         if version == self.epochs.current().index.read().start() {
@@ -497,6 +532,7 @@ impl<'a> Checkpointer<'a> {
         if budget < u64::MAX && self.pending_bytes()? > budget {
             return Ok(None);
         }
+
         // Use a private epoch that ends at this version, because the shared one keeps advancing.
         let epoch = Arc::new(Epoch::newest(self.log)?);
         epoch.read_to(version)?;
@@ -514,20 +550,18 @@ impl<'a> Checkpointer<'a> {
                 && [0, page_size].contains(&index.page_size())
                 && !index.has_unknown();
             // A copy that starts with the first segment needs no checkpoint, so that segment must
-            // not get a bulk transaction.
-            (
-                page_size,
-                is_possible,
-                if bulk.is_some() {
-                    0
-                } else {
-                    self.segment_bytes(&index, trigger, created_ms)
-                },
-            )
+            // not get a bulk transaction. Always end the segment before one.
+            let segment_bytes = if bulk.is_some() {
+                0
+            } else {
+                self.segment_bytes(&index, trigger, created_ms)
+            };
+            (page_size, is_possible, segment_bytes)
         };
         if !is_possible || epoch.is_inside_group(version)? {
             return Ok(None);
         }
+
         self.log.durable_to(version, self.log.truncations())?;
         // End the segment, so that the log before the checkpoint can be removed as whole files.
         let end = self.log.end_segment(segment_bytes)?;
@@ -536,6 +570,8 @@ impl<'a> Checkpointer<'a> {
         } else {
             position
         };
+
+        // Collect the packs that the new trees may refer to.
         create_directories(self.log)?;
         let number = next_pack(self.log, epoch.index.read().last_pack())?;
         let moved = bulk
@@ -545,14 +581,17 @@ impl<'a> Checkpointer<'a> {
             log: self.log,
             numbers: moved.chain(number..number + MAX_NEW_PACKS).collect(),
         };
-        let none = packs_of(self.log, page_size, []);
-        let packs = epoch.packs.as_ref().unwrap_or(&none);
-        let with_bulk = bulk
-            .map(|bulk| bulk.move_into(self.log, packs))
-            .transpose()?;
+        let no_packs = packs_of(self.log, page_size, []);
+        let packs = epoch.packs.as_ref().unwrap_or(&no_packs);
+        let with_bulk = match bulk {
+            Some(bulk) => Some(bulk.move_into(self.log, packs)?),
+            None => None,
+        };
         let packs = with_bulk.as_ref().unwrap_or(packs);
         let (packs, dictionary, number) =
             with_dictionary(self.store, &epoch, version, packs, number)?;
+
+        // Write the trees into one new pack.
         let compression = effective_compression(self.log, &epoch.index.read());
         let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
         let mut draft = self.draft(&epoch, &mut writer)?;
@@ -573,9 +612,10 @@ impl<'a> Checkpointer<'a> {
                 root,
             });
         }
-        let bulk_root = bulk
-            .map(|bulk| bulk.write(&draft.branches[&bulk.branch].root, &mut writer))
-            .transpose()?;
+        let bulk_root = match bulk {
+            Some(bulk) => Some(bulk.write(&draft.branches[&bulk.branch].root, &mut writer)?),
+            None => None,
+        };
         if draft.branches.values().any(|branch| branch.dropped)
             && let Some(oldest) = self.start_of_history()?
         {
@@ -586,7 +626,10 @@ impl<'a> Checkpointer<'a> {
         } else {
             writer.finish()?
         };
-        let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)));
+
+        // Complete the manifest, and compact the packs that have become sparse.
+        let new_pack = (bytes > 0).then_some(number);
+        let packs = packs.with(packs.numbers().chain(new_pack));
         let mut manifest = Manifest {
             segment,
             offset,
@@ -609,6 +652,7 @@ impl<'a> Checkpointer<'a> {
                 self.budget()?,
             )?,
         };
+
         // Keep the packs from here on: the manifest may exist even if writing it fails.
         unreferenced.numbers.clear();
         ManifestFiles::of(self.log).write(&manifest)?;
@@ -625,9 +669,13 @@ impl<'a> Checkpointer<'a> {
     fn start_of_history(&self) -> Result<Option<Manifest>, StoreError> {
         let is_pruned = self.log.start()? > Version(0);
         let oldest = catalog::versions(self.log)?.first().copied();
-        Ok(oldest
-            .filter(|_| is_pruned)
-            .and_then(|version| Manifest::read(self.log, version).ok()))
+        let Some(oldest) = oldest else {
+            return Ok(None);
+        };
+        if !is_pruned {
+            return Ok(None);
+        }
+        Ok(Manifest::read(self.log, oldest).ok())
     }
 
     /// Writes the trees at the end of a private epoch, and returns their manifest without its
@@ -654,11 +702,11 @@ impl<'a> Checkpointer<'a> {
             .collect();
         let index = epoch.index.read();
         let branches = index.branches_and_dropped().map(|(id, state)| {
-            let tree = (!state.dropped).then(|| trees[&(id, state.head())]);
-            let (head, root) = tree.map_or((state.head(), Root::EMPTY), |tree| {
-                (tree.version, tree.root)
-            });
-            (id, at_checkpoint(state, head, root))
+            if state.dropped {
+                return (id, at_checkpoint(state, state.head(), Root::EMPTY));
+            }
+            let tree = trees[&(id, state.head())];
+            (id, at_checkpoint(state, tree.version, tree.root))
         });
         let segment = epoch.log_reader.segment(cursor.segment).first;
         let settings = index.manifest_without_pages(effective_compression(self.log, &index));
@@ -687,12 +735,15 @@ impl<'a> Checkpointer<'a> {
                 .map(|tree| ((tree.branch, tree.at), tree)),
         );
         let mut stored = StoredTrees::new(&index, trees.values().copied());
+
+        // Find the trees to write. The set orders them by version, oldest first.
         let mut missing = BTreeSet::new();
         for &(branch, at) in heads
             .union(pinned)
             .filter(|point| !trees.contains_key(point))
         {
-            // The second step is the version whose pages it took, as other branches may have done.
+            // The second step of the lineage is the version whose pages this one took. Write that
+            // tree too, because other branches may have taken the same pages.
             let lineage = index.page_lineage(branch, at);
             let steps = lineage[..index.origin(&lineage).0].iter().take(2);
             missing.extend(
@@ -702,6 +753,7 @@ impl<'a> Checkpointer<'a> {
             );
         }
         drop(index);
+
         for (at, branch) in missing {
             let snapshot = Snapshot::from_epoch(self.store, epoch, branch, at);
             let snapshot = if heads.contains(&(branch, at)) {

@@ -11,14 +11,23 @@ use crate::manifests::manifest::Manifest;
 const MIN_WASTE_BYTES: u64 = 64 << 10;
 /// Packs are scanned once they exceed their last measured live size by `1 / WASTE_DIVISOR`.
 const WASTE_DIVISOR: u64 = 7;
+/// Packs may exceed that size by this many bytes more before they are scanned.
+const WASTE_ALLOWANCE_BYTES: u64 = 256 << 10;
 
 /// Opening a store opens every pack, so small ones are merged once there are this many of them.
 const MAX_SMALL_PACKS: usize = 32;
 const SMALL_PACK_BYTES: u64 = 4 << 20;
 
+/// The size of a pack's content, and the part of it that a manifest's trees refer to.
+struct PackSize {
+    total: u64,
+    live: u64,
+}
+
+/// The live bytes of a manifest's packs, from which compaction selects the packs to rewrite.
 pub(crate) struct PackUsage {
-    /// The total and the live bytes, by pack number.
-    packs: BTreeMap<u32, (u64, u64)>,
+    /// The sizes, by pack number.
+    packs: BTreeMap<u32, PackSize>,
     /// Packs that must be rewritten although they may be dense. See `packs_to_rewrite`.
     rewritten: BTreeSet<u32>,
     /// Packs that stay although they may be sparse, such as that of the newest dictionary.
@@ -32,23 +41,17 @@ impl PackUsage {
         rewritten: BTreeSet<u32>,
         dictionary: u32,
     ) -> Result<PackUsage, StoreError> {
-        let used = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
-        let of = |number: &u32| {
-            Ok((
-                *number,
-                (
-                    packs.content(*number)?,
-                    used.get(number).copied().unwrap_or(0),
-                ),
-            ))
-        };
-        let packs = manifest
-            .packs
-            .iter()
-            .map(of)
-            .collect::<Result<_, StoreError>>()?;
+        let live_bytes = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
+        let mut sizes = BTreeMap::new();
+        for number in &manifest.packs {
+            let size = PackSize {
+                total: packs.content(*number)?,
+                live: live_bytes.get(number).copied().unwrap_or(0),
+            };
+            sizes.insert(*number, size);
+        }
         Ok(PackUsage {
-            packs,
+            packs: sizes,
             rewritten,
             kept: BTreeSet::from([dictionary]),
         })
@@ -64,7 +67,7 @@ impl PackUsage {
         sparse.sort_by_key(|(_, used)| *used);
         for (pack, used) in sparse {
             copied += used;
-            // A pack that stays may need an older dictionary.
+            // A pack that stays may need an older dictionary, so keep the dictionaries too.
             if copied > budget || packs.pack(pack)?.header().has_dictionary {
                 self.kept.insert(pack);
             }
@@ -74,11 +77,11 @@ impl PackUsage {
 
     /// Returns true if less than four fifths of a pack are live, or it must be rewritten.
     pub(crate) fn is_sparse(&self, pack: u32) -> bool {
-        let little = self
+        let is_mostly_live = self
             .packs
             .get(&pack)
-            .is_none_or(|(length, used)| *used < length / 5 * 4);
-        !self.kept.contains(&pack) && (little || self.rewritten.contains(&pack))
+            .is_some_and(|size| size.live >= size.total / 5 * 4);
+        !self.kept.contains(&pack) && (!is_mostly_live || self.rewritten.contains(&pack))
     }
 
     /// Returns the number and the live bytes of each sparse pack.
@@ -86,13 +89,13 @@ impl PackUsage {
         self.packs
             .iter()
             .filter(|(pack, _)| self.is_sparse(**pack))
-            .map(|(pack, (_, used))| (*pack, *used))
+            .map(|(pack, size)| (*pack, size.live))
     }
 
     /// Returns true if a pack must be rewritten, or compaction frees more than the few page
     /// lists that it makes obsolete itself.
     pub(crate) fn is_worth_compacting(&self) -> bool {
-        let waste = |(pack, used): (u32, u64)| self.packs[&pack].0.saturating_sub(used);
+        let waste = |(pack, used): (u32, u64)| self.packs[&pack].total.saturating_sub(used);
         !self.rewritten.is_empty() || self.sparse().map(waste).sum::<u64>() > MIN_WASTE_BYTES
     }
 
@@ -101,7 +104,7 @@ impl PackUsage {
         self.packs
             .iter()
             .filter(|(pack, _)| !self.is_sparse(**pack))
-            .map(|(_, (_, used))| used)
+            .map(|(_, size)| size.live)
             .sum()
     }
 }
@@ -119,9 +122,9 @@ pub(crate) fn packs_to_rewrite(
         if has_pages && pack.header().compression.method != manifest.compression.method {
             rewritten.insert(*number);
         }
-        small.extend(
-            (pack.length() < SMALL_PACK_BYTES && !pack.header().has_dictionary).then_some(*number),
-        );
+        if pack.length() < SMALL_PACK_BYTES && !pack.header().has_dictionary {
+            small.push(*number);
+        }
     }
     if small.len() > MAX_SMALL_PACKS {
         rewritten.extend(small);
@@ -147,16 +150,18 @@ pub(crate) fn compact(
         .collect::<Result<Vec<u64>, _>>()?;
     let max_bytes = manifest
         .live_bytes
-        .saturating_add(manifest.live_bytes / WASTE_DIVISOR + (256 << 10));
+        .saturating_add(manifest.live_bytes / WASTE_DIVISOR + WASTE_ALLOWANCE_BYTES);
     let rewritten = packs_to_rewrite(manifest, packs)?;
     if !full && rewritten.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
         return Ok(0);
     }
+
     let mut usage = PackUsage::count(manifest, packs, rewritten, dictionary)?;
     usage.limit_to(budget, packs)?;
     if full && !usage.is_worth_compacting() {
         return Ok(0);
     }
+
     let is_sparse = |pack: u32| usage.is_sparse(pack);
     let mut written = 0;
     if usage.sparse().any(|(_, used)| used > 0) {
@@ -168,7 +173,9 @@ pub(crate) fn compact(
         manifest.last_pack = number;
     }
     manifest.packs.retain(|pack| !is_sparse(*pack));
-    manifest.packs.extend((written > 0).then_some(number));
+    if written > 0 {
+        manifest.packs.push(number);
+    }
     if usage.sparse().next().is_some() {
         // Verify the result, because removing a miscounted pack would lose data.
         packs

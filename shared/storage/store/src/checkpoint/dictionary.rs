@@ -35,47 +35,43 @@ pub(crate) fn with_dictionary(
             largest = Some(snapshot);
         }
     }
-    let known = packs
+
+    let newest = packs
         .newest_dictionary()?
         .map(|(pack, dictionary)| (pack, dictionary.pages()));
-    let Some(largest) = largest else {
-        return Ok((
-            packs.with(packs.numbers()),
-            known.map_or(0, |(pack, _)| pack),
-            number,
-        ));
+    let keep_newest = || {
+        let dictionary_pack = newest.map_or(0, |(pack, _)| pack);
+        (packs.with(packs.numbers()), dictionary_pack, number)
     };
-    if let Some((pack, pages)) = known
-        && largest.page_count() < pages.saturating_mul(RETRAIN_GROWTH)
+    let Some(largest) = largest else {
+        return Ok(keep_newest());
+    };
+    if let Some((_, trained_pages)) = newest
+        && largest.page_count() < trained_pages.saturating_mul(RETRAIN_GROWTH)
     {
-        return Ok((packs.with(packs.numbers()), pack, number));
+        return Ok(keep_newest());
     }
-    match Dictionary::train(
+
+    let Some(dictionary) = Dictionary::train(
         &samples(&largest)?,
         largest.page_size(),
         largest.page_count(),
-    ) {
-        None => Ok((
-            packs.with(packs.numbers()),
-            known.map_or(0, |(pack, _)| pack),
-            number,
-        )),
-        Some(dictionary) => {
-            Writer::write_dictionary(packs, number, &dictionary)?;
-            let with = packs.with(packs.numbers().chain([number]));
-            Ok((with, number, number + 1))
-        }
-    }
+    ) else {
+        return Ok(keep_newest());
+    };
+    Writer::write_dictionary(packs, number, &dictionary)?;
+    let extended = packs.with(packs.numbers().chain([number]));
+    Ok((extended, number, number + 1))
 }
 
 /// Returns evenly spaced pages of a database, concatenated.
 fn samples(snapshot: &Snapshot) -> Result<Vec<u8>, StoreError> {
     let size = snapshot.page_size();
     let count = snapshot.page_count();
-    let wanted = (MAX_SAMPLE_BYTES / size).min(count as usize);
-    let mut samples = Vec::with_capacity(wanted * size);
-    for n in 0..wanted {
-        let no = PageNo((n as u64 * u64::from(count) / wanted as u64) as u32 + 1);
+    let sample_count = (MAX_SAMPLE_BYTES / size).min(count as usize);
+    let mut samples = Vec::with_capacity(sample_count * size);
+    for n in 0..sample_count {
+        let no = PageNo((n as u64 * u64::from(count) / sample_count as u64) as u32 + 1);
         samples.extend_from_slice(
             &snapshot
                 .page(no)

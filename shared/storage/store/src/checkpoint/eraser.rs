@@ -104,14 +104,16 @@ impl<'a> Eraser<'a> {
             return self.refuse(format!("the newest version is {head}"));
         }
         let base = self.epoch_to(first)?;
-        let now = self.epochs.current();
+        let current = self.epochs.current();
         if base.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
         } else if base.index.read().page_size() == 0 {
             return self.refuse("no transaction precedes it");
-        } else if now.index.read().has_unknown() {
+        } else if current.index.read().has_unknown() {
             return self.refuse("its log has entries that need a newer Maniac");
         }
+
+        // Scan the kept entries for references to versions that will be erased.
         let mut tags = Vec::from_iter(
             base.index
                 .read()
@@ -148,16 +150,19 @@ impl<'a> Eraser<'a> {
                 }
             }
             cursor.offset += header.length;
-            // A reader keeps all its segments open.
+            // A reader keeps all its segments open, so start a new reader for each segment.
             if cursor.segment > 0 {
                 (reader, cursor) = self
                     .log
                     .reader_at(reader.segment(cursor.segment).first, cursor.offset)?;
             }
         }
-        let then = base.index.read();
-        let now = now.index.read();
-        let is_old = |branch, at| branch != BranchId::MAIN || at < then.version_at(branch, first);
+
+        // List the tags and branches that keep data from before the first kept version.
+        let at_first = base.index.read();
+        let at_head = current.index.read();
+        let is_old =
+            |branch, at| branch != BranchId::MAIN || at < at_first.version_at(branch, first);
         let mut holders = BTreeSet::new();
         for (name, _, at) in tags
             .into_iter()
@@ -165,16 +170,17 @@ impl<'a> Eraser<'a> {
         {
             holders.insert(Holder {
                 kind: "tag",
-                is_dropped: now.tag(&name).is_none_or(|tag| tag.version != at),
+                is_dropped: at_head.tag(&name).is_none_or(|tag| tag.version != at),
                 name,
             });
         }
-        for (id, state) in now.branches_and_dropped().skip(1) {
-            let (main, fork) = *now
+        for (id, state) in at_head.branches_and_dropped().skip(1) {
+            let (main, fork) = *at_head
                 .lineage(id, head)
                 .last()
                 .expect("a lineage has a branch");
-            if is_old(main, fork) && (id >= then.next_branch() || then.branch(id).is_some()) {
+            if is_old(main, fork) && (id >= at_first.next_branch() || at_first.branch(id).is_some())
+            {
                 holders.insert(Holder {
                     kind: "branch",
                     name: state.name.clone(),
@@ -183,7 +189,7 @@ impl<'a> Eraser<'a> {
             }
         }
         Ok(ErasurePlan {
-            time_ms: then.last_time_ms(),
+            time_ms: at_first.last_time_ms(),
             holders,
             references,
         })
@@ -199,7 +205,7 @@ impl<'a> Eraser<'a> {
         self.plan()?;
         let disk = &**self.log.disk();
         let settings = Settings::new(self.store);
-        // A compression holds a copy of its segment.
+        // A running compression holds a copy of its segment, so wait for it and block new ones.
         let compression = LockFile::open(disk, self.log.path())?;
         compression.lock(LockName::Compress)?;
         let plan = with_checkpoint_lock(self.log, || {
@@ -216,13 +222,16 @@ impl<'a> Eraser<'a> {
                 return self.refuse("a new branch or tag refers to an older version. Erase again");
             }
             self.epochs.clear_past();
-            self.remove_temporary_segments().map(|()| plan)
+            self.remove_temporary_segments()?;
+            Ok(plan)
         })?;
         compression.unlock(LockName::Compress);
+
         // A new segment makes the other processes look for a checkpoint, and close the old files.
         self.log.end_segment(0)?;
         settings.append_noop()?;
-        // Background compression does not look before the newest compressed segment.
+        // Background compression does not look before the newest compressed segment, so compress
+        // the first segment here if its successor is compressed.
         if let [first, second, ..] = self.log.list()?[..]
             && let Some(next) =
                 SegmentInfo::read(disk, self.log.path(), second)?.filter(|next| next.is_compressed)
@@ -271,10 +280,13 @@ impl<'a> Eraser<'a> {
         let mut kept = BTreeMap::from_iter(
             Manifest::read_all(self.log)?
                 .into_iter()
-                .map(|at| (at.version, at)),
+                .map(|manifest| (manifest.version, manifest)),
         );
         kept.retain(|version, _| *version >= base.index.read().start());
-        let numbers = BTreeSet::from_iter(kept.values().flat_map(|at| at.packs.iter().copied()));
+        let numbers = BTreeSet::from_iter(
+            kept.values()
+                .flat_map(|manifest| manifest.packs.iter().copied()),
+        );
         let old = packs_of(self.log, self.store.page_size(), numbers);
         self.check_space(&old)?;
         kept.retain(|version, _| *version >= self.first);
@@ -288,6 +300,7 @@ impl<'a> Eraser<'a> {
             numbers: (scratch..=last_pack).collect(),
         };
 
+        // Write the missing checkpoints and the pinned versions into a scratch pack.
         let compression = effective_compression(self.log, &newest.index.read());
         let mut writer = Writer::begin(&old, scratch, compression, 0)?;
         for (version, epoch) in [(self.first, &base), (head, &newest)] {
@@ -299,9 +312,9 @@ impl<'a> Eraser<'a> {
         writer.finish()?;
         let old = old.with(old.numbers().chain([scratch]));
 
+        // Copy the live pages of each kept checkpoint into a new pack.
         let (new, dictionary, number) =
             with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
-        let (copies, originals) = Default::default();
         let page_size = self.store.page_size() as usize;
         let mut repacker = Repacker {
             old: &old,
@@ -309,8 +322,8 @@ impl<'a> Eraser<'a> {
             page_size,
             compression,
             dictionary,
-            copies,
-            originals,
+            copies: Default::default(),
+            originals: Default::default(),
             should_continue,
         };
         for (manifest, number) in kept.values_mut().zip(number..) {
@@ -318,8 +331,10 @@ impl<'a> Eraser<'a> {
             manifest.last_pack = last_pack;
         }
         self.split_segment(&base, &mut kept)?;
+
+        // Keep the new packs from here on. Only the scratch pack is still removed.
         unreferenced.numbers.truncate(1);
-        // The newest comes first, so that no base is followed by a checkpoint in the old segment.
+        // Write the newest first, so that no base is followed by a checkpoint in the old segment.
         for manifest in kept.values().rev() {
             ManifestFiles::of(self.log).write(manifest)?;
             catalog::copy(&**self.log.disk(), self.log.path(), manifest.version)?;
@@ -361,10 +376,10 @@ impl<'a> Eraser<'a> {
             let root = Update::of_all_pages(&snapshot, vec![main]).write(&snapshot, writer)?;
             let lineage = epoch.index.read().lineage(branch, at);
             for (_, manifest) in kept.range_mut(..entry) {
-                let known = lineage
+                let existing_ancestor = lineage
                     .iter()
                     .find(|(id, _)| manifest.branches.contains_key(id));
-                let (branch, at) = *known.expect("main is there from the start");
+                let (branch, at) = *existing_ancestor.expect("main is there from the start");
                 if !manifest
                     .pins
                     .iter()
@@ -391,25 +406,33 @@ impl<'a> Eraser<'a> {
     ) -> Result<(), StoreError> {
         let start = self.first.next();
         let mut cursor = *base.cursor.lock();
-        let mut point = |version, segment, offset| {
-            kept.entry(version)
-                .and_modify(|manifest| (manifest.segment, manifest.offset) = (segment, offset));
+        let mut set_log_position = |version, segment, offset| {
+            if let Some(manifest) = kept.get_mut(&version) {
+                manifest.segment = segment;
+                manifest.offset = offset;
+            }
         };
-        point(self.first, start, HEADER);
+        set_log_position(self.first, start, HEADER);
         base.log_reader.read(self.first, &mut cursor)?;
         let disk = &**self.log.disk();
         let old = base.log_reader.segment(cursor.segment);
         if old.first == start {
             return Ok(());
         }
+
+        // Copy the rest of the old segment into the new one.
         let path = segment_path(self.log.path(), start);
         let shipping = self.log.shipping();
         let bytes = shipping.excerpt(old.first, cursor.offset..old.file_length()?)?;
         replace_whole(disk, &path, |file| {
-            file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
+            file.write_all_at(&bytes, 0)?;
+            file.sync_all()
         })
-        .and_then(|_| disk.sync_directory(&self.log.path().join("log")))
         .map_err(StoreError::io(&path, "write"))?;
+        disk.sync_directory(&self.log.path().join("log"))
+            .map_err(StoreError::io(&path, "write"))?;
+
+        // Check the copied entries, and give the checkpoints among them their new positions.
         let new = shipping.segment(start)?;
         let mut offset = HEADER;
         while offset < bytes.len() as u64 {
@@ -418,13 +441,13 @@ impl<'a> Eraser<'a> {
                 .check_all()
                 .map_err(|defect| defect.at(&path, offset))?;
             offset += entry.header.length;
-            point(entry.header.version, start, offset);
+            set_log_position(entry.header.version, start, offset);
         }
         Ok(())
     }
 
-    /// Removes what a killed compression or erasure has left. A writer may be using
-    /// `segment-*.new`.
+    /// Removes what a killed compression or erasure has left. Keeps `segment-*.new`, because a
+    /// writer may be using it.
     fn remove_temporary_segments(&self) -> Result<(), StoreError> {
         let disk = &**self.log.disk();
         let directory = self.log.path().join("log");
@@ -438,12 +461,10 @@ impl<'a> Eraser<'a> {
                     .map_err(StoreError::io(&path, "remove"))?;
             }
         }
-        let sync = |path: std::path::PathBuf| {
+        for path in [directory, pack_directory(self.log)] {
             disk.sync_directory(&path)
-                .map_err(StoreError::io(&path, "fsync"))
-        };
-        [directory, pack_directory(self.log)]
-            .into_iter()
-            .try_for_each(sync)
+                .map_err(StoreError::io(&path, "fsync"))?;
+        }
+        Ok(())
     }
 }

@@ -66,30 +66,31 @@ impl<'a> GarbageCollector<'a> {
     /// # Errors
     /// `Log` if the store is read-only or a file operation fails. Some files may have been removed.
     pub fn collect(&self) -> Result<Garbage, StoreError> {
-        with_checkpoint_lock(self.log, || {
-            UploadState::new(self.log).clear_rebase_directory();
-            let mut removed = Vec::new();
-            if let Err(error) = self.full_checkpoint() {
-                // Prune first only if the disk is full. After other failures, the old files may be
-                // needed to repair a corrupt checkpoint.
-                if error.kind() == Kind::Full {
-                    removed = self
-                        .pruner
-                        .prune(Pruning::Complete)
-                        .inspect_err(
-                            |error| tracing::warn!(%error, "cannot free space for a checkpoint"),
-                        )
-                        .unwrap_or_default();
+        let garbage = with_checkpoint_lock(self.log, || self.collect_locked())?;
+        Checkpointer::new(self.store).compress_if_followed(Duration::MAX);
+        Ok(garbage)
+    }
+
+    /// Writes a checkpoint and prunes. The caller must hold the checkpoint lock.
+    fn collect_locked(&self) -> Result<Garbage, StoreError> {
+        UploadState::new(self.log).clear_rebase_directory();
+        let mut removed = Vec::new();
+        if let Err(error) = self.full_checkpoint() {
+            // Prune and retry only if the disk is full. After other failures, the old files may be
+            // needed to repair a corrupt checkpoint.
+            if error.kind() == Kind::Full {
+                match self.pruner.prune(Pruning::Complete) {
+                    Ok(files) => removed = files,
+                    Err(error) => tracing::warn!(%error, "cannot free space for a checkpoint"),
                 }
-                if removed.is_empty() {
-                    return Err(error);
-                }
-                self.full_checkpoint()?;
             }
-            removed.extend(self.pruner.prune(Pruning::Complete)?);
-            Ok(removed.into())
-        })
-        .inspect(|_| Checkpointer::new(self.store).compress_if_followed(Duration::MAX))
+            if removed.is_empty() {
+                return Err(error);
+            }
+            self.full_checkpoint()?;
+        }
+        removed.extend(self.pruner.prune(Pruning::Complete)?);
+        Ok(removed.into())
     }
 
     /// Estimates what [`GarbageCollector::collect`] would remove. It assumes that the next
@@ -102,34 +103,34 @@ impl<'a> GarbageCollector<'a> {
             let head = self.epochs.refresh()?;
             let mut checkpoints = Manifest::read_all(self.log)?;
             let sparse = self.newest_sparse()?.unwrap_or_default();
-            if checkpoints
+            let is_outdated = checkpoints
                 .last()
-                .is_none_or(|newest| newest.version < head)
-                || !sparse.is_empty()
-                || self.pins_obsolete_segment()?
-            {
+                .is_none_or(|newest| newest.version < head);
+            if is_outdated || !sparse.is_empty() || self.pins_obsolete_segment()? {
                 let next = self.next_checkpoint(head, checkpoints.last(), &sparse);
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
             }
+
             let plan = self.pruner.plan(&checkpoints, Pruning::Complete)?;
             let (kept, end) = self.log.with_appends_blocked(|| {
-                Ok::<_, StoreError>((
-                    self.pruner.retained_set(&checkpoints, &plan)?,
-                    self.log.head().end(),
-                ))
+                let kept = self.pruner.retained_set(&checkpoints, &plan)?;
+                Ok::<_, StoreError>((kept, self.log.head().end()))
             })?;
             let mut segments = self.log.list()?;
-            // The checkpoint would end the active segment.
-            segments.extend((end.position > HEADER).then_some(end.version.next()));
+            // Add the segment that a real checkpoint would start, so that the active one counts as
+            // removable.
+            if end.position > HEADER {
+                segments.push(end.version.next());
+            }
             Ok(self.pruner.obsolete_files(&kept, &segments)?.into())
         })
     }
 
+    /// Writes a checkpoint that compacts sparse packs, even if there are no new commits.
     fn full_checkpoint(&self) -> Result<(), StoreError> {
-        if Checkpointer::new(self.store)
-            .run_locked(Trigger::GarbageCollection)?
-            .is_none()
+        let checkpoint = Checkpointer::new(self.store).run_locked(Trigger::GarbageCollection)?;
+        if checkpoint.is_none()
             && (self.newest_sparse()?.is_some() || self.pins_obsolete_segment()?)
         {
             // A version has at most one checkpoint, which is immutable, so add a version.
@@ -187,8 +188,9 @@ impl<'a> GarbageCollector<'a> {
             packs_to_rewrite(&newest, &packs)?,
             dictionary,
         )?;
-        Ok(usage
-            .is_worth_compacting()
-            .then(|| usage.sparse().map(|(pack, _)| pack).collect()))
+        if !usage.is_worth_compacting() {
+            return Ok(None);
+        }
+        Ok(Some(usage.sparse().map(|(pack, _)| pack).collect()))
     }
 }

@@ -28,18 +28,21 @@ pub(crate) fn next_pack(log: &Log, mut last: u32) -> Result<u32, StoreError> {
                 name.strip_suffix(suffix)
                     .and_then(|stem| u32::from_str_radix(stem, 16).ok())
             };
-            match number(BULK_SUFFIX) {
-                Some(first)
-                    if LockFile::open(&**disk, log.path())?
-                        .is_held_elsewhere(bulk_writer(first))? =>
-                {
+            if let Some(first) = number(BULK_SUFFIX) {
+                // A bulk transaction holds this lock while it runs, so a free lock means that the
+                // directory is abandoned.
+                let is_in_use =
+                    LockFile::open(&**disk, log.path())?.is_held_elsewhere(bulk_writer(first))?;
+                if is_in_use {
                     last = last.max(first.saturating_add(RESERVED));
+                } else {
+                    remove_directory(log, &path);
                 }
-                Some(_) => remove_directory(log, &path),
-                None if name.ends_with(".new") => disk
-                    .remove(&path)
-                    .map_err(StoreError::io(&path, "remove"))?,
-                None => last = last.max(number(".pack").unwrap_or(0)),
+            } else if name.ends_with(".new") {
+                disk.remove(&path)
+                    .map_err(StoreError::io(&path, "remove"))?;
+            } else {
+                last = last.max(number(".pack").unwrap_or(0));
             }
         }
     }
@@ -68,7 +71,8 @@ pub(crate) fn create_directories(log: &Log) -> Result<(), StoreError> {
         .map_err(StoreError::io(log.path(), "fsync"))
 }
 
-/// If this fails, the next checkpoint tries again.
+/// Removes the directory of a bulk transaction. A failure is only logged, because the next
+/// checkpoint tries again.
 fn remove_directory(log: &Log, path: &Path) {
     if let Err(error) = log.disk().remove_directory(path) {
         tracing::debug!(path = %path.display(), %error, "cannot remove the packs of a transaction");

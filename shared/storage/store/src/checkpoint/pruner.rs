@@ -64,7 +64,7 @@ pub(crate) struct PruningPlan {
     keeps_first: bool,
 }
 
-/// A clock that is briefly ahead expires versions at most this much too early.
+/// Returns how much too early a clock that is briefly ahead may expire versions.
 fn clock_margin_ms(retention: Retention) -> i64 {
     const HOUR_MS: u64 = 3_600_000;
     retention.step_ms(CLOCK_TOLERANCE_MS as u64).min(HOUR_MS) as i64
@@ -115,35 +115,35 @@ impl<'a> Pruner<'a> {
             return Ok(Vec::new());
         }
         let plan = self.plan(&checkpoints, pruning)?;
-        if let Some(base) = plan.base.filter(|base| {
-            *base > 0
-                || self
-                    .log
-                    .start()
-                    .is_ok_and(|start| start.next() < checkpoints[0].segment)
-        }) {
+        let has_log_before_first = || {
+            self.log
+                .start()
+                .is_ok_and(|start| start.next() < checkpoints[0].segment)
+        };
+        if let Some(base) = plan.base
+            && (base > 0 || has_log_before_first())
+        {
             // The base and the newest checkpoint are about to become the only source of their
-            // pages.
-            for checkpoint in BTreeSet::from([base, checkpoints.len() - 1])
-                .into_iter()
-                .map(|n| &checkpoints[n])
-            {
+            // pages, so check that they are complete and that their logs can be opened.
+            for n in BTreeSet::from([base, checkpoints.len() - 1]) {
+                let checkpoint = &checkpoints[n];
                 checkpoint
                     .packs(self.log)
                     .check_complete(checkpoint.roots())?;
                 self.log.reader_at(checkpoint.segment, checkpoint.offset)?;
             }
         }
-        // Creating a branch or tag checks under the same lock that its version still exists.
-        let (copies, kept) = self.log.with_appends_blocked(|| {
+
+        // Remove the manifests under the append lock: creating a branch or tag checks under the
+        // same lock that its version still exists.
+        let (removed_copies, kept) = self.log.with_appends_blocked(|| {
             let kept = self.retained_set(&checkpoints, &plan)?;
-            Ok::<_, StoreError>((
-                self.remove_checkpoints(&checkpoints, &kept.checkpoints)?,
-                kept,
-            ))
+            let removed_copies = self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
+            Ok::<_, StoreError>((removed_copies, kept))
         })?;
         self.record_clock()?;
-        Ok([copies, self.remove_obsolete(&kept)?].concat())
+        let removed_files = self.remove_obsolete(&kept)?;
+        Ok([removed_copies, removed_files].concat())
     }
 
     /// Makes the checkpoint at `first` the base, regardless of retention. Returns false, and
@@ -151,7 +151,10 @@ impl<'a> Pruner<'a> {
     /// lock.
     pub(crate) fn prune_before(&self, first: Version) -> Result<bool, StoreError> {
         let all = Manifest::read_all(self.log)?;
-        let kept = Vec::from_iter(all.iter().skip_while(|at| at.version != first));
+        let kept = Vec::from_iter(
+            all.iter()
+                .skip_while(|checkpoint| checkpoint.version != first),
+        );
         let is_removed = self.log.with_appends_blocked(|| {
             if kept.is_empty()
                 || self
@@ -160,7 +163,8 @@ impl<'a> Pruner<'a> {
             {
                 return Ok(false);
             }
-            self.remove_checkpoints(&all, &kept).map(|_| true)
+            self.remove_checkpoints(&all, &kept)?;
+            Ok::<_, StoreError>(true)
         })?;
         if is_removed {
             self.remove_obsolete(&RetainedSet {
@@ -221,24 +225,28 @@ impl<'a> Pruner<'a> {
             return Ok(Version(0));
         };
         let first = [Manifest::read(self.log, first)?];
-        // The log before the first checkpoint is useless once its start is gone.
-        let is_base = self.log.start()? > Version(0) || self.has_expired(&first)? || {
-            let usage = DiskUsage::read(self.log, &first)?;
-            usage.history_bytes() > self.allowance(&usage)
-        };
-        let is_purgeable = is_base && self.uploaded(&first, false)? > 0;
-        Ok(if is_purgeable {
-            Version(first[0].segment.0.saturating_sub(1))
+        // The log before the first checkpoint is useless once its start is gone, so that checkpoint
+        // then counts as the base.
+        let is_base = self.log.start()? > Version(0)
+            || self.has_expired(&first)?
+            || self.exceeds_size_limits(&first)?;
+        if is_base && self.uploaded(&first, false)? > 0 {
+            Ok(Version(first[0].segment.0.saturating_sub(1)))
         } else {
-            Version(0)
-        })
+            Ok(Version(0))
+        }
+    }
+
+    fn exceeds_size_limits(&self, checkpoints: &[Manifest]) -> Result<bool, StoreError> {
+        let usage = DiskUsage::read(self.log, checkpoints)?;
+        Ok(usage.history_bytes() > self.allowance(&usage))
     }
 
     /// Returns true if the first checkpoint is at or before the start of the retention period.
     fn has_expired(&self, first: &[Manifest; 1]) -> Result<bool, StoreError> {
         let age_ms = self.epochs.last_time_ms().abs_diff(first[0].time_ms);
         let expired = match self.epochs.retention()? {
-            // Only the later checkpoints can confirm that this time has passed.
+            // Only the later checkpoints can confirm that this time has passed, so read them all.
             Retention::Time(ms @ 1..) if age_ms >= ms => {
                 self.expired(&Manifest::read_all(self.log)?, 0)?
             }
@@ -250,14 +258,15 @@ impl<'a> Pruner<'a> {
     /// Removes the packs and segments that are not in `kept`.
     fn remove_obsolete(&self, kept: &RetainedSet<'_>) -> Result<Vec<ObsoleteFile>, StoreError> {
         let disk = self.log.disk();
+
+        // Make sure that each kept manifest has its second copy.
         let copies = catalog::list_copies(&**disk, self.log.path())?;
-        for checkpoint in kept
-            .checkpoints
-            .iter()
-            .filter(|kept| !copies.contains(&kept.version))
-        {
-            catalog::copy(&**disk, self.log.path(), checkpoint.version)?;
+        for checkpoint in &kept.checkpoints {
+            if !copies.contains(&checkpoint.version) {
+                catalog::copy(&**disk, self.log.path(), checkpoint.version)?;
+            }
         }
+
         let obsolete = self.obsolete_files(kept, &self.log.list()?)?;
         if !obsolete.is_empty() {
             // Sync the catalog first. After a crash, a removed manifest must not reappear without
@@ -266,13 +275,13 @@ impl<'a> Pruner<'a> {
             disk.sync_directory(&dir)
                 .map_err(StoreError::io(&dir, "fsync"))?;
         }
-        for ObsoleteFile { file, .. } in obsolete
-            .iter()
-            .filter(|obsolete| obsolete.file.starts_with("chunks"))
-        {
-            let path = self.log.path().join(file);
-            disk.remove(&path)
-                .map_err(StoreError::io(&path, "remove"))?;
+        for ObsoleteFile { file, .. } in &obsolete {
+            // The log removes its segments itself, below.
+            if file.starts_with("chunks") {
+                let path = self.log.path().join(file);
+                disk.remove(&path)
+                    .map_err(StoreError::io(&path, "remove"))?;
+            }
         }
         if self.log.start()?.next() < kept.segment {
             self.log.purge(kept.segment)?;
@@ -314,22 +323,22 @@ impl<'a> Pruner<'a> {
             .map(|name| dir.join(name))
             .collect();
         paths.sort_unstable();
+        // A segment is obsolete if its successor starts at or before the first kept segment.
         let before = segments.windows(2).take_while(|pair| pair[1] <= *segment);
         paths.extend(before.map(|pair| segment_path(self.log.path(), pair[0])));
-        let obsolete = paths.into_iter().map(|path| {
-            let bytes = disk
-                .stat(&path)
-                .map_err(StoreError::io(&path, "look at"))?
-                .length;
-            Ok(ObsoleteFile {
-                file: path
-                    .strip_prefix(self.log.path())
-                    .expect("it is in the store")
-                    .to_owned(),
-                bytes,
-            })
-        });
-        obsolete.collect()
+
+        let mut obsolete = Vec::new();
+        for path in paths {
+            let stat = disk.stat(&path).map_err(StoreError::io(&path, "look at"))?;
+            let file = path
+                .strip_prefix(self.log.path())
+                .expect("it is in the store");
+            obsolete.push(ObsoleteFile {
+                file: file.to_owned(),
+                bytes: stat.length,
+            });
+        }
+        Ok(obsolete)
     }
 
     /// Selects the files to keep. The base moves back if recent entries reference older versions.
@@ -339,19 +348,20 @@ impl<'a> Pruner<'a> {
         checkpoints: &'e [Manifest],
         plan: &PruningPlan,
     ) -> Result<RetainedSet<'e>, StoreError> {
-        let referred = self.oldest_referenced()?;
-        let base = referred.map_or(checkpoints.len(), |oldest| {
-            checkpoints.partition_point(|at| at.version <= oldest)
-        });
-        let base = base.checked_sub(1).min(plan.base);
-        let is_kept = |(n, at): &(usize, &Manifest)| {
-            (*n == 0 && plan.keeps_first) || plan.intermediate.contains(&at.version)
+        let usable_bases = match self.oldest_referenced()? {
+            Some(oldest) => checkpoints.partition_point(|checkpoint| checkpoint.version <= oldest),
+            None => checkpoints.len(),
+        };
+        // `None` is less than any index, so there is no base if either side has none.
+        let base = usable_bases.checked_sub(1).min(plan.base);
+        let is_kept = |(n, checkpoint): &(usize, &Manifest)| {
+            (*n == 0 && plan.keeps_first) || plan.intermediate.contains(&checkpoint.version)
         };
         let kept = checkpoints[base.unwrap_or(0)..]
             .iter()
             .enumerate()
             .filter(is_kept)
-            .map(|(_, at)| at);
+            .map(|(_, checkpoint)| checkpoint);
         Ok(RetainedSet {
             checkpoints: kept.collect(),
             segment: base.map_or(Version(0), |base| checkpoints[base].segment),
@@ -361,7 +371,8 @@ impl<'a> Pruner<'a> {
     /// Returns the oldest version that is referenced after the newest checkpoint, and so may not be
     /// pinned by it. The caller must hold the append lock.
     fn oldest_referenced(&self) -> Result<Option<Version>, StoreError> {
-        // An older epoch would take the versions of its own checkpoint for pinned.
+        // Switch to the newest epoch. An older one would treat the versions of its own checkpoint
+        // as pinned.
         self.epochs.switch_if_outdated()?;
         self.epochs.refresh()?;
         let visited = TailReader::new(self.epochs).visit(|referred: &mut Vec<Version>, item| {
@@ -371,13 +382,15 @@ impl<'a> Pruner<'a> {
                 .log_reader
                 .segment(position.segment)
                 .entry(position.offset)?;
-            let found = referenced_by(&entry)
+            let reference = referenced_by(&entry)
                 .map_err(|defect| defect.at(self.log.path(), position.offset))?;
-            referred.extend(found.map(|(_, version)| version));
+            if let Some((_, version)) = reference {
+                referred.push(version);
+            }
             Ok(true)
         })?;
-        let before = visited.epoch.index.read().unpinned_references();
-        Ok(visited.found.into_iter().chain(before).min())
+        let before_tail = visited.epoch.index.read().unpinned_references();
+        Ok(visited.collected.into_iter().chain(before_tail).min())
     }
 
     /// Removes manifests without syncing, because writers are blocked. `remove_obsolete` syncs.
@@ -390,10 +403,10 @@ impl<'a> Pruner<'a> {
         let disk = self.log.disk();
         let store = self.log.path();
         let mut copies = Vec::new();
-        for gone in all
-            .iter()
-            .filter(|one| kept.iter().all(|kept| kept.version != one.version))
-        {
+        for gone in all {
+            if kept.iter().any(|kept| kept.version == gone.version) {
+                continue;
+            }
             if let Ok(stat) = disk.stat(&catalog::path_of_copy(store, gone.version)) {
                 let file = catalog::path_of_copy(Path::new(""), gone.version);
                 copies.push(ObsoleteFile {
@@ -419,33 +432,35 @@ impl<'a> Pruner<'a> {
             self.log.disk().now_ms()
         };
         let clock = ClockFile::read(self.log);
-        // A time that a later commit has contradicted confirms nothing.
+        // A time that a later commit has contradicted confirms nothing, so cap each time at that of
+        // the last commit.
         let recorded = checkpoints
             .iter()
-            .map(|at| at.time_ms)
+            .map(|checkpoint| checkpoint.time_ms)
             .chain([self.log.created_ms()])
             .map(|time| time.min(self.epochs.last_time_ms()));
         let recorded = recorded.chain((clock.reading_ms > 0).then_some(clock.reading_ms));
         let confirmed_ms = confirmed_time(now_ms, clock_margin_ms(retention), recorded);
+
         let is_expired = |index: &usize| {
-            let at = &checkpoints[*index];
+            let checkpoint = &checkpoints[*index];
             match retention {
                 Retention::Versions(versions) => {
-                    at.version.0 <= self.log.visible().0.saturating_sub(versions)
-                        && (!is_node || at.time_ms <= now_ms)
+                    checkpoint.version.0 <= self.log.visible().0.saturating_sub(versions)
+                        && (!is_node || checkpoint.time_ms <= now_ms)
                 }
-                Retention::Time(0) => at.time_ms <= now_ms,
-                // A checkpoint whose time has stepped back may be the one that is wrong.
+                Retention::Time(0) => checkpoint.time_ms <= now_ms,
                 Retention::Time(ms) => {
-                    let backdated_ms = if at.version >= clock.backdated {
+                    let backdated_ms = if checkpoint.version >= clock.backdated {
                         clock.backdated_until_ms
                     } else {
                         0
                     };
-                    at.time_ms
-                        .max(checkpoints[index.saturating_sub(1)].time_ms)
-                        .max(backdated_ms)
-                        <= confirmed_ms.saturating_sub_unsigned(ms)
+                    // A checkpoint whose time has stepped back may be the one that is wrong, so
+                    // use the latest time at which it may have been written.
+                    let previous_ms = checkpoints[index.saturating_sub(1)].time_ms;
+                    let latest_ms = checkpoint.time_ms.max(previous_ms).max(backdated_ms);
+                    latest_ms <= confirmed_ms.saturating_sub_unsigned(ms)
                 }
             }
         };
@@ -486,10 +501,12 @@ impl<'a> Pruner<'a> {
         let expired = self.expired(checkpoints, grace_ms)?;
         let usage = DiskUsage::read(self.log, checkpoints)?;
         let allowance = self.allowance(&usage);
+
         let has_large_packs = usage.old_pack_bytes() > TOLERATED_PACK_BYTES;
         let keeps_recent = usage.history_bytes() <= allowance
             && !(pruning == Pruning::Thorough && has_large_packs);
-        let recent_ms = self.log.disk().now_ms() - if keeps_recent { grace_ms } else { 0 };
+        let kept_ms = if keeps_recent { grace_ms } else { 0 };
+        let recent_ms = self.log.disk().now_ms() - kept_ms;
         let intermediate =
             self.intermediate_checkpoints(checkpoints, expired, recent_ms, &usage)?;
         let oversized = self.oversized(checkpoints, &intermediate, &usage, grace_ms);
@@ -500,11 +517,15 @@ impl<'a> Pruner<'a> {
             let is_waiting = uploaded < oversized;
             tracing::warn!(%store, bytes, allowance, is_waiting, "the history exceeds its size limit");
         }
-        let behind = expired.max(oversized);
-        // Without a base, the first checkpoint is needed only if the log no longer starts before it.
-        let keeps_first = behind > 0 || !has_large_packs || self.log.start()? > Version(0);
+
+        // The base is the newest checkpoint that retention or size calls for, unless the log before
+        // it still waits for an upload.
+        let up_to_base = expired.max(oversized);
+        // Without a base, the first checkpoint is needed only if the log no longer starts before
+        // it.
+        let keeps_first = up_to_base > 0 || !has_large_packs || self.log.start()? > Version(0);
         Ok(PruningPlan {
-            base: behind.min(uploaded).checked_sub(1),
+            base: up_to_base.min(uploaded).checked_sub(1),
             intermediate,
             keeps_first,
         })
@@ -523,11 +544,10 @@ impl<'a> Pruner<'a> {
         let kept_after = |n: usize| {
             checkpoints[n..]
                 .iter()
-                .filter(|at| intermediate.contains(&at.version))
+                .filter(|checkpoint| intermediate.contains(&checkpoint.version))
         };
-        if usage.history_bytes_with(Version(0), checkpoints.iter().take(1).chain(kept_after(0)))
-            <= allowance
-        {
+        let kept_without_base = checkpoints.iter().take(1).chain(kept_after(0));
+        if usage.history_bytes_with(Version(0), kept_without_base) <= allowance {
             return 0;
         }
         let fits = |n: &usize| {
@@ -545,7 +565,7 @@ impl<'a> Pruner<'a> {
         };
         checkpoints[..count]
             .iter()
-            .take_while(|at| at.time_ms <= newest_ms)
+            .take_while(|checkpoint| checkpoint.time_ms <= newest_ms)
             .count()
     }
 
@@ -554,7 +574,7 @@ impl<'a> Pruner<'a> {
     /// - the newest, and those after the time `recent_ms`;
     /// - those with a bulk tree, whose pages are not in the log;
     /// - one per 64 MiB of log files, which bounds the log that opening an old version must read;
-    /// - the last of each step of the retention or the size limit, which will later become the base.
+    /// - the last of each step of the retention or the size limit, which later becomes the base.
     fn intermediate_checkpoints(
         &self,
         checkpoints: &[Manifest],
@@ -563,9 +583,9 @@ impl<'a> Pruner<'a> {
         usage: &DiskUsage,
     ) -> Result<BTreeSet<Version>, StoreError> {
         let retention = self.epochs.retention()?;
-        let step = |at: &Manifest| match retention {
-            Retention::Versions(versions) => at.version.0 / (versions / STEPS).max(1),
-            Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
+        let step = |checkpoint: &Manifest| match retention {
+            Retention::Versions(versions) => checkpoint.version.0 / (versions / STEPS).max(1),
+            Retention::Time(_) => checkpoint.time_ms as u64 / retention.step_ms(self.limits.age_ms),
         };
         let max_gap_bytes = TARGET_BYTES.min(self.allowance(usage) / STEPS);
         let mut intermediate = BTreeSet::new();

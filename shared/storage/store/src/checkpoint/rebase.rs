@@ -66,6 +66,8 @@ impl<'a> Rebaser<'a> {
         let theirs = files.read_original(onto)?;
         let mut manifest = Manifest::read(self.log, version)?;
         let epoch = Arc::new(Epoch::from_checkpoint(self.log, &manifest)?);
+
+        // Number the new packs after theirs.
         let packs = theirs.packs_in(disk, directory, self.store.id(), self.log.shared_keys());
         let number = theirs
             .packs
@@ -76,10 +78,10 @@ impl<'a> Rebaser<'a> {
         check_pack_number(number, packs.directory())?;
         let (packs, dictionary, number) =
             with_dictionary(self.store, &epoch, version, &packs, number)?;
-        let own = manifest.packs(self.log);
-        let own_bytes = own
+        let local_packs = manifest.packs(self.log);
+        let local_bytes = local_packs
             .numbers()
-            .map(|number| own.length(number))
+            .map(|number| local_packs.length(number))
             .sum::<Result<u64, _>>()?;
         let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary)?;
         if manifest.bulk_root.is_some() {
@@ -87,6 +89,8 @@ impl<'a> Rebaser<'a> {
                 reason: "a checkpoint with a bulk tree cannot be rebased".into(),
             });
         }
+
+        // Write each local tree as an update of their trees.
         let mut stored = StoredTrees::new(&epoch.index.read(), theirs.trees());
         for (tree, root) in manifest.trees_by_age() {
             let snapshot = Snapshot::from_epoch(self.store, &epoch, tree.branch, tree.at)?;
@@ -104,12 +108,18 @@ impl<'a> Rebaser<'a> {
                 },
             );
         }
-        let written = (!writer.is_empty()).then(|| writer.finish()).transpose()?;
-        let packs = packs.with(packs.numbers().chain(written.map(|_| number)));
+
+        let new_pack = if writer.is_empty() {
+            None
+        } else {
+            writer.finish()?;
+            Some(number)
+        };
+        let packs = packs.with(packs.numbers().chain(new_pack));
         manifest.packs = packs.sorted_numbers();
         manifest.last_pack = number;
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
-        manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(own_bytes);
+        manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(local_bytes);
         compact(
             &mut manifest,
             &packs,
@@ -136,7 +146,8 @@ fn write_in_pieces(
         update.base = update.write(snapshot, writer)?;
         if rest.len() == 0 {
             return Ok(update.base);
-        } else if !should_continue() {
+        }
+        if !should_continue() {
             return Err(StoreError::Interrupted { what: "the upload" });
         }
     }

@@ -10,6 +10,7 @@ use crate::error::StoreError;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
+/// Returns the branch and version that an entry forks from, tags or merges.
 pub(crate) fn referenced_by(entry: &EntryRef<'_>) -> Result<Option<(BranchId, Version)>, Defect> {
     let note = entry.note()?;
     Ok(match entry.header.kind {
@@ -33,22 +34,22 @@ pub(crate) fn references_before(
     (after, to): (Version, Version),
 ) -> Result<bool, StoreError> {
     let (log_reader, mut cursor) = store.log().reader_at(segment, offset.max(HEADER))?;
-    let has = |(branch, at)| {
+    let is_in_checkpoint = |(branch, at)| {
         at >= checkpoint
             || Snapshot::at_version(store, branch, checkpoint)
-                .is_ok_and(|then| then.version() <= at)
+                .is_ok_and(|snapshot| snapshot.version() <= at)
     };
     let mut version = after;
-    let mut found = false;
-    while version < to && !found {
+    let mut needs_other_checkpoint = false;
+    while version < to && !needs_other_checkpoint {
         let entry = log_reader.read(version, &mut cursor)?;
-        found = !referenced_by(&entry)
-            .map_err(|defect| defect.at(store.path(), cursor.offset))?
-            .is_none_or(has)
-            || entry.bulk_checkpoint() > Some(checkpoint);
+        let reference =
+            referenced_by(&entry).map_err(|defect| defect.at(store.path(), cursor.offset))?;
+        let lacks_reference = reference.is_some_and(|point| !is_in_checkpoint(point));
+        needs_other_checkpoint = lacks_reference || entry.bulk_checkpoint() > Some(checkpoint);
         version = entry.header.version;
         cursor.offset += entry.header.length;
     }
     log_reader.release();
-    Ok(found)
+    Ok(needs_other_checkpoint)
 }

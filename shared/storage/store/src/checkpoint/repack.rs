@@ -54,13 +54,10 @@ impl Repacker<'_> {
             self.originals.insert((tree.branch, tree.at), tree.root);
         }
         if let Some(root) = &mut manifest.bulk_root {
-            *root = self.copy(
-                root,
-                &self
-                    .copies
-                    .relatives(&index, (BranchId::MAIN, manifest.version)),
-                &mut writer,
-            )?;
+            let relatives = self
+                .copies
+                .relatives(&index, (BranchId::MAIN, manifest.version));
+            *root = self.copy(root, &relatives, &mut writer)?;
         }
         if !writer.is_empty() {
             writer.finish()?;
@@ -70,21 +67,22 @@ impl Repacker<'_> {
         Ok(self.new.check_complete(manifest.roots())?)
     }
 
+    /// Copies the tree `root` into the new packs, as an update of the first of its `relatives`.
     fn copy(
         &self,
         root: &Root,
         relatives: &[Pin],
         writer: &mut Writer,
     ) -> Result<Root, StoreError> {
-        let base = relatives
-            .first()
-            .map(|base| (self.originals[&(base.branch, base.at)], base.root));
-        let (before, copied) = base.unwrap_or((Root::EMPTY, Root::EMPTY));
+        let (original_base, copied_base) = match relatives.first() {
+            Some(base) => (self.originals[&(base.branch, base.at)], base.root),
+            None => (Root::EMPTY, Root::EMPTY),
+        };
         let similar = Vec::from_iter(relatives.iter().map(|tree| tree.root));
-        let mut changed = before.differing(root, self.old)?;
-        changed.retain(|page| page.0 <= before.pages);
-        changed.extend((before.pages + 1..=root.pages).map(PageNo));
-        writer.update_sharing(&copied, &similar, root.pages, &changed, &mut |no| {
+        let mut changed = original_base.differing(root, self.old)?;
+        changed.retain(|page| page.0 <= original_base.pages);
+        changed.extend((original_base.pages + 1..=root.pages).map(PageNo));
+        writer.update_sharing(&copied_base, &similar, root.pages, &changed, &mut |no| {
             if !(self.should_continue)() {
                 return Err(StoreError::Interrupted {
                     what: "the erasure",

@@ -20,7 +20,7 @@ use crate::snapshot::Snapshot;
 /// A manifest does not say which merges were fast-forwards, so this many recent ones are tried.
 const MAX_SOURCES: usize = 4;
 
-/// The way to write a tree.
+/// A plan for writing a tree as an update of a stored one.
 pub(crate) struct Update {
     pub base: Root,
     /// The pages that may differ from `base`, in ascending order.
@@ -70,18 +70,17 @@ pub(crate) struct StoredTrees {
 impl StoredTrees {
     pub(crate) fn new(index: &Index, trees: impl Iterator<Item = Pin>) -> StoredTrees {
         let mut stored = StoredTrees::default();
-        trees.for_each(|tree| stored.insert(index, tree));
+        for tree in trees {
+            stored.insert(index, tree);
+        }
         stored
     }
 
     pub(crate) fn insert(&mut self, index: &Index, tree: Pin) {
         if tree.root.pages > 0 {
-            self.last = Some(
-                *self
-                    .trees
-                    .entry(index.owner((tree.branch, tree.version)))
-                    .or_insert(tree),
-            );
+            let commit = index.owner((tree.branch, tree.version));
+            let stored = self.trees.entry(commit).or_insert(tree);
+            self.last = Some(*stored);
         }
     }
 
@@ -122,6 +121,8 @@ impl StoredTrees {
             })
     }
 
+    /// Returns the oldest tree at or after `point`, on the nearest branch of its lineage that has
+    /// one.
     fn after(&self, index: &Index, (branch, at): Point) -> Option<Pin> {
         index
             .page_lineage(branch, at)
@@ -151,8 +152,11 @@ impl StoredTrees {
                     changed: Vec::new(),
                     similar: Vec::new(),
                 });
-            } else if let Some(base) = origin.filter(|_| self.before(&index, point).is_none()) {
-                // The pages descend from a bulk tree.
+            }
+            if let Some(base) = origin
+                && self.before(&index, point).is_none()
+            {
+                // No stored tree leads to these pages: they descend from a bulk tree. Update that.
                 drop(index);
                 return Ok(Update {
                     base,
@@ -164,17 +168,18 @@ impl StoredTrees {
         };
         let similar = relatives.iter().map(|tree| tree.root).collect();
         if let Some(base) = relatives.first()
-            && let Some(then) = unless_pruned(Snapshot::from_epoch(
+            && let Some(base_snapshot) = unless_pruned(Snapshot::from_epoch(
                 snapshot.store(),
                 epoch,
                 base.branch,
                 base.at,
             ))?
-            && (then.version(), then.page_count()) == (base.version, base.root.pages)
+            && (base_snapshot.version(), base_snapshot.page_count())
+                == (base.version, base.root.pages)
         {
             return Ok(Update {
                 base: base.root,
-                changed: then.differing_pages(snapshot)?,
+                changed: base_snapshot.differing_pages(snapshot)?,
                 similar,
             });
         }

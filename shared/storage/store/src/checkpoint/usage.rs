@@ -30,33 +30,33 @@ impl DiskUsage {
     /// Measures the log and the packs of `checkpoints`, which are in ascending order.
     pub(crate) fn read(log: &Log, checkpoints: &[Manifest]) -> Result<DiskUsage, StoreError> {
         let length = |path: &Path| match log.disk().stat(path) {
-            // The file was pruned concurrently.
+            Ok(stat) => Ok(stat.length),
+            // The file was pruned concurrently, so it takes no space.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-            stat => stat
-                .map(|stat| stat.length)
-                .map_err(StoreError::io(path, "look at")),
+            Err(error) => Err(StoreError::io(path, "look at")(error)),
         };
-        let segment = |first| Ok((first, length(&segment_path(log.path(), first))?));
-        let segments = log
-            .list()?
-            .into_iter()
-            .map(segment)
-            .collect::<Result<_, StoreError>>()?;
+        let mut segments = Vec::new();
+        for first in log.list()? {
+            segments.push((first, length(&segment_path(log.path(), first))?));
+        }
+
         let numbers: BTreeSet<u32> = checkpoints
             .iter()
             .flat_map(|checkpoint| &checkpoint.packs)
             .copied()
             .collect();
-        let pack = |number| Ok((number, length(&pack_path(&pack_directory(log), number))?));
-        let mut old_packs: BTreeMap<u32, u64> = numbers
-            .into_iter()
-            .map(pack)
-            .collect::<Result<_, StoreError>>()?;
-        let newest = checkpoints
-            .last()
-            .into_iter()
-            .flat_map(|newest| &newest.packs);
-        let database_bytes = newest.filter_map(|number| old_packs.remove(number)).sum();
+        let mut old_packs = BTreeMap::new();
+        for number in numbers {
+            old_packs.insert(number, length(&pack_path(&pack_directory(log), number))?);
+        }
+        // The packs of the newest checkpoint count as the database instead of as history.
+        let mut database_bytes = 0;
+        if let Some(newest) = checkpoints.last() {
+            for number in &newest.packs {
+                database_bytes += old_packs.remove(number).unwrap_or(0);
+            }
+        }
+
         let space = log
             .disk()
             .space(log.path())

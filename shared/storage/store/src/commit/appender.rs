@@ -57,8 +57,13 @@ impl<'a> Appender<'a> {
         let written = self
             .log
             .append_with_busy_handler(durability, busy_handler, || self.propose(requests));
-        let written =
-            written.inspect_err(|error| Checkpointer::new(self.store).schedule_after(error))?;
+        let written = match written {
+            Ok(written) => written,
+            Err(error) => {
+                Checkpointer::new(self.store).schedule_after(&error);
+                return Err(error);
+            }
+        };
         let first = written.start.version.next();
         appended(first, written.truncations);
         self.log.publish(durability, &written)?;
@@ -73,6 +78,8 @@ impl<'a> Appender<'a> {
         })
     }
 
+    /// Checks the requests against the index and the tail, and drafts their entries. Runs under the
+    /// append lock.
     fn propose<'e>(&self, requests: Vec<AppendRequest<'e>>) -> Result<Proposal<'e>, StoreError> {
         for (version, truncations) in requests.iter().filter_map(|request| request.truncations) {
             if self.log.head().is_lost(version, truncations) {
@@ -83,6 +90,7 @@ impl<'a> Appender<'a> {
                 .into());
             }
         }
+
         let has_tail = self.epochs.refresh()? < self.log.head().written();
         let mut tail = if has_tail {
             TailReader::new(self.epochs).summary()?
@@ -90,23 +98,23 @@ impl<'a> Appender<'a> {
             Tail::default()
         };
         // Control entries are checked against the index only, so publish a tail that affects them.
-        let lags =
+        let depends_on_tail =
             |request: &AppendRequest<'_>| request.is_control && tail.head(request.branch).is_some();
-        if tail.changes_branches || requests.iter().any(lags) {
+        if tail.changes_branches || requests.iter().any(depends_on_tail) {
             self.publish_up_to(self.log.head().written(), self.log.truncations())?;
             tail = Tail::default();
         }
-        let time_ms = ClusterNode::new(self.store)
-            .commit_time(tail.time_ms.unwrap_or_else(|| self.store.last_time_ms()));
+
+        let last_ms = tail.time_ms.unwrap_or_else(|| self.store.last_time_ms());
+        let time_ms = ClusterNode::new(self.store).commit_time(last_ms);
         let epoch = self.epochs.current();
         let index = epoch.index.read();
-        let drafts = requests
-            .into_iter()
-            .map(|request| Ok(((request.draft)(&index, &tail)?, request.prepared)));
-        Ok(Proposal {
-            drafts: drafts.collect::<Result<_, StoreError>>()?,
-            time_ms,
-        })
+        let mut drafts = Vec::with_capacity(requests.len());
+        for request in requests {
+            let draft = (request.draft)(&index, &tail)?;
+            drafts.push((draft, request.prepared));
+        }
+        Ok(Proposal { drafts, time_ms })
     }
 
     /// Publishes the commits of a writer that died between writing and publishing them. Otherwise
@@ -118,13 +126,13 @@ impl<'a> Appender<'a> {
         // Read the tail before the locks. A live writer holds the write lock or the pending lock
         // until its entry is visible, so an entry is abandoned if both are then free.
         let head = self.log.head();
-        let nothing = head.written() == head.visible() || self.log.is_replica();
-        if nothing || !TailReader::new(self.epochs).touches(branch)? {
+        let has_nothing_to_publish = head.written() == head.visible() || self.log.is_replica();
+        if has_nothing_to_publish || !TailReader::new(self.epochs).touches(branch)? {
             return Ok(());
         }
         let is_abandoned = |locks: &maniac_log::LockFile| {
-            let held = |name: LockName| locks.is_held_elsewhere(name);
-            Ok::<_, StoreError>(!held(writer(branch))? && !held(pending(branch))?)
+            let is_locked = |name: LockName| locks.is_held_elsewhere(name);
+            Ok::<_, StoreError>(!is_locked(writer(branch))? && !is_locked(pending(branch))?)
         };
         // Readers do not wait for the append lock. The next reader tries again.
         self.log.try_with_append_lock(is_abandoned, || {
@@ -178,17 +186,17 @@ impl<'a> Appender<'a> {
     fn written_head(&self, branch: BranchId) -> Result<Version, StoreError> {
         // Read the tail first: an entry that leaves it meanwhile is then found in the index.
         let has_tail = self.log.head().written() > self.log.head().visible();
-        let written = has_tail
-            .then(|| {
-                self.epochs
-                    .refresh()
-                    .and_then(|_| TailReader::new(self.epochs).summary())
-            })
-            .transpose()?;
-        let head = self.store.branch_head(branch)?;
-        Ok(written
-            .and_then(|tail| tail.head(branch))
-            .map_or(head, |written| written.version))
+        let tail = if has_tail {
+            self.epochs.refresh()?;
+            Some(TailReader::new(self.epochs).summary()?)
+        } else {
+            None
+        };
+        let visible = self.store.branch_head(branch)?;
+        match tail.and_then(|tail| tail.head(branch)) {
+            Some(written) => Ok(written.version),
+            None => Ok(visible),
+        }
     }
 
     /// Returns the snapshot for the next transaction on a branch, including commits that are
@@ -207,37 +215,41 @@ impl<'a> Appender<'a> {
         if self.log.head().written() == visible {
             return Snapshot::at_version(self.store, branch, visible);
         }
+
         let Visited {
-            found,
+            collected:
+                BranchTail {
+                    entries,
+                    changes_branches,
+                },
             epoch,
             end: base,
-        } = TailReader::new(self.epochs).visit(|found: &mut BranchTail, item| {
-            found.changes_branches |= item.changes_branches;
+        } = TailReader::new(self.epochs).visit(|tail: &mut BranchTail, item| {
+            tail.changes_branches |= item.changes_branches;
             if item.commits && item.entry.header.branch == branch {
-                found.entries.push(item.entry.clone());
+                tail.entries.push(item.entry.clone());
             }
-            Ok(!found.changes_branches)
+            Ok(!tail.changes_branches)
         })?;
-        let BranchTail {
-            entries,
-            changes_branches,
-        } = found;
         if changes_branches {
+            // An overlay holds only commits, so publish the tail and read it through the index.
             self.publish_up_to(self.log.head().written(), truncations)?;
-            return Ok(Snapshot::newest(self.store, branch)?.1);
+            let (_, snapshot) = Snapshot::newest(self.store, branch)?;
+            return Ok(snapshot);
         }
+
         self.epochs.known_branch(&epoch.index.read(), branch)?;
         let snapshot = Snapshot::from_epoch(self.store, &epoch, branch, base)?;
         let Some(newest) = entries.last().map(|entry| entry.header) else {
             return Ok(snapshot);
         };
-        let ahead = TailOverlay {
+        let overlay = TailOverlay {
             epoch,
             entries,
             truncations,
             is_acknowledged: false.into(),
         };
-        Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, ahead))
+        Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, overlay))
     }
 
     /// Appends a control entry. In a cluster, a branch change is drafted again if it loses a
@@ -251,12 +263,12 @@ impl<'a> Appender<'a> {
         loop {
             let draft: MakeDraft<'_> = Box::new(|index, tail| {
                 let draft = draft(index, tail)?;
-                let kinds = [
+                let branch_changes = [
                     EntryKind::BranchCreated,
                     EntryKind::BranchDropped,
                     EntryKind::BranchRenamed,
                 ];
-                may_lose.set(self.log.is_replica() && kinds.contains(&draft.kind));
+                may_lose.set(self.log.is_replica() && branch_changes.contains(&draft.kind));
                 Ok(draft.into_draft())
             });
             let request = AppendRequest {

@@ -62,7 +62,11 @@ impl BulkWrite {
         let key = newest_key(log)?;
         drop(lock);
         let compression = Settings::new(store).compression()?;
-        let dictionary = (compression.method == Method::Zstd).then(train).flatten();
+        let dictionary = if compression.method == Method::Zstd {
+            train()
+        } else {
+            None
+        };
         let packs = Packs::new(
             log.disk().clone(),
             reservation.directory.clone(),
@@ -81,8 +85,8 @@ impl BulkWrite {
         }))
     }
 
-    /// Writes the checkpoint for a transaction on `branch`, whose packs are finished. `buffered` lists
-    /// its other pages. Returns `None` if the transaction must go through the log instead.
+    /// Writes the checkpoint for a transaction on `branch`, whose packs are finished. `buffered`
+    /// lists its other pages. Returns `None` if the transaction must go through the log instead.
     pub(crate) fn checkpoint(
         &self,
         store: &Arc<Store>,
@@ -94,24 +98,26 @@ impl BulkWrite {
         let Some(lock) = CheckpointLock::take(log, timeout)? else {
             return Ok(None);
         };
-        // A key rotation has not seen these packs, and may have retired their key.
+        // A key rotation has not seen these packs, and may have retired their key. Use the log if
+        // the key has changed.
         if log.is_replica() || newest_key(log)? != self.key {
             return Ok(None);
         }
-        // The transaction's base may not be visible yet, and a version has at most one checkpoint.
+        // The transaction's base may not be visible yet, so publish it. A version has at most one
+        // checkpoint, so add a version if the head already has one.
         log.publish_up_to(log.head().written(), log.truncations())?;
         store.epochs().switch_if_outdated()?;
         if store.epochs().refresh()? == store.epochs().current().index.read().start() {
             Settings::new(store).append_noop()?;
         }
-        let made = Checkpointer::new(store).run_with(&BulkTree {
+        let checkpoint = Checkpointer::new(store).run_with(&BulkTree {
             branch,
             pages: &self.pages,
             transaction,
             buffered,
         })?;
-        Ok(made.map(|made| BulkCheckpoint {
-            version: made.version,
+        Ok(checkpoint.map(|checkpoint| BulkCheckpoint {
+            version: checkpoint.version,
             _lock: lock,
         }))
     }

@@ -16,6 +16,18 @@ use crate::time_search::may_step_back;
 
 /// The start of 2026. An earlier reading comes from a clock that was reset.
 const MIN_PLAUSIBLE_MS: i64 = 1_767_225_600_000;
+/// The number of commits with the same raised time that confirm that the clock was ahead.
+const CONFIRMING_COMMITS: u64 = 3;
+
+/// The explanation for a clock reading that is earlier than the last commit.
+enum ClockVerdict {
+    /// The clock was ahead during the last commits, and is right now.
+    WasAhead,
+    /// The clock is behind now.
+    IsBehind,
+    /// A decision needs more readings than this one.
+    Undecided,
+}
 
 /// Keeps commit times from decreasing, except to correct a clock that was ahead.
 pub(crate) struct CommitClock {
@@ -43,8 +55,8 @@ impl CommitClock {
         {
             return now_ms.max(last_ms);
         }
-        match self.was_clock_ahead(now_ms, last_ms) {
-            Ok(Some(true)) => {
+        match self.judge_clock(now_ms, last_ms) {
+            Ok(ClockVerdict::WasAhead) => {
                 tracing::warn!(
                     now_ms,
                     last_ms,
@@ -52,8 +64,8 @@ impl CommitClock {
                 );
                 return now_ms;
             }
-            Ok(None) => {}
-            outcome @ (Ok(Some(false)) | Err(_)) => {
+            Ok(ClockVerdict::Undecided) => {}
+            outcome @ (Ok(ClockVerdict::IsBehind) | Err(_)) => {
                 let error = outcome.err().map(tracing::field::display);
                 tracing::warn!(
                     now_ms,
@@ -64,21 +76,23 @@ impl CommitClock {
                 self.slow_clock_ms.store(now_ms, Relaxed);
             }
         }
+
+        // The commit gets a time that may be too early. Record where such commits start, so that
+        // pruning does not expire them by that time.
         let clock = ClockFile::read(&self.log);
         if clock.backdated_until_ms != i64::MAX && (!self.log.is_replica() || is_leader()) {
-            ClockFile {
+            let updated = ClockFile {
                 backdated: self.log.visible().next(),
                 backdated_until_ms: i64::MAX,
                 ..clock
-            }
-            .write(&self.log);
+            };
+            updated.write(&self.log);
         }
         last_ms.max(clock.reading_ms)
     }
 
-    /// Decides whether the commits after `now_ms` came from a clock that was ahead. Returns `None`
-    /// if that needs more readings than this one.
-    fn was_clock_ahead(&self, now_ms: i64, last_ms: i64) -> Result<Option<bool>, StoreError> {
+    /// Decides whether the commits after `now_ms` came from a clock that was ahead.
+    fn judge_clock(&self, now_ms: i64, last_ms: i64) -> Result<ClockVerdict, StoreError> {
         const HOUR_MS: i64 = 3_600_000;
         let epoch = self.epochs.current();
         let is_before_creation = now_ms < self.log.created_ms();
@@ -87,7 +101,7 @@ impl CommitClock {
                 || last_ms - self.log.created_ms() > HOUR_MS
                 || self.log.is_replica())
         {
-            return Ok(Some(false));
+            return Ok(ClockVerdict::IsBehind);
         }
         let first_ms = match self.epochs.search_time(&epoch, now_ms, Reach::Local) {
             Err(StoreError::HistoryPruned { oldest, .. }) => {
@@ -96,11 +110,11 @@ impl CommitClock {
             search => search?.next_ms().unwrap_or(last_ms),
         };
         if !may_step_back(now_ms, first_ms, last_ms) {
-            return Ok(Some(false));
+            return Ok(ClockVerdict::IsBehind);
         }
         // Commits that were raised to the last time stand for earlier readings that agree with this
         // one.
-        let earlier = Version(self.log.visible().0.saturating_sub(3));
+        let earlier = Version(self.log.visible().0.saturating_sub(CONFIRMING_COMMITS));
         let is_confirmed = || {
             self.epochs.containing(&epoch, earlier).is_ok_and(|epoch| {
                 epoch
@@ -110,8 +124,12 @@ impl CommitClock {
                     .is_some_and(|entry| entry.time_ms == last_ms)
             })
         };
-        Ok(((first_ms == last_ms && !is_before_creation)
-            || (self.log.visible().0 >= 3 && is_confirmed()))
-        .then_some(true))
+        if (first_ms == last_ms && !is_before_creation)
+            || (self.log.visible().0 >= CONFIRMING_COMMITS && is_confirmed())
+        {
+            Ok(ClockVerdict::WasAhead)
+        } else {
+            Ok(ClockVerdict::Undecided)
+        }
     }
 }

@@ -59,6 +59,8 @@ impl<'a> ClusterAppender<'a> {
         };
         let truncations = self.log.truncations();
         let entry = self.build_entry(request)?;
+
+        // An entry without a commit id is a control entry. It always waits for the quorum.
         let Some(id) = CommitId::of(&entry) else {
             let (Acknowledged::Committed(version) | Acknowledged::Pending(version)) = cluster
                 .commit(
@@ -68,11 +70,14 @@ impl<'a> ClusterAppender<'a> {
                     Durability::Full,
                     &mut |_| false,
                 )?;
-            return self.epochs.refresh().map(|_| Appended {
+            self.epochs.refresh()?;
+            return Ok(Appended {
                 first: version,
                 pending: None,
             });
         };
+
+        // Propose the transaction, and report its version as soon as it is known to take effect.
         let mut reported = None;
         let committed = cluster.commit(
             self.store,
@@ -100,36 +105,19 @@ impl<'a> ClusterAppender<'a> {
                 pending: Some(PendingCommit { id, truncations }),
             });
         }
-        let found = committed.and_then(|_| {
-            let store = self.epochs.refresh().map_or(0, |_| self.store.page_size());
-            let asked = entry.header().page_size;
-            if store != 0 && store != asked {
-                return Err(StoreError::PageSize { store, asked });
-            }
-            let found = self.resolve_outcome(id, entry.header().term, truncations);
-            let found = match (found, reported) {
-                (Err(StoreError::HistoryPruned { .. }), Some(reported))
-                    if self.is_committed_at(reported, id.branch, truncations) =>
-                {
-                    Ok(reported)
-                }
-                (found, _) => found,
-            };
-            found.map_err(|error| match error.kind() {
-                Kind::Stale | Kind::Undecided => error,
-                // The lookup failed, but the transaction may have taken effect.
-                _ => StoreError::InDoubt {
-                    reason: error.to_string(),
-                },
-            })
-        });
-        let version = found.map_err(|error| match error {
-            StoreError::InDoubt { reason } => {
+
+        let outcome = match committed {
+            Ok(_) => self.confirm(&entry, id, reported, truncations),
+            Err(error) => Err(error),
+        };
+        let version = match outcome {
+            Ok(version) => version,
+            Err(StoreError::InDoubt { reason }) => {
                 tracing::warn!(commit = %id, reason, "the outcome of a commit is unknown");
-                id.in_doubt(&reason)
+                return Err(id.in_doubt(&reason));
             }
-            error => error,
-        })?;
+            Err(error) => return Err(error),
+        };
         if reported.is_none() {
             appended(version, truncations);
         }
@@ -138,6 +126,44 @@ impl<'a> ClusterAppender<'a> {
             first: version,
             pending: None,
         })
+    }
+
+    /// Returns the version of a transaction whose entry the cluster has committed, or the reason
+    /// why it had no effect. `reported` is the version at which it was expected to take effect.
+    fn confirm(
+        &self,
+        entry: &EntryCopy,
+        id: CommitId,
+        reported: Option<Version>,
+        truncations: TruncationCount,
+    ) -> Result<Version, StoreError> {
+        let store = if self.epochs.refresh().is_ok() {
+            self.store.page_size()
+        } else {
+            0
+        };
+        let asked = entry.header().page_size;
+        if store != 0 && store != asked {
+            return Err(StoreError::PageSize { store, asked });
+        }
+
+        let error = match self.resolve_outcome(id, entry.header().term, truncations) {
+            Ok(version) => return Ok(version),
+            Err(error) => error,
+        };
+        if matches!(error, StoreError::HistoryPruned { .. })
+            && let Some(reported) = reported
+            && self.is_committed_at(reported, id.branch, truncations)
+        {
+            return Ok(reported);
+        }
+        match error.kind() {
+            Kind::Stale | Kind::Undecided => Err(error),
+            // The lookup failed, but the transaction may have taken effect, so it is in doubt.
+            _ => Err(StoreError::InDoubt {
+                reason: error.to_string(),
+            }),
+        }
     }
 
     /// Checks a request for conflicts and encodes it. The entry gets the term of its base if the
@@ -157,6 +183,7 @@ impl<'a> ClusterAppender<'a> {
         let epoch = self.epochs.current();
         let draft = (request.draft)(&epoch.index.read(), &tail)?;
         let term = tail.head(draft.branch).map_or(Term(0), |head| head.term);
+        // A transaction gets a random identity, by which its outcome can be looked up.
         let note = match draft.kind {
             EntryKind::Transaction => {
                 let identity = self
@@ -169,12 +196,13 @@ impl<'a> ClusterAppender<'a> {
             }
             _ => draft.note.clone(),
         };
-        Ok(Draft {
+        let draft = Draft {
             note,
             term,
             ..draft
-        }
-        .copy(ClusterNode::new(self.store).commit_time(self.store.last_time_ms()))?)
+        };
+        let time_ms = ClusterNode::new(self.store).commit_time(self.store.last_time_ms());
+        Ok(draft.copy(time_ms)?)
     }
 
     /// Returns the version of a transaction after the cluster has replied, or the reason why it had
@@ -187,12 +215,12 @@ impl<'a> ClusterAppender<'a> {
     ) -> Result<Version, StoreError> {
         // Read these before the search, so that the search covers every entry they account for.
         let is_lost = self.store.is_lost(id.base, truncations);
-        let is_over =
+        let is_term_over =
             is_lost && ClusterNode::new(self.store).term_of(self.epochs.refresh()?)? > Some(term);
         match ClusterNode::new(self.store).committed_as(id)? {
             Some(version) => Ok(version),
-            // No entry of the old leader can follow an entry of a later term.
-            None if is_over => Err(self.store.lost(id.base).into()),
+            // No entry of the old leader can follow an entry of a later term, so it is lost.
+            None if is_term_over => Err(self.store.lost(id.base).into()),
             None if is_lost => Err(StoreError::InDoubt {
                 reason: "the leader that received it is no longer available".into(),
             }),
@@ -215,8 +243,8 @@ impl<'a> ClusterAppender<'a> {
         truncations: TruncationCount,
     ) -> bool {
         // Read the head first: another entry can become visible under a truncated version.
-        let is_there = self.epochs.refresh().is_ok_and(|head| head >= version)
+        let is_visible = self.epochs.refresh().is_ok_and(|head| head >= version)
             && !self.store.is_lost(version, truncations);
-        is_there && self.epochs.current().index.read().branch(branch).is_some()
+        is_visible && self.epochs.current().index.read().branch(branch).is_some()
     }
 }

@@ -130,8 +130,8 @@ impl<'a> EncodedTransaction<'a> {
     /// segment.
     pub(crate) fn request(&self, alone: bool) -> Result<AppendRequest<'_>, StoreError> {
         let store = self.transaction.base().store();
-        let large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
-        let prepared = if large {
+        let is_large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
+        let prepared = if is_large {
             store.log().prepare(&self.draft())?
         } else {
             None
@@ -147,7 +147,10 @@ impl<'a> EncodedTransaction<'a> {
             is_control: false,
             prepared,
             truncations: base_truncations,
-            draft: Box::new(|index, tail| self.check(index, tail).map(|()| self.draft())),
+            draft: Box::new(|index, tail| {
+                self.check(index, tail)?;
+                Ok(self.draft())
+            }),
         })
     }
 
@@ -160,20 +163,23 @@ impl<'a> EncodedTransaction<'a> {
             .map_or(state.head(), |head| head.version);
         conflict::check(&state.name, base.version(), head)?;
         let asked = self.transaction.page_size() as u32;
-        let have = if index.page_size() == 0 {
+        let store_page_size = if index.page_size() == 0 {
             tail.page_size
         } else {
             index.page_size()
         };
-        if have != 0 && have != asked {
-            return Err(StoreError::PageSize { store: have, asked });
+        if store_page_size != 0 && store_page_size != asked {
+            return Err(StoreError::PageSize {
+                store: store_page_size,
+                asked,
+            });
         }
-        match self.payload.merged {
-            Some(source) if self.payload.fast_forward => {
-                check_stored(base.store().epochs(), index, source)
-            }
-            _ => Ok(()),
+        if self.payload.fast_forward
+            && let Some(source) = self.payload.merged
+        {
+            check_stored(base.store().epochs(), index, source)?;
         }
+        Ok(())
     }
 
     /// Returns the pages that are worth caching, because reading them back is expensive.
@@ -198,9 +204,9 @@ impl<'a> EncodedTransaction<'a> {
         for (page, image) in self.assembled() {
             if let Some(newest) = index.find(&lineage[..1], page) {
                 // Evict the previous image: it is rarely read, and its memory is warm for reuse.
-                index
-                    .older(newest)
-                    .and_then(|older| assembled.pop(&index.location(older)));
+                if let Some(older) = index.older(newest) {
+                    assembled.pop(&index.location(older));
+                }
                 assembled.put(index.location(newest), image);
             }
         }

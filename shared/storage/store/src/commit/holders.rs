@@ -68,23 +68,26 @@ impl HolderRecord {
         let slots = log.head().holders();
         let since_ns = log.disk().monotonic_ns().max(1);
         let first = branch.0 as usize % HOLDERS;
-        let claims = |slot: &HolderSlot| {
-            let found = slot.since.load(SeqCst);
-            let is_reusable = found == 0 || slot.branch.load(SeqCst) == branch.0;
+        let try_claim = |slot: &HolderSlot| {
+            let recorded_ns = slot.since.load(SeqCst);
+            let is_reusable = recorded_ns == 0 || slot.branch.load(SeqCst) == branch.0;
             is_reusable
                 && slot
                     .since
-                    .compare_exchange(found, since_ns, SeqCst, SeqCst)
+                    .compare_exchange(recorded_ns, since_ns, SeqCst, SeqCst)
                     .is_ok()
         };
         let claimed = (first..HOLDERS)
             .chain(0..first)
-            .find(|slot| claims(&slots[*slot]));
-        let slot = claimed.unwrap_or_else(|| {
-            slots[first].since.store(since_ns, SeqCst);
-            first
-        });
-        // These rarely change, and a load is cheaper than a store.
+            .find(|slot| try_claim(&slots[*slot]));
+        let slot = match claimed {
+            Some(slot) => slot,
+            None => {
+                slots[first].since.store(since_ns, SeqCst);
+                first
+            }
+        };
+        // These rarely change, and a load is cheaper than a store, so store only what differs.
         for (word, value) in [
             (&slots[slot].branch, branch.0),
             (&slots[slot].process, process),

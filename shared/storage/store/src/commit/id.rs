@@ -7,6 +7,9 @@ use maniac_log::{EntryCopy, EntryKind, TransactionNote, TruncationCount};
 
 use crate::error::StoreError;
 
+/// The hexadecimal digits of the identity in the text of a [`CommitId`].
+const IDENTITY_DIGITS: usize = 32;
+
 /// The id of a proposed transaction, with which a client can look up an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommitId {
@@ -27,8 +30,10 @@ pub struct PendingCommit {
 impl CommitId {
     /// Returns the id of an entry, or `None` if it is not a proposed transaction.
     pub fn of(entry: &EntryCopy) -> Option<CommitId> {
-        let header =
-            Some(entry.header()).filter(|header| header.kind == Some(EntryKind::Transaction))?;
+        let header = entry.header();
+        if header.kind != Some(EntryKind::Transaction) {
+            return None;
+        }
         Some(CommitId {
             branch: header.branch,
             base: header.base,
@@ -48,9 +53,10 @@ impl CommitId {
         let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else {
             return None;
         };
-        let identity = u128::from_str_radix(identity, 16)
-            .ok()
-            .filter(|_| identity.len() == 32)?;
+        if identity.len() != IDENTITY_DIGITS {
+            return None;
+        }
+        let identity = u128::from_str_radix(identity, 16).ok()?;
         Some(CommitId {
             branch: BranchId(branch.parse().ok()?),
             base: Version(base.parse().ok()?),

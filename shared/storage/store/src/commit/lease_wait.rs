@@ -36,18 +36,30 @@ struct Refusal {
     no_leader: Option<String>,
 }
 
+impl Refusal {
+    /// Returns the outcome of the refused request again.
+    fn repeat(&self) -> Result<Option<Lease>, StoreError> {
+        match &self.no_leader {
+            Some(reason) => Err(StoreError::NoLeader {
+                reason: reason.clone(),
+            }),
+            None => Ok(None),
+        }
+    }
+}
+
 impl LeaseWait {
     /// Continues the series while another local connection has the write lock.
     pub(crate) fn refused_locally(&mut self, now: Duration) {
-        self.0 = self
-            .0
-            .take()
-            .filter(|last| now < last.at + GRACE)
-            .map(|last| Refusal {
+        if let Some(last) = self.0.take()
+            && now < last.at + GRACE
+        {
+            self.0 = Some(Refusal {
                 at: now,
                 is_reported: true,
                 ..last
             });
+        }
     }
 
     /// Calls `request` with the last two arguments of `Cluster::lease`, or repeats the last refusal
@@ -69,15 +81,14 @@ impl LeaseWait {
             .filter(|last| !is_reported || started < last.at + GRACE);
         let outcome = match &last {
             None => request(sleep.max(GRACE), waited),
-            Some(last)
-                if (is_reported && !last.is_reported) || (!is_reported && last.overrun > sleep) =>
-            {
-                last.no_leader
-                    .clone()
-                    .map_or(Ok(None), |reason| Err(StoreError::NoLeader { reason }))
-            }
+            // The request that replaced this retry's sleep was refused. Report that refusal now.
+            Some(last) if is_reported && !last.is_reported => last.repeat(),
+            // Earlier requests have already used up this sleep, so skip it.
+            Some(last) if !is_reported && last.overrun > sleep => last.repeat(),
             Some(_) => request(sleep, Duration::MAX),
         };
+
+        // Only a refusal continues the series.
         let no_leader = match &outcome {
             Ok(None) => None,
             Err(StoreError::NoLeader { reason }) => Some(reason.clone()),

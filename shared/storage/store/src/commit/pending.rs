@@ -35,8 +35,12 @@ impl PendingCommits {
     /// Returns the newest acknowledged version that is not visible yet. Without a cluster, this
     /// costs one atomic load.
     pub(crate) fn newest(&self) -> Option<Version> {
-        let head = Some(self.log.head()).filter(|head| head.is_replica())?;
-        Some(head.acknowledged().min(head.written())).filter(|pending| *pending > head.visible())
+        let head = self.log.head();
+        if !head.is_replica() {
+            return None;
+        }
+        let pending = head.acknowledged().min(head.written());
+        (pending > head.visible()).then_some(pending)
     }
 
     /// Waits until all pending commits are visible or lost. After a timeout, this process does not
@@ -52,14 +56,19 @@ impl PendingCommits {
         if *self.overdue.lock() == awaited {
             return Ok(());
         }
-        // The commits that survive a truncation are still pending.
+        // The commits that survive a truncation are still pending, so keep waiting for those.
         let is_over = || self.log.visible() >= pending || self.newest().is_none();
         let timeout = timeout().unwrap_or(TIMEOUT);
-        let is_over = wait_until(&self.log, Some(timeout.min(RESTART)), is_over)?
-            || (TaskLock::is_taken(&**self.log.disk(), self.log.path(), Task::Node)
-                .unwrap_or(true)
-                && wait_until(&self.log, Some(timeout.saturating_sub(RESTART)), is_over)?);
-        if !is_over {
+        if wait_until(&self.log, Some(timeout.min(RESTART)), is_over)? {
+            return Ok(());
+        }
+
+        // Only a running node can make the commits visible, so wait longer only if there is one.
+        let is_node_running =
+            TaskLock::is_taken(&**self.log.disk(), self.log.path(), Task::Node).unwrap_or(true);
+        let is_resolved = is_node_running
+            && wait_until(&self.log, Some(timeout.saturating_sub(RESTART)), is_over)?;
+        if !is_resolved {
             tracing::warn!(version = %pending, "timed out waiting for an acknowledged commit to become visible");
             *self.overdue.lock() = awaited;
         }

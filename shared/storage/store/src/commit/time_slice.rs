@@ -43,12 +43,13 @@ impl TimeSlice {
             return false;
         };
         let is_prompt = now - released < PROMPT_NS;
-        self.credit = if is_prompt {
-            MAX_CREDIT.min(self.credit + 1)
+        if is_prompt {
+            self.credit = MAX_CREDIT.min(self.credit + 1);
+            false
         } else {
-            self.credit.saturating_sub(MIN_CREDIT)
-        };
-        self.end.take_if(|_| !is_prompt).is_some()
+            self.credit = self.credit.saturating_sub(MIN_CREDIT);
+            self.end.take().is_some()
+        }
     }
 
     /// Starts a slice if the writer has earned one. Returns false if none is running.
@@ -69,8 +70,8 @@ impl TimeSlice {
         self.transactions == 0
     }
 
-    /// Returns true if the writer should keep the lock during an fsync, because sharing it would take
-    /// longer. The first transaction of a slice shows what the next writer would need.
+    /// Returns true if the writer should keep the lock during an fsync, because sharing it would
+    /// take longer. The first transaction of a slice shows what the next writer would need.
     pub(crate) fn includes_sync(&self, now: u64, sync: Duration) -> bool {
         self.is_running(now) && sync < Duration::from_nanos(MAX_SYNC_NS.min(now - self.start))
     }

@@ -28,7 +28,11 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// should be derived later instead of stored.
 pub(crate) const LARGE_TRANSACTION_PAGES: usize = 4096;
 
-enum Slot {
+/// A page is stored as a difference if that is at most the page size divided by this.
+const DIFFERENCE_DIVISOR: usize = 4;
+
+/// The place of a written page that is not in packs.
+enum PageSlot {
     Memory(Arc<[u8]>),
     /// The n-th page of the spill file.
     Spilled(u64),
@@ -41,6 +45,7 @@ thread_local! {
 
 const MAX_SPARE: usize = 16;
 
+/// Copies a page into a spare buffer if one fits, or else into a new one.
 fn shared_page(bytes: &[u8]) -> Arc<[u8]> {
     let spare = SPARE
         .try_with(|spare| spare.borrow_mut().pop())
@@ -57,25 +62,25 @@ fn shared_page(bytes: &[u8]) -> Arc<[u8]> {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
-        // In the child of a fork, the files are the parent's.
-        std::mem::forget(
-            self.bulk
-                .take_if(|_| self.base.store().check_process().is_err()),
-        );
+        // In the child of a fork, the files are the parent's. Leak the packs instead of removing
+        // them.
+        if self.bulk.is_some() && self.base.store().check_process().is_err() {
+            std::mem::forget(self.bulk.take());
+        }
+
+        // Keep unshared page buffers for the next transaction.
         let written = std::mem::take(&mut self.pages)
             .into_values()
             .filter_map(|slot| match slot {
-                Slot::Memory(page) => Some(page),
-                Slot::Spilled(_) => None,
+                PageSlot::Memory(page) => Some(page),
+                PageSlot::Spilled(_) => None,
             });
         let read = self.verified.0.drain(..).map(|(_, page)| page);
-        for mut page in self
+        let compared = self
             .compared
             .drain(..)
-            .filter_map(|compared| compared.before)
-            .chain(read)
-            .chain(written)
-        {
+            .filter_map(|compared| compared.before);
+        for mut page in compared.chain(read).chain(written) {
             if Arc::get_mut(&mut page).is_some() {
                 // This fails only while the thread exits, when the buffer is not needed.
                 let _ = SPARE.try_with(|spare| {
@@ -127,7 +132,7 @@ pub struct Transaction {
     base: Snapshot,
     page_size: u32,
     page_count: u32,
-    pages: BTreeMap<PageNo, Slot>,
+    pages: BTreeMap<PageNo, PageSlot>,
     /// The results of `changed` for the pages that exist in the base, sorted by page.
     compared: Vec<Compared>,
     verified: VerifiedPages,
@@ -167,8 +172,8 @@ impl Transaction {
         transaction
     }
 
-    /// Starts a transaction for which no application waits. It uses less memory, and rather waits for
-    /// the checkpoint lock than store its pages twice.
+    /// Starts a transaction for which no application waits. It uses less memory, and waits for the
+    /// checkpoint lock instead of storing its pages twice.
     pub fn in_background(base: Snapshot) -> Transaction {
         let mut transaction = Transaction::new(base);
         transaction.free_memory = transaction.free_memory.min(BACKGROUND_BYTES);
@@ -201,14 +206,14 @@ impl Transaction {
             });
         }
         self.page_count = self.page_count.max(no.0);
-        // The comparison is stale now.
+        // The comparison is stale now, so discard it.
         self.compared.clear();
         match self.pages.get_mut(&no) {
-            Some(Slot::Memory(page)) => match Arc::get_mut(page) {
+            Some(PageSlot::Memory(page)) => match Arc::get_mut(page) {
                 Some(page) => page.copy_from_slice(bytes),
                 None => *page = bytes.into(),
             },
-            Some(Slot::Spilled(n)) => {
+            Some(PageSlot::Spilled(n)) => {
                 let at = *n * u64::from(self.page_size);
                 self.spill_file()?
                     .write(bytes, at)
@@ -216,7 +221,7 @@ impl Transaction {
             }
             None if self.free_memory > 0 => {
                 self.free_memory = self.free_memory.saturating_sub(bytes.len() as u64);
-                self.pages.insert(no, Slot::Memory(shared_page(bytes)));
+                self.pages.insert(no, PageSlot::Memory(shared_page(bytes)));
             }
             None => {
                 if self.write_to_packs(no, bytes)? {
@@ -228,8 +233,8 @@ impl Transaction {
                     .write(bytes, at)
                     .map_err(StoreError::io(self.path(), "spill pages in"))?;
                 self.spilled += 1;
-                self.pages.insert(no, Slot::Spilled(n));
-                for bulk in self.bulk.iter_mut() {
+                self.pages.insert(no, PageSlot::Spilled(n));
+                if let Some(bulk) = &mut self.bulk {
                     bulk.get_mut().pages.remove(no);
                 }
             }
@@ -237,29 +242,39 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns false if the page must be spilled instead.
+    /// Writes a page to the packs, which are started on first use. Returns false if the page must
+    /// be spilled instead.
     fn write_to_packs(&mut self, no: PageNo, bytes: &[u8]) -> Result<bool, StoreError> {
         if self.is_in_packs(no) {
             return Ok(false);
-        } else if no.0 <= self.base.page_count()
-            && self
+        }
+        if no.0 <= self.base.page_count() {
+            let before = self
                 .base
                 .page(no)
-                .map_err(|error| self.read_error(&error))?
-                == bytes
-        {
-            return Ok(true);
-        } else if self.bulk.is_none() && self.spill.is_none() {
+                .map_err(|error| self.read_error(&error))?;
+            // The packs hold only pages that differ from the base, so drop this write.
+            if before == bytes {
+                return Ok(true);
+            }
+        }
+
+        if self.bulk.is_none() && self.spill.is_none() {
             let bulk =
                 BulkWrite::begin(self.base.store(), self.page_size, self.lock_timeout, || {
                     self.train()
                 })?;
             self.bulk = bulk.map(|bulk| Box::new(RwLock::new(bulk)));
         }
-        match self.bulk.as_mut().map(|bulk| &mut bulk.get_mut().pages) {
-            Some(pages) if !pages.is_finished() => Ok(pages.write(no, bytes).map(|()| true)?),
-            _ => Ok(false),
+        let Some(bulk) = &mut self.bulk else {
+            return Ok(false);
+        };
+        let pages = &mut bulk.get_mut().pages;
+        if pages.is_finished() {
+            return Ok(false);
         }
+        pages.write(no, bytes)?;
+        Ok(true)
     }
 
     /// Trains a dictionary on the pages in memory.
@@ -297,11 +312,12 @@ impl Transaction {
 
     /// Writes all pages into a checkpoint, if some are in packs. Only the first call can do that.
     pub(crate) fn checkpoint(&self) -> Result<Option<BulkCheckpoint>, StoreError> {
-        let bulk = self
-            .bulk
-            .as_ref()
-            .filter(|bulk| self.has_packed_pages() && !bulk.read().pages.is_finished());
-        let Some(bulk) = bulk else { return Ok(None) };
+        let Some(bulk) = &self.bulk else {
+            return Ok(None);
+        };
+        if !self.has_packed_pages() || bulk.read().pages.is_finished() {
+            return Ok(None);
+        }
         bulk.write().pages.finish()?;
         let buffered: Vec<PageNo> = self.pages.keys().copied().collect();
         bulk.read().checkpoint(
@@ -324,18 +340,18 @@ impl Transaction {
 
     /// Returns the bytes of the transaction's files.
     pub fn spilled_bytes(&self) -> u64 {
-        self.spilled * u64::from(self.page_size)
-            + self
-                .bulk
-                .as_ref()
-                .map_or(0, |bulk| bulk.read().pages.bytes())
+        let packed = self
+            .bulk
+            .as_ref()
+            .map_or(0, |bulk| bulk.read().pages.bytes());
+        self.spilled * u64::from(self.page_size) + packed
     }
 
     /// Makes the database end after `pages` pages.
     pub fn truncate(&mut self, pages: u32) {
         self.page_count = pages;
         self.pages.retain(|no, _| no.0 <= pages);
-        for bulk in self.bulk.iter_mut() {
+        if let Some(bulk) = &mut self.bulk {
             bulk.get_mut().pages.truncate(pages);
         }
     }
@@ -367,18 +383,22 @@ impl Transaction {
         let mut same = Vec::new();
         let mut compared = Vec::with_capacity(self.pages.len().min(LARGE_TRANSACTION_PAGES));
         // Compute no differences for a large transaction, since they would be held in memory.
-        let few = self.bulk.is_none() && self.pages.len() <= LARGE_TRANSACTION_PAGES;
+        let is_small = self.bulk.is_none() && self.pages.len() <= LARGE_TRANSACTION_PAGES;
         for no in self.pages.keys().copied() {
             if no.0 > self.base.page_count() {
                 changed.push(no);
                 continue;
             }
-            let (before, own) = self
+            let (before, allows_difference) = self
                 .base
                 .stored_before(no, self.verified.take(no))
                 .map_err(|error| self.read_error(&error))?;
             let now = self.page(no).map_err(|error| self.read_error(&error))?;
-            let limit = if few && own { now.len() / 4 } else { 0 };
+            let limit = if is_small && allows_difference {
+                now.len() / DIFFERENCE_DIVISOR
+            } else {
+                0
+            };
             let comparison = match before.bytes() {
                 Some(page) => delta::compare(page, &now, limit),
                 None if now.iter().all(|byte| *byte == 0) => Comparison::Same,
@@ -388,7 +408,7 @@ impl Transaction {
                 Comparison::Same => same.push(no),
                 _ => changed.push(no),
             }
-            if few {
+            if is_small {
                 let before = match before {
                     StoredPage::Assembled(page) => Some(page),
                     StoredPage::Opened(page) => Some(page.into()),
@@ -410,8 +430,8 @@ impl Transaction {
             }
         }
         self.compared = compared;
-        for no in same.iter() {
-            drop(self.pages.remove(no));
+        for no in &same {
+            self.pages.remove(no);
         }
         Ok(self.with_packed_pages(changed))
     }
@@ -475,7 +495,7 @@ impl Transaction {
     /// Returns a written page without copying it, unless it was spilled.
     pub(crate) fn shared(&self, no: PageNo) -> Option<Arc<[u8]>> {
         match self.pages.get(&no) {
-            Some(Slot::Memory(page)) => Some(page.clone()),
+            Some(PageSlot::Memory(page)) => Some(page.clone()),
             _ => None,
         }
     }
@@ -495,18 +515,18 @@ impl PageSource for Transaction {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
-        let failed = |reason| PageError {
+        let io_error = |reason| PageError {
             page: no,
             kind: PageErrorKind::Io,
             reason,
         };
         match self.pages.get(&no) {
-            Some(Slot::Memory(page)) => Ok(Cow::Borrowed(page)),
-            Some(Slot::Spilled(n)) => {
+            Some(PageSlot::Memory(page)) => Ok(Cow::Borrowed(page)),
+            Some(PageSlot::Spilled(n)) => {
                 let mut page = vec![0; self.page_size as usize];
                 let file = self.spill.as_ref().expect("a spilled page has a file");
                 file.read(&mut page, n * u64::from(self.page_size))
-                    .map_err(|error| failed(error.to_string()))?;
+                    .map_err(|error| io_error(error.to_string()))?;
                 Ok(Cow::Owned(page))
             }
             None if no.0 == 0 || no.0 > self.page_count => {
@@ -517,7 +537,7 @@ impl PageSource for Transaction {
                     .read()
                     .pages
                     .page(no)
-                    .map_err(|error| failed(error.to_string()))? =>
+                    .map_err(|error| io_error(error.to_string()))? =>
             {
                 Ok(Cow::Owned(page))
             }
@@ -543,7 +563,7 @@ impl PageSource for Transaction {
     }
 }
 
-/// See `Transaction::before`.
+/// The pages of a transaction's base. See [`Transaction::before`].
 pub struct Before<'a>(&'a Transaction);
 
 impl PageSource for Before<'_> {

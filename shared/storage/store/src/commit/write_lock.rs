@@ -15,7 +15,7 @@ use crate::commit::write_queue::{QueueTicket, Refusals, has_waiters};
 use crate::error::StoreError;
 use crate::lock::{pending, writer};
 use crate::snapshot::Snapshot;
-use crate::store::{Lease, Store};
+use crate::store::{Cluster, Lease, Store};
 
 /// The number of commits to batch into one replication round. Further writers prepare theirs while
 /// that round is in flight.
@@ -101,7 +101,8 @@ impl WriteLock {
             self.held.set(true);
             self.is_in_transaction = true;
             self.refusals = self.ticket.acquired();
-            // On a node, the lock may only be held to wait for the lease.
+            // On a node, the lock may be held only to wait for the lease, so the holder is recorded
+            // once it has the lease.
             if !self.store.is_replica() {
                 self.record_holder();
             }
@@ -120,7 +121,7 @@ impl WriteLock {
     /// # Errors
     /// The errors of [`Cluster::lease`](crate::Cluster::lease).
     pub fn extend_to_cluster(&mut self, attempt: LeaseAttempt) -> Result<bool, StoreError> {
-        let Some(cluster) = self.store.cluster().filter(|_| self.store.is_replica()) else {
+        let Some(cluster) = cluster_of_node(&self.store) else {
             return Ok(true);
         };
         let now = || Duration::from_nanos(self.store.disk().monotonic_ns());
@@ -141,7 +142,7 @@ impl WriteLock {
         if let Some(holder) = local.find(|holder| holder.branch == self.branch) {
             return Some(holder);
         }
-        let cluster = self.store.cluster().filter(|_| self.store.is_replica())?;
+        let cluster = cluster_of_node(&self.store)?;
         cluster.lease_holder(&self.store, self.branch)
     }
 
@@ -193,25 +194,33 @@ impl WriteLock {
     pub(crate) fn release_early(&self, base: &Snapshot, prepare: impl FnOnce(&Snapshot)) {
         let is_node = self.store.is_replica();
         // The writers of earlier in-flight commits finish first, and are likely to write again.
-        let follows_others = base.overlay_commits() >= if is_node { WRITERS_PER_ROUND } else { 1 }
-            && !base.is_acknowledged();
-        if self.held.get()
-            && !self.ticket.keeps_lock_to_sync() && (follows_others || has_waiters(&self.store, self.branch))
-            && let Ok(snapshot) = Appender::new(&self.store).snapshot_to_write(self.branch)
-            // The pending lock marks the commit as not abandoned. Nodes do not need it.
-            && (is_node || self.file.share(pending(self.branch)).is_ok())
-        {
-            prepare(&snapshot);
-            self.handover_snapshot.set(Some(snapshot));
-            self.pending.set(!is_node);
-            self.held.set(false);
-            self.erase_holder();
-            self.lease.set(None);
-            self.file.unlock(writer(self.branch));
-
-            self.ticket.leave();
-            self.ticket.released();
+        let min_in_flight = if is_node { WRITERS_PER_ROUND } else { 1 };
+        let follows_others = base.overlay_commits() >= min_in_flight && !base.is_acknowledged();
+        if !self.held.get() || self.ticket.keeps_lock_to_sync() {
+            return;
         }
+        if !follows_others && !has_waiters(&self.store, self.branch) {
+            return;
+        }
+        // An early release is only an optimization, so keep the lock if anything fails.
+        let Ok(snapshot) = Appender::new(&self.store).snapshot_to_write(self.branch) else {
+            return;
+        };
+        // The pending lock marks the commit as not abandoned. Nodes do not need it.
+        if !is_node && self.file.share(pending(self.branch)).is_err() {
+            return;
+        }
+
+        prepare(&snapshot);
+        self.handover_snapshot.set(Some(snapshot));
+        self.pending.set(!is_node);
+        self.held.set(false);
+        self.erase_holder();
+        self.lease.set(None);
+        self.file.unlock(writer(self.branch));
+
+        self.ticket.leave();
+        self.ticket.released();
     }
 
     /// Takes the snapshot of the last commit, if the lock was released early. By the time the
@@ -235,6 +244,12 @@ impl WriteLock {
             self.file.unlock(pending(self.branch));
         }
     }
+}
+
+/// Returns the cluster interface if the store is a replica.
+fn cluster_of_node(store: &Store) -> Option<&dyn Cluster> {
+    let cluster = store.cluster()?;
+    store.is_replica().then_some(cluster)
 }
 
 impl Drop for WriteLock {

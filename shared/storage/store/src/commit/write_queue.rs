@@ -69,8 +69,7 @@ pub struct QueueTicket {
     /// Used only to test whether the write lock is free.
     locks: Arc<LockFile>,
     reservation: Mutex<Option<Reservation>>,
-    /// The end and the deadline of the last wait, in monotonic nanoseconds.
-    woken: Mutex<Option<(u64, u64)>>,
+    last_wait: Mutex<Option<FinishedWait>>,
     refusals: Mutex<Option<Refusals>>,
     slice: Mutex<TimeSlice>,
 }
@@ -82,6 +81,13 @@ pub(crate) struct Refusals {
     last: u64,
 }
 
+/// The end and the deadline of a wait, in monotonic nanoseconds.
+struct FinishedWait {
+    woken: u64,
+    deadline: u64,
+}
+
+/// A slot of the queue. It belongs to this connection while the slot still has this ticket.
 #[derive(Clone, Copy)]
 struct Reservation {
     slot: usize,
@@ -95,7 +101,7 @@ impl QueueTicket {
             branch,
             locks,
             reservation: Mutex::default(),
-            woken: Mutex::default(),
+            last_wait: Mutex::default(),
             refusals: Mutex::default(),
             slice: Mutex::default(),
         }
@@ -107,16 +113,17 @@ impl QueueTicket {
         let head = self.store.log().head();
         let disk = self.store.disk();
         let start = disk.monotonic_ns();
-        let end = start.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
+        let deadline = start.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let reservation = self.enter();
         let looks_free = || {
             self.locks
                 .is_held_elsewhere(writer(self.branch))
                 .is_ok_and(|held| !held)
         };
-        let mut state = OUT;
+
+        let mut final_state = OUT;
         loop {
-            let left = Duration::from_nanos(end.saturating_sub(disk.monotonic_ns()));
+            let left = Duration::from_nanos(deadline.saturating_sub(disk.monotonic_ns()));
             if left.is_zero() || stop() {
                 break;
             }
@@ -134,18 +141,19 @@ impl QueueTicket {
                 break;
             }
             if slot.state.load(SeqCst) == GRANTED {
-                state = AWAKE;
+                final_state = AWAKE;
                 break;
             }
             slot.state.store(ASLEEP, SeqCst);
             // A release just before this slot became `ASLEEP` did not wake it, so test the lock.
             let is_first = !is_anyone_ahead(&self.store, self.branch, ticket);
             if is_first && looks_free() {
-                state = AWAKE;
+                final_state = AWAKE;
                 break;
             }
             let interval = if follows_slice(&self.store, self.branch, ticket) {
-                // Index that writer's commits now instead of under the lock, which reports any error.
+                // Index that writer's commits now instead of under the lock. Ignore an error: the
+                // refresh under the lock reports it.
                 let _ = self.store.refresh();
                 SLICE_POLL_INTERVAL
             } else if is_first {
@@ -155,13 +163,14 @@ impl QueueTicket {
             };
             head.sleep_in(slot, ASLEEP, left.min(interval));
         }
+
         if let Some(Reservation { slot, ticket }) = reservation {
             let slot = head.slot(slot);
             if slot.ticket.load(SeqCst) == ticket {
                 slot.since.store(self.now(), SeqCst);
-                // The grant may have raced with the timeout.
-                let granted = slot.state.swap(state, SeqCst) == GRANTED;
-                if granted && state == OUT {
+                // The grant may have raced with the timeout. Keep the place in the queue then.
+                let granted = slot.state.swap(final_state, SeqCst) == GRANTED;
+                if granted && final_state == OUT {
                     slot.state.store(AWAKE, SeqCst);
                 }
             }
@@ -169,15 +178,17 @@ impl QueueTicket {
         // This writer can be woken, so it does not count as polling.
         *self.refusals.lock() = None;
         let woken = disk.monotonic_ns();
-        *self.woken.lock() = Some((woken, end));
+        *self.last_wait.lock() = Some(FinishedWait { woken, deadline });
         Duration::from_nanos(woken - start)
     }
 
     /// Returns the unused time of a wait that has just ended, at most once per wait.
     pub fn remaining_wait(&self) -> Option<Duration> {
-        let (woken, end) = self.woken.lock().take()?;
-        (self.now() - woken < STALE_AWAKE_NS)
-            .then(|| Duration::from_nanos(end.saturating_sub(woken)))
+        let FinishedWait { woken, deadline } = self.last_wait.lock().take()?;
+        if self.now() - woken >= STALE_AWAKE_NS {
+            return None;
+        }
+        Some(Duration::from_nanos(deadline.saturating_sub(woken)))
     }
 
     /// Records a failed attempt. A writer that keeps polling without `wait` eventually gets a slot.
@@ -203,31 +214,31 @@ impl QueueTicket {
         }
     }
 
-    /// Starts or continues a time slice after taking the lock, or else leaves the queue. Returns the
-    /// series of attempts that this ends.
+    /// Starts or continues a time slice after taking the lock, or else leaves the queue. Returns
+    /// the series of attempts that this ends.
     pub(crate) fn acquired(&self) -> Option<Refusals> {
         let series = self.refusals.lock().take();
         let head = self.store.log().head();
-        // The writers of a node share rounds of replication instead.
-        match self
-            .slot()
-            .filter(|_| !self.store.is_replica())
-            .map(|slot| (slot, self.now()))
+        // The writers of a node get no time slices, because they share rounds of replication.
+        if let Some(slot) = self.slot()
+            && !self.store.is_replica()
         {
-            Some((slot, now)) if self.slice.lock().acquired(now, head.queued()) => {
+            let now = self.now();
+            let has_slice = self.slice.lock().acquired(now, head.queued());
+            if has_slice {
                 slot.since.store(now, SeqCst);
                 slot.state.store(RETURNING, SeqCst);
+                return series;
             }
-            _ => self.leave(),
         }
+        self.leave();
         series
     }
 
     /// Wakes the next writer after a release of the lock, unless the time slice continues.
     pub(crate) fn released(&self) {
-        if let Some(slot) = self
-            .slot()
-            .filter(|slot| slot.state.load(SeqCst) == RETURNING)
+        if let Some(slot) = self.slot()
+            && slot.state.load(SeqCst) == RETURNING
         {
             let now = self.now();
             let (is_running, is_first) = {
@@ -238,7 +249,7 @@ impl QueueTicket {
             if !is_running {
                 self.leave();
             } else if is_first {
-                // The next waiter must switch to the short poll interval.
+                // Wake the next waiter, so that it switches to the short poll interval.
                 wake_first(&self.store, self.branch, AWAKE, |other| {
                     !std::ptr::eq(other, slot)
                 });
@@ -267,7 +278,8 @@ impl QueueTicket {
     /// Returns the slot, unless another writer has reclaimed it.
     fn slot(&self) -> Option<&Slot> {
         let Reservation { slot, ticket } = (*self.reservation.lock())?;
-        Some(self.store.log().head().slot(slot)).filter(|slot| slot.ticket.load(SeqCst) == ticket)
+        let slot = self.store.log().head().slot(slot);
+        (slot.ticket.load(SeqCst) == ticket).then_some(slot)
     }
 
     /// Records that the lock was taken but could not be used, which continues `series`.
@@ -291,6 +303,8 @@ impl QueueTicket {
         is_anyone_ahead(&self.store, self.branch, ticket)
     }
 
+    /// Returns this connection's slot, or claims a free or abandoned one. Returns `None` if all
+    /// slots are taken.
     fn enter(&self) -> Option<Reservation> {
         let mut reservation = self.reservation.lock();
         let head = self.store.log().head();
@@ -300,29 +314,31 @@ impl QueueTicket {
             return *reservation;
         }
         let now = self.now();
-        let free = head.slots().iter().position(|slot| {
+        *reservation = None;
+        for (n, slot) in head.slots().iter().enumerate() {
             let state = slot.state.load(SeqCst);
             let idle = now.saturating_sub(slot.since.load(SeqCst));
-            let takable = state == FREE || (state != CLAIMED && idle > ABANDONED_NS);
-            let taken = takable
-                && slot
+            let is_available = state == FREE || (state != CLAIMED && idle > ABANDONED_NS);
+            if !is_available
+                || slot
                     .state
                     .compare_exchange(state, CLAIMED, SeqCst, SeqCst)
-                    .is_ok();
-            if taken && state == FREE {
+                    .is_err()
+            {
+                continue;
+            }
+            // An abandoned slot is already counted.
+            if state == FREE {
                 head.count_queued(1);
             }
-            taken
-        });
-        *reservation = free.map(|n| {
-            let slot = head.slot(n);
             let ticket = head.next_ticket();
             slot.branch.store(self.branch.0, SeqCst);
             slot.since.store(now, SeqCst);
             slot.ticket.store(ticket, SeqCst);
             slot.state.store(ASLEEP, SeqCst);
-            Reservation { slot: n, ticket }
-        });
+            *reservation = Some(Reservation { slot: n, ticket });
+            break;
+        }
         *reservation
     }
 
@@ -396,11 +412,12 @@ fn follows_slice(store: &Store, branch: BranchId, ticket: u64) -> bool {
 
 /// Returns true if a writer has requested the lock and waits for it.
 pub(crate) fn has_waiters(store: &Store, branch: BranchId) -> bool {
-    store.log().head().queued() > 0 && {
-        let now = store.disk().monotonic_ns();
-        ahead(store, branch, u64::MAX)
-            .any(|slot| slot.state.load(SeqCst) != RETURNING && is_waiting(slot, now))
+    if store.log().head().queued() == 0 {
+        return false;
     }
+    let now = store.disk().monotonic_ns();
+    ahead(store, branch, u64::MAX)
+        .any(|slot| slot.state.load(SeqCst) != RETURNING && is_waiting(slot, now))
 }
 
 /// Wakes the first of the selected waiters, and gives its slot a new state.
@@ -415,7 +432,7 @@ fn wake_first(store: &Store, branch: BranchId, state: u32, is_selected: impl Fn(
     let Some(next) = waiting.min_by_key(|slot| slot.ticket.load(SeqCst)) else {
         return;
     };
-    // A waiter that is not asleep retries on its own.
+    // A waiter that is not asleep retries on its own, so wake only a sleeping one.
     if next
         .state
         .compare_exchange(ASLEEP, state, SeqCst, SeqCst)

@@ -70,8 +70,9 @@ impl BranchTable {
 
     pub(crate) fn push(&mut self, state: BranchState) {
         self.names.insert(state.name.clone(), self.next);
-        self.children
-            .extend(state.parent.map(|parent| (parent, self.next)));
+        if let Some(parent) = state.parent {
+            self.children.insert((parent, self.next));
+        }
         self.states.insert(self.next, state);
         self.next.0 += 1;
     }
@@ -81,8 +82,8 @@ impl BranchTable {
         let Some(state) = self.states.get_mut(&id).filter(|state| !state.dropped) else {
             return false;
         };
-        self.names
-            .remove(&std::mem::replace(&mut state.name, name.clone()));
+        let old_name = std::mem::replace(&mut state.name, name.clone());
+        self.names.remove(&old_name);
         self.names.insert(name, id);
         true
     }

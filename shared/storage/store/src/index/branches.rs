@@ -9,6 +9,7 @@ use crate::manifests::manifest::BranchRecord;
 /// A branch at a version.
 pub(crate) type Point = (BranchId, Version);
 
+/// A branch as an index knows it: its state at the checkpoint, and its commits since.
 pub(crate) struct BranchState {
     pub name: String,
     pub parent: Option<BranchId>,
@@ -104,22 +105,32 @@ impl BranchState {
     }
 
     pub(crate) fn head(&self) -> Version {
-        let before = self.at_checkpoint.as_ref().map_or(self.fork, |at| at.head);
+        let before = self
+            .at_checkpoint
+            .as_ref()
+            .map_or(self.fork, |checkpoint| checkpoint.head);
         self.commits.last().copied().unwrap_or(before)
     }
 
     /// Returns the head at the index's checkpoint, if the branch existed then.
     pub(crate) fn checkpoint_head(&self) -> Option<Version> {
-        self.at_checkpoint.as_ref().map(|at| at.head)
+        self.at_checkpoint
+            .as_ref()
+            .map(|checkpoint| checkpoint.head)
     }
 
     /// Returns the page tree at the index's checkpoint, if the branch existed then.
     pub(crate) fn root(&self) -> Option<Root> {
-        self.at_checkpoint.as_ref().map(|at| at.root)
+        self.at_checkpoint
+            .as_ref()
+            .map(|checkpoint| checkpoint.root)
     }
 
     pub(crate) fn commit_count(&self) -> u64 {
-        self.at_checkpoint.as_ref().map_or(0, |at| at.commits) + self.commits.len() as u64
+        self.at_checkpoint
+            .as_ref()
+            .map_or(0, |checkpoint| checkpoint.commits)
+            + self.commits.len() as u64
     }
 
     /// Returns the version of each merge commit, with the branch and version that it merged.
@@ -147,6 +158,7 @@ impl BranchState {
 
     /// Returns the branch's own newest indexed commit at or before `at`.
     pub(super) fn commit_at(&self, at: Version) -> Option<Version> {
+        // Most reads are of the head, so try the newest commit before searching.
         if let Some(newest) = self.commits.last().filter(|newest| **newest <= at) {
             return Some(*newest);
         }

@@ -17,11 +17,14 @@ impl Index {
         let horizon = self.horizon(oldest);
         let is_expired = |id: BranchId| {
             id < oldest.next_branch
-                && oldest.branches.get(&id).is_none_or(|then| then.dropped)
+                && oldest.branches.get(&id).is_none_or(|record| record.dropped)
                 && self.branches[id].head() <= horizon
         };
         let pins = Vec::from_iter(draft.pins.iter().map(|pin| (pin.branch, pin.at)));
-        let needless = self.needless_merges(horizon, &is_expired, &pins);
+        let obsolete = self.obsolete_merges(horizon, &is_expired, &pins);
+
+        // Keep the records that are reachable from an unexpired branch, a pin or a tag, through
+        // parents and the remaining merges.
         let mut pending =
             Vec::from_iter(draft.branches.keys().copied().filter(|id| !is_expired(*id)));
         pending.extend(
@@ -36,7 +39,7 @@ impl Index {
             };
             record
                 .merges
-                .retain(|(version, ..)| !needless.contains(&(id, *version)));
+                .retain(|(version, ..)| !obsolete.contains(&(id, *version)));
             pending.extend(
                 record
                     .merges
@@ -50,7 +53,8 @@ impl Index {
 
     /// Returns a version before which neither the disk nor a bucket retains history.
     fn horizon(&self, oldest: &Manifest) -> Version {
-        // A size limit prunes the disk early. Only the creation times of branches date that part.
+        // A size limit prunes the disk early. Only the creation times of branches date the pruned
+        // part, so use those as well as the oldest checkpoint.
         let dated = self
             .branches
             .iter()
@@ -69,7 +73,7 @@ impl Index {
     }
 
     /// Returns merges of expired branches without which all readable versions keep their bases.
-    fn needless_merges(
+    fn obsolete_merges(
         &self,
         horizon: Version,
         is_expired: &dyn Fn(BranchId) -> bool,
@@ -78,39 +82,43 @@ impl Index {
         // All paths from a readable version into the expired history lead through these tips.
         let mut tips = BTreeSet::from_iter(pins.iter().copied());
         for (id, state) in self.branches.iter().filter(|(id, _)| !is_expired(*id)) {
-            tips.extend(
-                state
-                    .fork_point()
-                    .into_iter()
-                    .chain([(id, state.head().min(horizon))]),
-            );
+            if let Some(fork) = state.fork_point() {
+                tips.insert(fork);
+            }
+            tips.insert((id, state.head().min(horizon)));
         }
+
         let mut candidates = BTreeSet::new();
         let mut anchors = BTreeSet::new();
         for (merge, source) in self.all_merges() {
-            if merge.1 > horizon {
+            let (_, merge_version) = merge;
+            let (source_branch, _) = source;
+            if merge_version > horizon {
                 tips.insert(source);
-            } else if is_expired(source.0) {
+            } else if is_expired(source_branch) {
                 candidates.insert(merge);
             }
-            // A migration asks whether a branch has inherited the cutover of a dropped one.
-            let state = &self.branches[source.0];
+            // A migration asks whether a branch has inherited the cutover of a dropped one, so keep
+            // the paths to the start of such a branch.
+            let state = &self.branches[source_branch];
             if state.name.starts_with(RESERVED_PREFIX) && state.name != STAGING_BRANCH {
-                anchors.insert((source.0, state.fork.next()));
+                anchors.insert((source_branch, state.fork.next()));
             }
         }
         if candidates.is_empty() {
             return candidates;
         }
+
         anchors.extend(&tips);
         let graph = VersionGraph::new(self, &anchors);
         anchors.extend(graph.bases(&tips, &BTreeSet::new()));
         loop {
-            let needless = &graph.neutral_merges(&anchors) & &candidates;
+            let obsolete = &graph.neutral_merges(&anchors) & &candidates;
             // Without these merges, a superseded version that is no anchor may look like a base.
-            let bases = graph.bases(&tips, &needless);
+            // Make such versions anchors, and try again.
+            let bases = graph.bases(&tips, &obsolete);
             if bases.is_subset(&anchors) {
-                return needless;
+                return obsolete;
             }
             anchors.extend(bases);
         }

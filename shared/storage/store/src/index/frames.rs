@@ -8,7 +8,10 @@
 use maniac_base::PageNo;
 use maniac_log::{FrameRef, Stored};
 
+/// The frame number that stands for no frame.
 const NONE: u32 = u32::MAX;
+/// The offset of a frame in its entry is stored in units of this many bytes.
+pub(crate) const OFFSET_UNIT: u64 = 8;
 
 /// One page in one entry.
 pub(crate) struct Frame {
@@ -67,12 +70,19 @@ impl Frames {
         let (older, jump, depth) = match older {
             None => (NONE, id, 0),
             Some(FrameId(older)) => {
+                // If the parent's jump is as long as the jump after it, span both. Otherwise start
+                // again with a jump of one step.
                 let parent = &frames[older as usize];
-                let far = frames[older as usize].jump;
-                let jump = &frames[far as usize];
-                let further = frames[far as usize].jump;
-                let even = parent.depth - jump.depth == jump.depth - frames[further as usize].depth;
-                (older, if even { further } else { older }, parent.depth + 1)
+                let first_target = &frames[parent.jump as usize];
+                let second_target = &frames[first_target.jump as usize];
+                let are_equally_long =
+                    parent.depth - first_target.depth == first_target.depth - second_target.depth;
+                let jump = if are_equally_long {
+                    first_target.jump
+                } else {
+                    older
+                };
+                (older, jump, parent.depth + 1)
             }
         };
         self.0.push(Frame {
@@ -99,6 +109,7 @@ impl Frames {
             if u64::from(frame.entry) < entries {
                 return Some(FrameId(id));
             }
+            // Jump only to a frame that is still too new, so that the wanted one is not skipped.
             let jump = &self.0[frame.jump as usize];
             id = if u64::from(jump.entry) < entries || frame.jump == id {
                 frame.older
@@ -128,7 +139,7 @@ impl Frames {
 
 /// The location of a frame in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Location {
+pub(crate) struct FrameLocation {
     pub segment: u32,
     /// The byte offset of the entry in the segment.
     pub entry: u64,
@@ -137,18 +148,18 @@ pub(crate) struct Location {
     pub stored: Stored,
 }
 
-impl Location {
+impl FrameLocation {
     pub(crate) fn frame(&self, page: PageNo) -> FrameRef {
         FrameRef {
             page,
             stored: self.stored,
-            offset: 8 * u64::from(self.offset),
+            offset: OFFSET_UNIT * u64::from(self.offset),
         }
     }
 }
 
 /// The frames that make up a page, from the newest back to the last full image.
-pub(crate) type Pieces = Vec<Location>;
+pub(crate) type Pieces = Vec<FrameLocation>;
 
 /// The newest frame of each page, as a table of tables, because a branch may write few of many
 /// pages.
@@ -167,7 +178,8 @@ impl Heads {
 
     pub(crate) fn get(&self, page: PageNo) -> Option<FrameId> {
         let at = page.0 as usize;
-        FrameId::some(self.0.get(at / Heads::LEAF)?.as_ref()?.slots[at % Heads::LEAF])
+        let leaf = self.0.get(at / Heads::LEAF)?.as_ref()?;
+        FrameId::some(leaf.slots[at % Heads::LEAF])
     }
 
     /// Sets the newest frame of a page. Frames must be set in log order.

@@ -52,15 +52,18 @@ impl<'i> VersionGraph<'i> {
         );
         points.sort_unstable_by_key(|&(branch, version)| (version, branch));
         points.dedup();
+
         let sources = FxHashMap::from_iter(index.all_merges());
         let mut nodes = Vec::new();
         let mut positions = FxHashMap::default();
         let mut newest = FxHashMap::default();
         for (n, point) in points.into_iter().enumerate() {
             let find = |point: Point| positions.get(&index.owner(point)).copied();
-            let previous = newest
-                .insert(point.0, n)
-                .or_else(|| find(index.branches[point.0].fork_point()?));
+            let (branch, _) = point;
+            let previous = match newest.insert(branch, n) {
+                Some(previous) => Some(previous),
+                None => index.branches[branch].fork_point().and_then(find),
+            };
             nodes.push(Node {
                 point,
                 previous,
@@ -108,38 +111,45 @@ impl<'i> VersionGraph<'i> {
                 .merges_up_to(at)
                 .last()
                 .map(|&(_, source, of)| (source, of));
-            state
-                .fork_point()
-                .map_or((branch, at), |fork| merged.unwrap_or(fork))
+            match state.fork_point() {
+                Some(fork) => merged.unwrap_or(fork),
+                None => (branch, at),
+            }
         });
         let numbers = self.number(tips.into_iter());
+
+        // Pass the tips from children to parents. For each node, `reached` has the tips that
+        // include it, and the most tips that include one of its children.
         let mut reached = vec![(RangeSet::default(), 0); self.nodes.len()];
-        let mut found = Vec::new();
+        let mut junctions = Vec::new();
         for (n, node) in self.nodes.iter().enumerate().rev() {
             let (mut tips, max_child_tips) = std::mem::take(&mut reached[n]);
-            found.extend((tips.len() > max_child_tips).then_some(node.point));
-            for number in numbers[n] {
+            if tips.len() > max_child_tips {
+                junctions.push(node.point);
+            }
+            if let Some(number) = numbers[n] {
                 tips.insert(number);
             }
-            for parent in node
-                .previous
-                .into_iter()
-                .chain(node.source.filter(|_| !ignored.contains(&node.point)))
-            {
-                let (all, max) = &mut reached[parent];
-                all.extend(&tips);
-                *max = tips.len().max(*max);
+            let source = match node.source {
+                Some(source) if !ignored.contains(&node.point) => Some(source),
+                _ => None,
+            };
+            for parent in node.previous.into_iter().chain(source) {
+                let (parent_tips, parent_max) = &mut reached[parent];
+                parent_tips.extend(&tips);
+                *parent_max = tips.len().max(*parent_max);
             }
         }
-        found
+        junctions
     }
 
     /// Returns the merges whose two sides include the same `anchors`.
     pub(crate) fn neutral_merges(&self, anchors: &BTreeSet<Point>) -> BTreeSet<Point> {
         let mut last_child = vec![None; self.nodes.len()];
         for (n, node) in self.nodes.iter().enumerate() {
-            node.parents()
-                .for_each(|parent| last_child[parent] = Some(n));
+            for parent in node.parents() {
+                last_child[parent] = Some(n);
+            }
         }
         let numbers = self.number(
             anchors
@@ -147,35 +157,45 @@ impl<'i> VersionGraph<'i> {
                 .copied()
                 .filter(|at| last_child[self.position(*at)].is_some()),
         );
+
+        // Pass the sets of included anchors from parents to children.
         let mut included = vec![RangeSet::default(); self.nodes.len()];
-        let mut found = BTreeSet::new();
+        let mut neutral = BTreeSet::new();
         for (n, node) in self.nodes.iter().enumerate() {
-            let [mut own, merged] = [node.previous, node.source]
-                .map(|parent| parent.map(|n| included[n].clone()).unwrap_or_default());
-            found.extend((node.source.is_some() && own == merged).then_some(node.point));
-            if last_child[n].is_some() {
-                own.extend(&merged);
-                for number in numbers[n] {
-                    own.insert(number);
-                }
-                included[n] = own;
+            let anchors_of =
+                |parent: Option<usize>| parent.map(|n| included[n].clone()).unwrap_or_default();
+            let mut on_branch = anchors_of(node.previous);
+            let in_source = anchors_of(node.source);
+            if node.source.is_some() && on_branch == in_source {
+                neutral.insert(node.point);
             }
-            for parent in node
-                .parents()
-                .filter(|parent| last_child[*parent] == Some(n))
-            {
-                included[parent] = RangeSet::default();
+            if last_child[n].is_some() {
+                on_branch.extend(&in_source);
+                if let Some(number) = numbers[n] {
+                    on_branch.insert(number);
+                }
+                included[n] = on_branch;
+            }
+            // Free the sets that no later node reads.
+            for parent in node.parents() {
+                if last_child[parent] == Some(n) {
+                    included[parent] = RangeSet::default();
+                }
             }
         }
-        found
+        neutral
     }
 
     /// Gives consecutive numbers to the nodes of `points`, and returns them by position.
     fn number(&self, points: impl Iterator<Item = Point>) -> Vec<Option<usize>> {
         let mut numbers = vec![None; self.nodes.len()];
-        let mut unused = 0..;
-        for n in points.map(|point| self.position(point)) {
-            numbers[n] = numbers[n].or_else(|| unused.next());
+        let mut next_number = 0;
+        for point in points {
+            let n = self.position(point);
+            if numbers[n].is_none() {
+                numbers[n] = Some(next_number);
+                next_number += 1;
+            }
         }
         numbers
     }

@@ -51,6 +51,7 @@ fn has(lineage: &Lineage, (branch, version): (BranchId, Version)) -> bool {
 }
 
 impl Index {
+    /// Returns `branch` up to `at`, and its ancestors up to their fork points.
     pub(crate) fn lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let mut lineage = Lineage::from_slice(&[(branch, at)]);
         let mut id = branch;
@@ -63,6 +64,7 @@ impl Index {
         lineage
     }
 
+    /// Returns the branches and versions in which a snapshot's pages are, in the order of a lookup.
     pub(crate) fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let step = |&(id, limit): &(BranchId, Version)| {
             let state = &self.branches[id];
@@ -154,8 +156,8 @@ impl Index {
                 return (n + 1, Origin::Checkpoint(version, root));
             }
             match &self.branches[*branch].at_checkpoint {
-                Some(at) if *limit >= at.head => {
-                    return (n + 1, Origin::Checkpoint(at.head, at.root));
+                Some(checkpoint) if *limit >= checkpoint.head => {
+                    return (n + 1, Origin::Checkpoint(checkpoint.head, checkpoint.root));
                 }
                 // The branch had no commit of its own yet, so continue with its parent.
                 Some(_) if lineage.get(n + 1).is_some_and(|(_, next)| next == limit) => (),
@@ -177,18 +179,20 @@ impl Index {
             .zip(b.iter().rev())
             .take_while(|(one, other)| one == other)
             .count();
-        let own = [&a[..a.len() - common], &b[..b.len() - common]];
-        let mut branches: SmallVec<[BranchId; 4]> = own
+        let distinct = [&a[..a.len() - common], &b[..b.len() - common]];
+        let mut branches: SmallVec<[BranchId; 4]> = distinct
             .into_iter()
             .flatten()
             .map(|(branch, _)| *branch)
             .collect();
         branches.sort_unstable();
         branches.dedup();
+
+        // Collect the pages that each branch has written after the version that both sides share.
         let mut pages: Vec<PageNo> = Vec::new();
         for branch in branches {
             let state = &self.branches[branch];
-            let [one, other] = own.map(|steps| -> SmallVec<[Version; 2]> {
+            let [one, other] = distinct.map(|steps| -> SmallVec<[Version; 2]> {
                 steps
                     .iter()
                     .filter(|(id, _)| *id == branch)
@@ -209,6 +213,8 @@ impl Index {
                     .since(self.frames.first_after(self.entries_to(shared))),
             );
         }
+
+        // Keep those for which the two lookups end at different frames.
         pages.sort_unstable();
         pages.dedup();
         let one = &a[..self.origin(a).0];
@@ -272,14 +278,14 @@ impl Index {
     /// Returns the page count at a branch's head, or `None` if that needs an earlier epoch.
     pub(crate) fn pages_at_head(&self, branch: BranchId) -> Option<u32> {
         let head = self.branches[branch].head();
-        match (
-            self.entry(head),
-            self.origin(&self.page_lineage(branch, head)).1,
-        ) {
-            (Some(entry), _) => Some(entry.page_count),
-            (None, Origin::Checkpoint(_, root)) => Some(root.pages),
-            (None, Origin::Nothing(_)) => Some(0),
-            (None, Origin::Before) => None,
+        if let Some(entry) = self.entry(head) {
+            return Some(entry.page_count);
+        }
+        let (_, origin) = self.origin(&self.page_lineage(branch, head));
+        match origin {
+            Origin::Checkpoint(_, root) => Some(root.pages),
+            Origin::Nothing(_) => Some(0),
+            Origin::Before => None,
         }
     }
 

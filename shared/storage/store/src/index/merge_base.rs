@@ -34,14 +34,16 @@ impl Parents {
     }
 }
 
+/// The mark of the versions that the first side has reached.
 const ONE: u8 = 1;
+/// The mark of the versions that the second side has reached.
 const OTHER: u8 = 2;
 /// The mark of the ancestors of a base. It is the highest, so that it is processed first.
 const SUPERSEDED: u8 = 4;
 
 /// A step of the search on a branch. At one version, later variants are processed first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
+enum SearchStep {
     /// Passes the branch's marks to the source of its merge with this index.
     Merge(usize),
     /// Adds these marks to the branch.
@@ -56,7 +58,7 @@ impl Index {
     pub(crate) fn merge_bases(&self, one: Point, others: &[Point]) -> Vec<Point> {
         let mark = |point, marks| {
             let (branch, version) = self.owner(point);
-            (version, Step::Mark(marks), branch)
+            (version, SearchStep::Mark(marks), branch)
         };
         let mut steps = BinaryHeap::from_iter(
             others
@@ -68,45 +70,51 @@ impl Index {
         let mut bases = Vec::new();
         loop {
             let pending = steps.iter().map(|(_, step, branch)| match step {
-                Step::Mark(marks) => *marks,
+                SearchStep::Mark(marks) => *marks,
                 _ => marks[branch],
             });
             let sides = pending
                 .filter(|marks| marks & SUPERSEDED == 0)
                 .fold(0, |all, marks| all | marks);
-            let Some((version, step, branch)) = steps.pop().filter(|_| sides == ONE | OTHER) else {
+            // A further base needs both sides to have versions left that are not superseded.
+            if sides != ONE | OTHER {
+                break;
+            }
+            let Some((version, step, branch)) = steps.pop() else {
                 break;
             };
+
             let state = &self.branches[branch];
             let merge_before = |end: usize| {
                 end.checked_sub(1)
-                    .map(|n| (state.merges[n].0, Step::Merge(n), branch))
+                    .map(|n| (state.merges[n].0, SearchStep::Merge(n), branch))
             };
             match step {
-                Step::Mark(new) => {
-                    let known = marks.entry(branch).or_insert_with(|| {
-                        steps.push((state.fork, Step::Fork, branch));
+                SearchStep::Mark(new) => {
+                    if !marks.contains_key(&branch) {
+                        // This is the first visit, so queue the branch's fork and its newest merge.
+                        steps.push((state.fork, SearchStep::Fork, branch));
                         steps.extend(merge_before(
                             state.merges.partition_point(|(at, ..)| *at <= version),
                         ));
-                        0
-                    });
-                    *known |= new;
-                    if *known == ONE | OTHER {
-                        *known |= SUPERSEDED;
+                    }
+                    let branch_marks = marks.entry(branch).or_insert(0);
+                    *branch_marks |= new;
+                    if *branch_marks == ONE | OTHER {
+                        *branch_marks |= SUPERSEDED;
                         bases.push((branch, version));
                     }
                 }
-                Step::Merge(n) => {
+                SearchStep::Merge(n) => {
                     let (_, source, at) = state.merges[n];
                     steps.push(mark((source, at), marks[&branch]));
                     steps.extend(merge_before(n));
                 }
-                Step::Fork => steps.extend(
-                    state
-                        .parent
-                        .map(|parent| mark((parent, state.fork), marks[&branch])),
-                ),
+                SearchStep::Fork => {
+                    if let Some(parent) = state.parent {
+                        steps.push(mark((parent, state.fork), marks[&branch]));
+                    }
+                }
             }
         }
         if bases.is_empty() {
@@ -152,11 +160,14 @@ impl Index {
             .merges_up_to(version)
             .last()
             .filter(|(at, ..)| *at == version);
-        self.includes(point, other)
-            || merge.is_some_and(|&(_, source, at)| {
-                let previous = self.version_at(branch, Version(version.0 - 1));
-                self.includes(point, (source, at)) && self.includes(point, (branch, previous))
-            })
+        if self.includes(point, other) {
+            return true;
+        }
+        let Some(&(_, source, at)) = merge else {
+            return false;
+        };
+        let previous = self.version_at(branch, Version(version.0 - 1));
+        self.includes(point, (source, at)) && self.includes(point, (branch, previous))
     }
 
     /// Returns the graph of all paths from `ancestor` to `point`.
@@ -167,10 +178,12 @@ impl Index {
     ) -> BTreeMap<(Version, BranchId), Parents> {
         let node = |point: Point| (point.1, self.owner(point).0);
         let start = node(ancestor);
+
+        // Walk back from `point`, newest first, down to the ancestor's version.
         let mut pending = BTreeSet::from([node(point)]);
-        let mut found = Vec::new();
-        while let Some(at @ (version, branch)) =
-            pending.pop_last().filter(|(version, _)| *version > start.0)
+        let mut visited = Vec::new();
+        while let Some(at @ (version, branch)) = pending.pop_last()
+            && version > start.0
         {
             let state = &self.branches[branch];
             let parents = match state.merges_up_to(version).last() {
@@ -183,10 +196,12 @@ impl Index {
                 ))),
             };
             pending.extend(parents.nodes());
-            found.push((at, parents));
+            visited.push((at, parents));
         }
+
+        // Keep the nodes that descend from the ancestor.
         let mut graph = BTreeMap::from([(start, Parents::None)]);
-        for (at, parents) in found.into_iter().rev() {
+        for (at, parents) in visited.into_iter().rev() {
             if parents
                 .nodes()
                 .iter()
@@ -204,8 +219,8 @@ impl Index {
 
     /// Returns the same version on the branch that committed it.
     pub(crate) fn owner(&self, (mut branch, version): Point) -> Point {
-        while let state = &self.branches[branch]
-            && let Some(parent) = state.parent.filter(|_| version <= state.fork)
+        while let Some((parent, fork)) = self.branches[branch].fork_point()
+            && version <= fork
         {
             branch = parent;
         }
@@ -244,7 +259,7 @@ impl Index {
         ancestors.extend(bases.into_iter().filter(|base| !self.is_discarded(*base)));
         // A fork point that precedes the parent's own commits is also one of the grandparent.
         ancestors.extend(ancestors.clone().into_iter().map(|point| self.owner(point)));
-        // A checkpoint contains the heads anyway.
+        // A checkpoint contains the heads anyway, so leave them out.
         ancestors
             .retain(|(branch, at)| self.branch(*branch).is_none_or(|state| *at < state.head()));
         ancestors

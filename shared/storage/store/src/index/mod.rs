@@ -36,7 +36,7 @@ use branches::FastForward;
 use frames::Frames;
 
 pub(crate) use branches::{BranchState, Point};
-pub(crate) use frames::{FrameId, Location, Pieces};
+pub(crate) use frames::{FrameId, FrameLocation, OFFSET_UNIT, Pieces};
 pub use graph::MAX_BASE_DEPTH;
 pub use lineage::MergedBranch;
 pub(crate) use lineage::{Lineage, Origin};
@@ -64,6 +64,7 @@ pub(crate) struct EntryMeta {
     pub time_ms: i64,
 }
 
+/// The branches, tags and settings of one epoch, and the location of each page in its entries.
 pub(crate) struct Index {
     /// The version before the first entry.
     start: Version,
@@ -223,7 +224,8 @@ impl Index {
         self.fast_forwards
     }
 
-    /// Returns true if a bulk transaction may have replaced pages, which the next checkpoint releases.
+    /// Returns true if a bulk transaction may have replaced pages, which the next checkpoint
+    /// releases.
     pub(crate) fn has_replaced_tree(&self) -> bool {
         let is_replaced = |branch: &BranchState| {
             branch.fast_forward_count() > 0 && branch.root().is_some_and(|root| root.pages > 0)
@@ -371,37 +373,11 @@ impl Index {
             // These entries concern only Raft.
             Some(EntryKind::Membership | EntryKind::Blank) => false,
             Some(EntryKind::Transaction) => self.apply_transaction(entry)?,
-            Some(EntryKind::BranchCreated) => {
-                let note =
-                    BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
-                self.add_placeholder_branches(header.branch);
-                if header.branch > self.next_branch()
-                    || header.branch.0 == u32::MAX
-                    || note.parent.0 >= header.branch.0
-                {
-                    return Err(format!(
-                        "branch {} cannot be created from branch {}",
-                        header.branch, note.parent
-                    ));
-                }
-                // In a cluster, another node's entry may have come between its draft and it.
-                let takes_effect = header.branch == self.next_branch()
-                    && self.branch(note.parent).is_some()
-                    && !self.is_taken(&note.name, header.branch);
-                if takes_effect {
-                    self.branches.push(BranchState::new(
-                        note.name,
-                        Some(note.parent),
-                        note.fork,
-                        header.time_ms,
-                    ));
-                }
-                takes_effect
-            }
+            Some(EntryKind::BranchCreated) => self.apply_branch_creation(entry)?,
             Some(EntryKind::BranchDropped) => {
                 self.check_branch(header.branch)?;
-                self.branches.children(header.branch).next().is_none()
-                    && self.branches.mark_dropped(header.branch)
+                let has_children = self.branches.children(header.branch).next().is_some();
+                !has_children && self.branches.mark_dropped(header.branch)
             }
             Some(EntryKind::BranchRenamed) => {
                 let name = String::from_utf8(note(entry)?.into_owned())
@@ -431,6 +407,36 @@ impl Index {
         });
         self.bytes += header.length;
         Ok(())
+    }
+
+    /// Adds a branch, or returns false if the entry has lost a conflict.
+    fn apply_branch_creation(&mut self, entry: &EntryRef<'_>) -> Result<bool, String> {
+        let header = &entry.header;
+        let note = BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
+        self.add_placeholder_branches(header.branch);
+        if header.branch > self.next_branch()
+            || header.branch.0 == u32::MAX
+            || note.parent.0 >= header.branch.0
+        {
+            return Err(format!(
+                "branch {} cannot be created from branch {}",
+                header.branch, note.parent
+            ));
+        }
+        // In a cluster, another node's entry may have taken the id or the name, or dropped the
+        // parent, since this one was drafted. The entry then has no effect.
+        let takes_effect = header.branch == self.next_branch()
+            && self.branch(note.parent).is_some()
+            && !self.is_taken(&note.name, header.branch);
+        if takes_effect {
+            self.branches.push(BranchState::new(
+                note.name,
+                Some(note.parent),
+                note.fork,
+                header.time_ms,
+            ));
+        }
+        Ok(takes_effect)
     }
 
     /// Applies a change to the retention, the compression or the tags.
@@ -469,11 +475,13 @@ impl Index {
                     version,
                     created_ms: header.time_ms,
                 };
-                // The first of two concurrent tags wins. Another node may have dropped the branch.
+                // The first of two concurrent tags wins. If another node has dropped the branch,
+                // the tag has no effect.
                 if self.branch(header.branch).is_some() {
                     self.tags.entry(name).or_insert(tag);
                 }
             }
+            // The remaining kind is `Untagged`.
             _ => {
                 let name = String::from_utf8(note(entry)?.into_owned())
                     .map_err(|_| "a tag's name is not UTF-8")?;
@@ -518,14 +526,20 @@ impl Index {
             return Ok(false);
         };
         if lacks_base && branch.commits.is_empty() && branch.fork == start && header.base < start {
-            // Its last transaction is gone with the log's beginning.
+            // The branch's last transaction is gone with the start of the log, so take this
+            // entry's base as its head.
             branch.fork = header.base;
         }
         // Two nodes may have written the first pages of a store concurrently, with different sizes.
-        let fits = [0, header.page_size].contains(&self.page_size);
-        if branch.dropped || !conflict::takes_effect(header.base, branch.head()) || !fits {
+        // The first one wins.
+        let has_store_page_size = [0, header.page_size].contains(&self.page_size);
+        if branch.dropped
+            || !conflict::takes_effect(header.base, branch.head())
+            || !has_store_page_size
+        {
             return Ok(false);
         }
+
         // Verify the body before trusting a merge note. Other notes are not needed here.
         let TransactionNote {
             merged, checkpoint, ..
@@ -545,19 +559,20 @@ impl Index {
         }
         let source = match (checkpoint, merged) {
             _ if !header.fast_forward => None,
-            (Some(checkpoint), _) => {
-                let root = self
-                    .bulk_root
-                    .filter(|root| checkpoint == start && root.pages == header.page_count);
-                Some(FastForward::Bulk(
-                    root.ok_or("a bulk transaction does not match its checkpoint")?,
-                ))
-            }
+            (Some(checkpoint), _) => match self.bulk_root {
+                Some(root) if checkpoint == start && root.pages == header.page_count => {
+                    Some(FastForward::Bulk(root))
+                }
+                _ => return Err("a bulk transaction does not match its checkpoint".into()),
+            },
             (None, None) => return Err("a fast-forward has no source".into()),
             // Another node may have dropped the source, whose pages a checkpoint then discards.
+            // The fast-forward then has no effect.
             (None, Some((source, _))) if self.branch(source).is_none() => return Ok(false),
             (None, Some((source, version))) => Some(FastForward::Merged(source, version)),
         };
+
+        // The transaction takes effect: index its frames, and record it on its branch.
         self.fast_forwards += usize::from(header.fast_forward);
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
         let merged = merged.filter(|(source, _)| !self.is_forgotten(*source));
@@ -570,8 +585,8 @@ impl Index {
         }
         for frame in entry.frames() {
             let head = branch.heads.get(frame.page);
-            let offset =
-                u32::try_from(frame.offset / 8).map_err(|_| "an entry of more than 32 GiB")?;
+            let offset = u32::try_from(frame.offset / OFFSET_UNIT)
+                .map_err(|_| "an entry of more than 32 GiB")?;
             // A difference can also apply to the branch's page in the checkpoint.
             let has_older = has_checkpoint && branch.at_checkpoint.is_some();
             if head.is_none() && !frame.stored.is_image() && !has_older {
@@ -588,12 +603,12 @@ impl Index {
             branch.heads.set(frame.page, id);
         }
         branch.commits.push(header.version);
-        branch
-            .merges
-            .extend(merged.map(|(from, version)| (header.version, from, version)));
-        branch
-            .fast_forwards
-            .extend(source.map(|source| (header.version, source)));
+        if let Some((from, version)) = merged {
+            branch.merges.push((header.version, from, version));
+        }
+        if let Some(source) = source {
+            branch.fast_forwards.push((header.version, source));
+        }
         self.page_size = header.page_size;
         Ok(true)
     }
@@ -610,14 +625,13 @@ impl Index {
             let frame = self
                 .frames
                 .newest(state.heads.get(page)?, self.entries_to(*at))?;
-            match state.fast_forward_at(*at) {
-                Some((since, ..))
-                    if u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since) =>
-                {
-                    None
-                }
-                _ => Some(frame),
+            // A fast-forward replaces all pages, so a frame from before it does not count.
+            if let Some((since, _)) = state.fast_forward_at(*at)
+                && u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since)
+            {
+                return None;
             }
+            Some(frame)
         })
     }
 
@@ -626,10 +640,10 @@ impl Index {
         self.branches[branch].heads.get(page)
     }
 
-    pub(crate) fn location(&self, id: FrameId) -> Location {
+    pub(crate) fn location(&self, id: FrameId) -> FrameLocation {
         let frame = self.frames.get(id);
         let entry = &self.entries[frame.entry as usize];
-        Location {
+        FrameLocation {
             segment: entry.segment,
             entry: entry.offset,
             offset: frame.offset,
@@ -655,7 +669,10 @@ impl Index {
         while let Some(id) = next {
             let piece = self.location(id);
             pieces.push(piece);
-            next = self.frames.older(id).filter(|_| !piece.stored.is_image());
+            if piece.stored.is_image() {
+                break;
+            }
+            next = self.frames.older(id);
         }
         pieces
     }

@@ -1,4 +1,4 @@
-//! A set of numbers whose cost follows its runs of consecutive members.
+//! A set of integers, stored as sorted ranges.
 
 use smallvec::SmallVec;
 
@@ -22,6 +22,7 @@ impl RangeSet {
     fn add_ranges(&mut self, ranges: &[(usize, usize)]) {
         self.0.extend_from_slice(ranges);
         self.0.sort();
+        // Join the ranges that touch or overlap.
         self.0.dedup_by(|next, kept| {
             let touches = next.0 <= kept.1;
             if touches {

@@ -38,11 +38,11 @@ pub(crate) fn file_of(version: Version) -> PathBuf {
 
 /// Lists the checkpoint versions in ascending order, from the copies if the catalog is empty.
 pub(crate) fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
-    let there = list_originals(disk, store)?;
-    if there.is_empty() {
+    let originals = list_originals(disk, store)?;
+    if originals.is_empty() {
         list_copies(disk, store)
     } else {
-        Ok(there)
+        Ok(originals)
     }
 }
 
@@ -84,9 +84,9 @@ fn list_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Version>, StoreError> {
             .filter(|stem| stem.len() == 16)?;
         u64::from_str_radix(stem, 16).ok().map(Version)
     };
-    let mut found: Vec<Version> = names_in(disk, dir)?.iter().filter_map(version).collect();
-    found.sort_unstable();
-    Ok(found)
+    let mut versions: Vec<Version> = names_in(disk, dir)?.iter().filter_map(version).collect();
+    versions.sort_unstable();
+    Ok(versions)
 }
 
 /// Removes a manifest and its copy, if they exist. The copy goes first, because after a crash the
@@ -133,7 +133,8 @@ pub(crate) fn put(
 ) -> Result<(), StoreError> {
     let path = path_in(dir, version);
     let written = replace_whole(disk, &path, |file| {
-        file.write_all_at(bytes, 0).and_then(|()| file.sync_all())
+        file.write_all_at(bytes, 0)?;
+        file.sync_all()
     });
     written.map_err(StoreError::io(&path, "write"))
 }

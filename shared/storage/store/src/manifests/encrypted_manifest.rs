@@ -21,7 +21,10 @@ const MAGIC: [u8; 4] = *b"MCSE";
 const FORMAT: u32 = 2;
 const HEADER: usize = 56;
 const SALT: usize = 16;
+/// The offset of the salt in a pack's header, for error messages.
+const PACK_SALT_OFFSET: u64 = 32;
 
+/// The offsets of the header's fields.
 mod at {
     pub(crate) const FORMAT: usize = 4;
     pub(crate) const STORE: usize = 8;
@@ -63,9 +66,8 @@ pub(crate) fn encrypt(
 /// Returns the data key number of a manifest file, or `None` if it cannot be read.
 pub(crate) fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
     let mut header = [0; HEADER];
-    disk.open(path, Open::Read)
-        .and_then(|file| file.read_exact_at(&mut header, 0))
-        .ok()?;
+    let file = disk.open(path, Open::Read).ok()?;
+    file.read_exact_at(&mut header, 0).ok()?;
     Some(header.u32_at(at::KEY))
 }
 
@@ -92,11 +94,15 @@ pub(crate) fn decrypt(
     let opened = cipher
         .decrypt([0; NONCE], header, body)
         .map_err(|error| error.to_string())?;
-    let parts = opened.split_first_chunk::<8>().and_then(|(length, rest)| {
-        rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)
-    });
-    let (plain, salts) = parts.ok_or("a manifest's parts do not add up")?;
+    let (plain, salts) = split_plaintext(&opened).ok_or("a manifest's parts do not add up")?;
     Ok((plain.to_vec(), salts.as_chunks::<SALT>().0.to_vec()))
+}
+
+/// Splits the decrypted body into the manifest and the salts.
+fn split_plaintext(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = body.split_first_chunk::<8>()?;
+    let length = usize::try_from(u64::from_le_bytes(*length)).ok()?;
+    rest.split_at_checked(length)
 }
 
 fn pack_directory(store: &Path) -> PathBuf {
@@ -106,19 +112,18 @@ fn pack_directory(store: &Path) -> PathBuf {
 /// Reads the salts of the given packs.
 pub(crate) fn salts(disk: &dyn Disk, store: &Path, packs: &[u32]) -> Result<Vec<Salt>, StoreError> {
     let dir = pack_directory(store);
-    let salt = |number: &u32| {
-        let missing = || {
-            StoreError::corrupt(
+    let mut salts = Vec::new();
+    for number in packs {
+        let Some((salt, _)) = salt_of(disk, &dir, *number) else {
+            return Err(StoreError::corrupt(
                 &pack_path(&dir, *number),
                 0,
                 "the pack's header can't be read",
-            )
+            ));
         };
-        salt_of(disk, &dir, *number)
-            .map(|(salt, _)| salt)
-            .ok_or_else(missing)
-    };
-    packs.iter().map(salt).collect()
+        salts.push(salt);
+    }
+    Ok(salts)
 }
 
 /// Checks that no pack was replaced by another with the same number. A missing pack is reported
@@ -131,9 +136,13 @@ pub(crate) fn check_packs(
 ) -> Result<(), StoreError> {
     let dir = pack_directory(store);
     for (number, salt) in packs.iter().zip(salts) {
-        if salt_of(disk, &dir, *number).is_some_and(|(found, _)| found != *salt) {
+        if salt_of(disk, &dir, *number).is_some_and(|(stored, _)| stored != *salt) {
             let reason = "the pack has the right number but does not belong to its checkpoint: it is older, or altered";
-            return Err(StoreError::corrupt(&pack_path(&dir, *number), 32, reason));
+            return Err(StoreError::corrupt(
+                &pack_path(&dir, *number),
+                PACK_SALT_OFFSET,
+                reason,
+            ));
         }
     }
     if packs.len() == salts.len() {

@@ -32,14 +32,86 @@ const BRANCH: usize = 64;
 const LAST_PACK: usize = HEADER + 56;
 /// The offset of the byte that announces a bulk tree.
 const HAS_BULK_ROOT: usize = 87;
+/// Bytes of a merge, of the bulk tree's root, and of a pin.
 const MERGE: usize = 20;
 const BULK_ROOT: usize = 13;
 const PIN: usize = 40;
 /// Bytes of a tag without its name.
 const TAG: usize = 24;
+/// The flags of a branch.
 const DROPPED: u8 = 1;
 const HAS_PARENT: u8 = 2;
 
+/// The offsets of the header's fields.
+mod header_at {
+    pub(super) const FORMAT: usize = 4;
+    pub(super) const STORE: usize = 8;
+    pub(super) const VERSION: usize = 24;
+    pub(super) const TIME_MS: usize = 32;
+    pub(super) const SEGMENT: usize = 40;
+    pub(super) const OFFSET: usize = 48;
+    pub(super) const PAGE_SIZE: usize = 56;
+    pub(super) const BRANCH_COUNT: usize = 60;
+    pub(super) const PACK_COUNT: usize = 64;
+    pub(super) const PIN_COUNT: usize = 68;
+    pub(super) const TAG_COUNT: usize = 72;
+    pub(super) const RETENTION: usize = 76;
+    pub(super) const COMPRESSION: usize = 85;
+    pub(super) const LIVE_BYTES: usize = 88;
+}
+
+/// The offsets of the fields of a branch. Its merges and its name follow them.
+mod branch_at {
+    pub(super) const FLAGS: usize = 0;
+    pub(super) const LEVELS: usize = 1;
+    pub(super) const NAME_LENGTH: usize = 2;
+    pub(super) const PARENT: usize = 4;
+    pub(super) const FORK: usize = 8;
+    pub(super) const CREATED_MS: usize = 16;
+    pub(super) const HEAD: usize = 24;
+    pub(super) const COMMITS: usize = 32;
+    pub(super) const ADDRESS: usize = 40;
+    pub(super) const PAGES: usize = 48;
+    pub(super) const MERGE_COUNT: usize = 52;
+    pub(super) const FORGOTTEN: usize = 60;
+}
+
+/// The offsets of the fields of a merge.
+mod merge_at {
+    pub(super) const VERSION: usize = 0;
+    pub(super) const SOURCE_BRANCH: usize = 8;
+    pub(super) const SOURCE_VERSION: usize = 12;
+}
+
+/// The offsets of the fields of a pin.
+mod pin_at {
+    pub(super) const BRANCH: usize = 0;
+    pub(super) const LEVELS: usize = 4;
+    pub(super) const AT: usize = 8;
+    pub(super) const VERSION: usize = 16;
+    pub(super) const ADDRESS: usize = 24;
+    pub(super) const PAGES: usize = 32;
+}
+
+/// The offsets of the fields of a tag. Its name follows them.
+mod tag_at {
+    pub(super) const BRANCH: usize = 0;
+    pub(super) const NAME_LENGTH: usize = 4;
+    pub(super) const VERSION: usize = 8;
+    pub(super) const CREATED_MS: usize = 16;
+}
+
+/// The offsets of the fields of the bulk tree's root, which starts with its address.
+mod bulk_root_at {
+    pub(super) const PAGES: usize = 8;
+    pub(super) const LEVELS: usize = 12;
+}
+
+/// Returns the next bytes of a manifest that is being decoded, given their length.
+type TakeBytes<'t, 'a> = &'t mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>;
+
+/// The description of a checkpoint: the store's branches, tags and settings at one version, the
+/// roots of their page trees, and the place at which the log continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     /// The newest version in the checkpoint.
@@ -56,7 +128,8 @@ pub(crate) struct Manifest {
     pub next_branch: BranchId,
     /// Older versions of branches that are kept.
     pub pins: Vec<Pin>,
-    /// The pages of a bulk transaction, which a later entry may commit. The log has no copy of them.
+    /// The pages of a bulk transaction, which a later entry may commit. The log has no copy of
+    /// them.
     pub bulk_root: Option<Root>,
     pub tags: Vec<Tag>,
     pub retention: Retention,
@@ -147,7 +220,7 @@ impl ManifestFiles<'_> {
         if manifest.version != version {
             return Err(StoreError::corrupt(
                 path,
-                24,
+                header_at::VERSION as u64,
                 "its name and its header have different versions",
             ));
         }
@@ -180,13 +253,16 @@ impl Manifest {
     /// Reads the manifest of a version, and falls back to its copy.
     pub(crate) fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
         let files = ManifestFiles::of(log);
-        match files.read_original(version) {
-            Err(error) if error.kind() != Kind::NewerFormat => files
-                .read_copy(version)
-                .inspect(|_| tracing::warn!(%version, %error, "using the copy of an unreadable manifest"))
-                .map_err(|_| error),
-            original => original,
-        }
+        let error = match files.read_original(version) {
+            Err(error) if error.kind() != Kind::NewerFormat => error,
+            original => return original,
+        };
+        // If the copy is unreadable too, report the original's error.
+        let Ok(copy) = files.read_copy(version) else {
+            return Err(error);
+        };
+        tracing::warn!(%version, %error, "using the copy of an unreadable manifest");
+        Ok(copy)
     }
 
     /// Reads the manifests of all checkpoints, oldest first.
@@ -273,74 +349,26 @@ impl Manifest {
         out.extend_from_slice(&self.compression.encode());
         out.push(u8::from(self.bulk_root.is_some()));
         out.extend_from_slice(&self.live_bytes.to_le_bytes());
+
         let successors = self.branches.keys().skip(1).chain([&self.next_branch]);
         for ((id, branch), successor) in self.branches.iter().zip(successors) {
-            let dropped = if branch.dropped { DROPPED } else { 0 };
-            let has_parent = if branch.parent.is_some() {
-                HAS_PARENT
-            } else {
-                0
-            };
-            out.extend_from_slice(&[dropped | has_parent, branch.root.levels]);
-            out.extend_from_slice(&(branch.name.len() as u16).to_le_bytes());
-            out.extend_from_slice(&branch.parent.unwrap_or(BranchId(0)).0.to_le_bytes());
-            out.extend_from_slice(&branch.fork.0.to_le_bytes());
-            out.extend_from_slice(&branch.created_ms.to_le_bytes());
-            out.extend_from_slice(&branch.head.0.to_le_bytes());
-            out.extend_from_slice(&branch.commits.to_le_bytes());
-            out.extend_from_slice(&branch.root.address.to_bytes());
-            out.extend_from_slice(&branch.root.pages.to_le_bytes());
-            out.extend_from_slice(&(branch.merges.len() as u32).to_le_bytes());
-            out.extend_from_slice(&[0; 4]);
-            out.extend_from_slice(&(successor.0 - id.0 - 1).to_le_bytes());
-            for (version, from, of) in &branch.merges {
-                out.extend_from_slice(&version.0.to_le_bytes());
-                out.extend_from_slice(&from.0.to_le_bytes());
-                out.extend_from_slice(&of.0.to_le_bytes());
-            }
-            out.extend_from_slice(branch.name.as_bytes());
+            // Ids are not stored. Each record counts the forgotten ids that follow its own.
+            branch.encode(successor.0 - id.0 - 1, &mut out);
         }
-        for Pin {
-            branch,
-            at,
-            version,
-            root,
-        } in &self.pins
-        {
-            out.extend_from_slice(&branch.0.to_le_bytes());
-            out.extend_from_slice(&[root.levels, 0, 0, 0]);
-            out.extend_from_slice(&at.0.to_le_bytes());
-            out.extend_from_slice(&version.0.to_le_bytes());
-            out.extend_from_slice(&root.address.to_bytes());
-            out.extend_from_slice(&root.pages.to_le_bytes());
-            out.extend_from_slice(&[0; 4]);
+        for pin in &self.pins {
+            pin.encode(&mut out);
         }
-        for Tag {
-            name,
-            branch,
-            version,
-            created_ms,
-        } in &self.tags
-        {
-            out.extend_from_slice(&branch.0.to_le_bytes());
-            out.extend_from_slice(&(name.len() as u16).to_le_bytes());
-            out.extend_from_slice(&[0; 2]);
-            out.extend_from_slice(&version.0.to_le_bytes());
-            out.extend_from_slice(&created_ms.to_le_bytes());
-            out.extend_from_slice(name.as_bytes());
+        for tag in &self.tags {
+            tag.encode(&mut out);
         }
-        for pack in self.packs.iter() {
+        for pack in &self.packs {
             out.extend_from_slice(&pack.to_le_bytes());
         }
         out.extend(self.size_limits.encode());
         if let Some(root) = self.bulk_root {
-            out.extend(
-                root.address
-                    .to_bytes()
-                    .into_iter()
-                    .chain(root.pages.to_le_bytes())
-                    .chain([root.levels]),
-            );
+            out.extend_from_slice(&root.address.to_bytes());
+            out.extend_from_slice(&root.pages.to_le_bytes());
+            out.push(root.levels);
         }
         out[LAST_PACK..][..4].copy_from_slice(&self.last_pack.to_le_bytes());
         with_checksum(out)
@@ -348,24 +376,22 @@ impl Manifest {
 
     pub(crate) fn decode(bytes: &[u8], id: StoreId) -> Result<Manifest, Unreadable> {
         let bytes = verify_file(bytes, MAGIC, OLDEST_FORMAT..=FORMAT, HEADER)?;
-        if bytes[8..24] != id.0.to_be_bytes() {
+        if bytes[header_at::STORE..header_at::VERSION] != id.0.to_be_bytes() {
             return Err("the manifest belongs to another store".into());
         }
-        let count = bytes.u32_at(60) as usize;
-        let packs = bytes.u32_at(64) as usize;
+        let format = bytes.u32_at(header_at::FORMAT);
         let mut rest = &bytes[HEADER..];
+        let mut take = |length: usize| -> Result<&[u8], &'static str> {
+            let (taken, left) = rest
+                .split_at_checked(length)
+                .ok_or("a manifest ends too early")?;
+            rest = left;
+            Ok(taken)
+        };
+
         let mut branches = BTreeMap::new();
         let mut next_branch = BranchId::MAIN;
-        let mut take = |length: usize| {
-            let taken = rest
-                .split_at_checked(length)
-                .ok_or("a manifest ends too early");
-            taken.map(|(taken, left)| {
-                rest = left;
-                taken
-            })
-        };
-        for _ in 0..count {
+        for _ in 0..bytes.u32_at(header_at::BRANCH_COUNT) {
             let (record, forgotten) = BranchRecord::decode(&mut take)?;
             branches.insert(next_branch, record);
             next_branch.0 = next_branch
@@ -375,45 +401,51 @@ impl Manifest {
                 .ok_or("a manifest has too many branches")?;
         }
         let mut pins = Vec::new();
-        let mut tags = Vec::new();
-        for _ in 0..bytes.u32_at(68) {
+        for _ in 0..bytes.u32_at(header_at::PIN_COUNT) {
             pins.push(Pin::decode(take(PIN)?)?);
         }
-        for _ in 0..bytes.u32_at(72) {
+        let mut tags = Vec::new();
+        for _ in 0..bytes.u32_at(header_at::TAG_COUNT) {
             tags.push(Tag::decode(&mut take)?);
         }
-        let packs = take(packs.saturating_mul(4))?.chunks_exact(4);
+        let pack_count = bytes.u32_at(header_at::PACK_COUNT) as usize;
+        let packs = take(pack_count.saturating_mul(4))?.chunks_exact(4);
         let packs = packs.map(|pack| pack.u32_at(0)).collect();
-        let size_limits = match bytes.u32_at(4) {
+        let size_limits = match format {
             OLDEST_FORMAT => SizeLimits::default(),
             _ => SizeLimits::decode(take(SizeLimits::BYTES)?)
                 .ok_or("a manifest's size limits are malformed")?,
         };
-        let bulk_root = (bytes.u32_at(4) == BULK_FORMAT || bytes[HAS_BULK_ROOT] != 0).then(|| {
-            let bytes = take(BULK_ROOT)?;
-            root(bytes[12], bytes, bytes.u32_at(8))
-        });
+        let has_bulk_root = format == BULK_FORMAT || bytes[HAS_BULK_ROOT] != 0;
+        let bulk_root = if has_bulk_root {
+            Some(decode_bulk_root(&mut take))
+        } else {
+            None
+        };
         if !rest.is_empty() || branches.is_empty() {
             return Err("a manifest's parts do not add up".into());
         }
+
         let manifest = Manifest {
-            version: Version(bytes.u64_at(24)),
-            time_ms: bytes.u64_at(32) as i64,
-            segment: Version(bytes.u64_at(40)),
-            offset: bytes.u64_at(48),
-            page_size: bytes.u32_at(56),
+            version: Version(bytes.u64_at(header_at::VERSION)),
+            time_ms: bytes.u64_at(header_at::TIME_MS) as i64,
+            segment: Version(bytes.u64_at(header_at::SEGMENT)),
+            offset: bytes.u64_at(header_at::OFFSET),
+            page_size: bytes.u32_at(header_at::PAGE_SIZE),
             branches,
             next_branch,
             pins,
             bulk_root: bulk_root.transpose()?,
             tags,
-            retention: Retention::decode(&bytes[76..][..RETENTION])
+            retention: Retention::decode(&bytes[header_at::RETENTION..][..RETENTION])
                 .ok_or("a manifest's retention is malformed")?,
-            compression: Compression::decode(&bytes[85..][..Compression::BYTES])
-                .ok_or("a manifest's compression is malformed")?,
+            compression: Compression::decode(
+                &bytes[header_at::COMPRESSION..][..Compression::BYTES],
+            )
+            .ok_or("a manifest's compression is malformed")?,
             size_limits,
             packs,
-            live_bytes: bytes.u64_at(88),
+            live_bytes: bytes.u64_at(header_at::LIVE_BYTES),
             last_pack: bytes.u32_at(LAST_PACK),
         };
         if manifest.is_consistent() {
@@ -426,10 +458,10 @@ impl Manifest {
     /// Checks the invariants of the index: parents precede their children, and no version is newer
     /// than the checkpoint.
     fn is_consistent(&self) -> bool {
-        let is_there = |branch: BranchId, at: Version| {
+        let exists = |branch: BranchId, at: Version| {
             self.branches.contains_key(&branch) && at <= self.version
         };
-        let branches = self.branches.iter().all(|(id, branch)| {
+        let are_branches_valid = self.branches.iter().all(|(id, branch)| {
             branch
                 .parent
                 .is_none_or(|parent| parent < *id && self.branches.contains_key(&parent))
@@ -437,19 +469,17 @@ impl Manifest {
                 && branch
                     .merges
                     .iter()
-                    .all(|(at, from, version)| is_there(*from, *at.max(version)))
+                    .all(|(at, from, version)| exists(*from, *at.max(version)))
         });
-        let is_page = self.page_size.is_power_of_two() && (512..=65_536).contains(&self.page_size);
-        is_page
-            && branches
+        let is_page_size_valid =
+            self.page_size.is_power_of_two() && (512..=65_536).contains(&self.page_size);
+        is_page_size_valid
+            && are_branches_valid
             && self
                 .pins
                 .iter()
-                .all(|pin| is_there(pin.branch, pin.at.max(pin.version)))
-            && self
-                .tags
-                .iter()
-                .all(|tag| is_there(tag.branch, tag.version))
+                .all(|pin| exists(pin.branch, pin.at.max(pin.version)))
+            && self.tags.iter().all(|tag| exists(tag.branch, tag.version))
     }
 }
 
@@ -466,17 +496,44 @@ pub(crate) fn packs_of(log: &Log, page_size: u32, numbers: impl IntoIterator<Ite
 }
 
 impl Pin {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.branch.0.to_le_bytes());
+        out.extend_from_slice(&[self.root.levels, 0, 0, 0]);
+        out.extend_from_slice(&self.at.0.to_le_bytes());
+        out.extend_from_slice(&self.version.0.to_le_bytes());
+        out.extend_from_slice(&self.root.address.to_bytes());
+        out.extend_from_slice(&self.root.pages.to_le_bytes());
+        out.extend_from_slice(&[0; 4]);
+    }
+
     fn decode(bytes: &[u8]) -> Result<Pin, &'static str> {
         Ok(Pin {
-            branch: BranchId(bytes.u32_at(0)),
-            at: Version(bytes.u64_at(8)),
-            version: Version(bytes.u64_at(16)),
-            root: root(bytes[4], &bytes[24..], bytes.u32_at(32))?,
+            branch: BranchId(bytes.u32_at(pin_at::BRANCH)),
+            at: Version(bytes.u64_at(pin_at::AT)),
+            version: Version(bytes.u64_at(pin_at::VERSION)),
+            root: decode_root(
+                bytes[pin_at::LEVELS],
+                &bytes[pin_at::ADDRESS..],
+                bytes.u32_at(pin_at::PAGES),
+            )?,
         })
     }
 }
 
-fn root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
+fn decode_bulk_root(take: TakeBytes<'_, '_>) -> Result<Root, &'static str> {
+    let bytes = take(BULK_ROOT)?;
+    decode_root(
+        bytes[bulk_root_at::LEVELS],
+        bytes,
+        bytes.u32_at(bulk_root_at::PAGES),
+    )
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> u16 {
+    u16::from_le_bytes([bytes[at], bytes[at + 1]])
+}
+
+fn decode_root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
     if (1..=4).contains(&levels) {
         Ok(Root {
             address: PackAddress::from_bytes(address),
@@ -489,53 +546,89 @@ fn root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
 }
 
 impl Tag {
-    fn decode<'a>(
-        take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>,
-    ) -> Result<Tag, String> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.branch.0.to_le_bytes());
+        out.extend_from_slice(&(self.name.len() as u16).to_le_bytes());
+        out.extend_from_slice(&[0; 2]);
+        out.extend_from_slice(&self.version.0.to_le_bytes());
+        out.extend_from_slice(&self.created_ms.to_le_bytes());
+        out.extend_from_slice(self.name.as_bytes());
+    }
+
+    fn decode(take: TakeBytes<'_, '_>) -> Result<Tag, String> {
         let fixed = take(TAG)?;
-        let name = take(usize::from(u16::from_le_bytes([fixed[4], fixed[5]])))?;
+        let name = take(usize::from(u16_at(fixed, tag_at::NAME_LENGTH)))?;
         Ok(Tag {
             name: std::str::from_utf8(name)
                 .map_err(|_| "a tag's name is not UTF-8")?
                 .to_owned(),
-            branch: BranchId(fixed.u32_at(0)),
-            version: Version(fixed.u64_at(8)),
-            created_ms: fixed.u64_at(16) as i64,
+            branch: BranchId(fixed.u32_at(tag_at::BRANCH)),
+            version: Version(fixed.u64_at(tag_at::VERSION)),
+            created_ms: fixed.u64_at(tag_at::CREATED_MS) as i64,
         })
     }
 }
 
 impl BranchRecord {
-    /// Also returns the number of forgotten branches whose ids follow.
-    fn decode<'a>(
-        take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>,
-    ) -> Result<(BranchRecord, u32), String> {
+    /// Appends the record. `forgotten` is the number of forgotten branches whose ids follow.
+    fn encode(&self, forgotten: u32, out: &mut Vec<u8>) {
+        let dropped = if self.dropped { DROPPED } else { 0 };
+        let has_parent = if self.parent.is_some() { HAS_PARENT } else { 0 };
+        out.extend_from_slice(&[dropped | has_parent, self.root.levels]);
+        out.extend_from_slice(&(self.name.len() as u16).to_le_bytes());
+        out.extend_from_slice(&self.parent.unwrap_or(BranchId(0)).0.to_le_bytes());
+        out.extend_from_slice(&self.fork.0.to_le_bytes());
+        out.extend_from_slice(&self.created_ms.to_le_bytes());
+        out.extend_from_slice(&self.head.0.to_le_bytes());
+        out.extend_from_slice(&self.commits.to_le_bytes());
+        out.extend_from_slice(&self.root.address.to_bytes());
+        out.extend_from_slice(&self.root.pages.to_le_bytes());
+        out.extend_from_slice(&(self.merges.len() as u32).to_le_bytes());
+        // These bytes are reserved. In the first record, they later receive `last_pack`.
+        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&forgotten.to_le_bytes());
+        for (version, source, source_version) in &self.merges {
+            out.extend_from_slice(&version.0.to_le_bytes());
+            out.extend_from_slice(&source.0.to_le_bytes());
+            out.extend_from_slice(&source_version.0.to_le_bytes());
+        }
+        out.extend_from_slice(self.name.as_bytes());
+    }
+
+    /// Reads a record, and the number of forgotten branches whose ids follow.
+    fn decode(take: TakeBytes<'_, '_>) -> Result<(BranchRecord, u32), String> {
         let fixed = take(BRANCH)?;
-        let merges = take((fixed.u32_at(52) as usize).saturating_mul(MERGE))?.chunks_exact(MERGE);
-        let merge = |bytes: &[u8]| {
+        let merge_count = fixed.u32_at(branch_at::MERGE_COUNT) as usize;
+        let merges = take(merge_count.saturating_mul(MERGE))?.chunks_exact(MERGE);
+        let decode_merge = |bytes: &[u8]| {
             (
-                Version(bytes.u64_at(0)),
-                BranchId(bytes.u32_at(8)),
-                Version(bytes.u64_at(12)),
+                Version(bytes.u64_at(merge_at::VERSION)),
+                BranchId(bytes.u32_at(merge_at::SOURCE_BRANCH)),
+                Version(bytes.u64_at(merge_at::SOURCE_VERSION)),
             )
         };
-        let merges = merges.map(merge).collect();
-        let name = take(usize::from(u16::from_le_bytes([fixed[2], fixed[3]])))?;
-        let root = root(fixed[1], &fixed[40..], fixed.u32_at(48))?;
+        let merges = merges.map(decode_merge).collect();
+        let name = take(usize::from(u16_at(fixed, branch_at::NAME_LENGTH)))?;
+        let root = decode_root(
+            fixed[branch_at::LEVELS],
+            &fixed[branch_at::ADDRESS..],
+            fixed.u32_at(branch_at::PAGES),
+        )?;
+        let flags = fixed[branch_at::FLAGS];
         let record = BranchRecord {
             name: std::str::from_utf8(name)
                 .map_err(|_| "a branch's name is not UTF-8")?
                 .to_owned(),
-            parent: (fixed[0] & HAS_PARENT != 0).then_some(BranchId(fixed.u32_at(4))),
-            fork: Version(fixed.u64_at(8)),
-            created_ms: fixed.u64_at(16) as i64,
-            dropped: fixed[0] & DROPPED != 0,
-            head: Version(fixed.u64_at(24)),
-            commits: fixed.u64_at(32),
+            parent: (flags & HAS_PARENT != 0).then_some(BranchId(fixed.u32_at(branch_at::PARENT))),
+            fork: Version(fixed.u64_at(branch_at::FORK)),
+            created_ms: fixed.u64_at(branch_at::CREATED_MS) as i64,
+            dropped: flags & DROPPED != 0,
+            head: Version(fixed.u64_at(branch_at::HEAD)),
+            commits: fixed.u64_at(branch_at::COMMITS),
             merges,
             root,
         };
-        Ok((record, fixed.u32_at(60)))
+        Ok((record, fixed.u32_at(branch_at::FORGOTTEN)))
     }
 }
 

@@ -12,9 +12,9 @@ use crate::manifests::manifest::ManifestFiles;
 pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
     let disk = &**log.disk();
     let path = log.path();
-    let there = catalog::list_originals(disk, path)?;
+    let originals = catalog::list_originals(disk, path)?;
     let mut lost = catalog::list_copies(disk, path)?;
-    lost.retain(|version| !there.contains(version) && *version <= log.visible());
+    lost.retain(|version| !originals.contains(version) && *version <= log.visible());
     if lost.is_empty() {
         return Ok(0);
     }
@@ -52,9 +52,9 @@ pub(crate) fn repair_manifests(log: &Log) -> Result<usize, StoreError> {
     for version in catalog::list(disk, path)? {
         let original = StoreError::readable(files.read_original(version))?;
         let copy = StoreError::readable(files.read_copy(version))?;
-        match (original.is_some(), copy.is_some()) {
-            (false, true) => catalog::restore(disk, path, version)?,
-            (true, false) if copies.contains(&version) => catalog::copy(disk, path, version)?,
+        match (original, copy) {
+            (None, Some(_)) => catalog::restore(disk, path, version)?,
+            (Some(_), None) if copies.contains(&version) => catalog::copy(disk, path, version)?,
             _ => continue,
         }
         tracing::info!(store = %path.display(), %version, "repaired a manifest");

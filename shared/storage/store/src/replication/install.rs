@@ -43,10 +43,10 @@ pub struct CheckpointImage {
 impl CheckpointImage {
     /// Opens the newest checkpoint of a store, if it has one.
     pub(crate) fn newest(log: &Log) -> Result<Option<CheckpointImage>, StoreError> {
-        catalog::versions(log)?
-            .last()
-            .map(|newest| Self::open(log, *newest))
-            .transpose()
+        match catalog::versions(log)?.last() {
+            Some(newest) => Ok(Some(Self::open(log, *newest)?)),
+            None => Ok(None),
+        }
     }
 
     /// Opens the oldest checkpoint whose version is at least `min`, if there is one.
@@ -57,7 +57,10 @@ impl CheckpointImage {
         let oldest = catalog::versions(log)?
             .into_iter()
             .find(|version| *version >= min);
-        oldest.map(|oldest| Self::open(log, oldest)).transpose()
+        match oldest {
+            Some(oldest) => Ok(Some(Self::open(log, oldest)?)),
+            None => Ok(None),
+        }
     }
 
     fn open(log: &Log, version: Version) -> Result<CheckpointImage, StoreError> {
@@ -82,6 +85,7 @@ impl CheckpointImage {
             disk.create_directory(dir)
                 .map_err(StoreError::io(dir, "create the directory"))?;
         }
+
         for number in &self.manifest.packs {
             let pack = self.packs.pack(*number)?;
             let path = pack_path(&chunks, *number);
@@ -97,17 +101,19 @@ impl CheckpointImage {
         }
         disk.sync_directory(&chunks)
             .map_err(StoreError::io(&chunks, "fsync"))?;
+
+        // The receiver's log will start with a new segment just after the checkpoint.
         let segment = self.manifest.version.next();
         let manifest = Manifest {
             segment,
             offset: HEADER,
             ..self.manifest.clone()
         };
-        ManifestFiles {
+        let files = ManifestFiles {
             store: &arriving,
             ..ManifestFiles::of(log)
-        }
-        .write(&manifest)?;
+        };
+        files.write(&manifest)?;
         disk.sync_directory(&arriving)
             .map_err(StoreError::io(&arriving, "fsync"))?;
         let arrived = log.path().join(ARRIVED);
@@ -119,17 +125,19 @@ impl CheckpointImage {
 
     /// Checks every tree and page against its checksum.
     fn verify(&self) -> Result<(), StoreError> {
-        // A new set has no record of earlier verifications.
+        // Use a new set of packs, which has no record of earlier verifications.
         let packs = self.packs.with(self.packs.numbers());
         let mut seen = FxHashSet::default();
-        let mut first = None;
+        let mut first_error = None;
         for root in self.manifest.roots() {
             packs.check(root, &mut seen, &mut |_, error| {
-                first = first.take().or(Some(error))
+                first_error.get_or_insert(error);
             });
         }
-        first.map_or(Ok(()), Err)?;
-        for number in self.packs().iter() {
+        if let Some(error) = first_error {
+            return Err(error.into());
+        }
+        for number in self.packs() {
             packs.check_names(*number)?;
         }
         packs.release();
@@ -171,31 +179,37 @@ impl CheckpointImage {
         present: &[u32],
         take: &mut PieceSink<'_>,
     ) -> Result<(), StoreError> {
-        self.verify()
-            .inspect_err(|error| CorruptionMarker(log).record(error.kind(), error))?;
-        for number in self
-            .packs()
-            .iter()
-            .filter(|number| !present.contains(number))
-        {
-            self.pieces_of(*number, take)?;
+        if let Err(error) = self.verify() {
+            CorruptionMarker(log).record(error.kind(), &error);
+            return Err(error);
         }
-        self.manifest
-            .encode(log.id())
-            .chunks(PIECE)
-            .try_for_each(|piece| take(None, piece))
+        for number in self.packs() {
+            if !present.contains(number) {
+                self.pieces_of(*number, take)?;
+            }
+        }
+        for piece in self.manifest.encode(log.id()).chunks(PIECE) {
+            take(None, piece)?;
+        }
+        Ok(())
     }
 }
 
 /// Receives a piece of the pack with the given number, or of the manifest for `None`.
 pub(crate) type PieceSink<'a> = dyn FnMut(Option<u32>, &[u8]) -> Result<(), StoreError> + 'a;
 
+/// The pack that is being received.
+struct IncomingPack {
+    number: u32,
+    file: Box<dyn File>,
+    length: u64,
+}
+
 /// A checkpoint that is being received from another machine.
 pub struct IncomingCheckpoint {
     store: Arc<Store>,
     directory: PathBuf,
-    /// The number, file and length of the pack that is being written.
-    pack: Option<(u32, Box<dyn File>, u64)>,
+    pack: Option<IncomingPack>,
     manifest: Vec<u8>,
 }
 
@@ -236,18 +250,23 @@ impl IncomingCheckpoint {
             return Ok(());
         };
         let path = pack_path(&self.directory.join("chunks"), number);
-        if self.pack.as_ref().is_none_or(|(open, ..)| *open != number) {
+        if self.pack.as_ref().is_none_or(|open| open.number != number) {
             let file = self
                 .store
                 .disk()
                 .open(&path, Open::CreateNew)
                 .map_err(StoreError::io(&path, "create"))?;
-            self.pack = Some((number, file, 0));
+            self.pack = Some(IncomingPack {
+                number,
+                file,
+                length: 0,
+            });
         }
-        let (_, file, end) = self.pack.as_mut().expect("it is open");
-        file.write_all_at(bytes, *end)
+        let pack = self.pack.as_mut().expect("it is open");
+        pack.file
+            .write_all_at(bytes, pack.length)
             .map_err(StoreError::io(&path, "write"))?;
-        *end += bytes.len() as u64;
+        pack.length += bytes.len() as u64;
         Ok(())
     }
 
@@ -261,9 +280,9 @@ impl IncomingCheckpoint {
             .map_err(LogError::unreadable(&self.directory))?;
         let packs = manifest.packs_in(log.disk(), &self.directory, log.id(), log.shared_keys());
         // Open the packs before their files are removed.
-        packs
-            .numbers()
-            .try_for_each(|number| packs.pack(number).map(drop))?;
+        for number in packs.numbers() {
+            packs.pack(number)?;
+        }
         log.disk()
             .remove_directory(&self.directory)
             .map_err(StoreError::io(&self.directory, "remove"))?;
@@ -313,11 +332,10 @@ pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
     ensure_directory(disk, &chunks)?;
     if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {
         // Remove the old manifests first, because the new packs may reuse their pack numbers.
-        for older in catalog::list(disk, log.path())?
-            .into_iter()
-            .filter(|older| *older != version)
-        {
-            catalog::remove(disk, log.path(), older)?;
+        for older in catalog::list(disk, log.path())? {
+            if older != version {
+                catalog::remove(disk, log.path(), older)?;
+            }
         }
         disk.sync_directory(&catalog)
             .map_err(StoreError::io(&catalog, "fsync"))?;

@@ -97,7 +97,8 @@ impl<'a> ReplicationSource<'a> {
         let from = self.local_position(from)?;
         let (log_reader, mut cursor) = self.log.reader_at(from.segment, from.offset.max(HEADER))?;
         let mut version = from.version;
-        // A log that was just reset to a checkpoint has a header but no entry.
+        // A log that was just reset to a checkpoint has a header but no entry, so a piece from the
+        // start of a segment always includes the header.
         let end = if from.offset == 0 {
             HEADER
         } else {
@@ -110,6 +111,8 @@ impl<'a> ReplicationSource<'a> {
             last: version,
             time_ms: 0,
         };
+
+        // Read the entries, and start a new piece with each segment.
         let mut pieces = Vec::new();
         while version < to {
             let entry = log_reader.read(version, &mut cursor)?;
@@ -126,15 +129,13 @@ impl<'a> ReplicationSource<'a> {
             }
             version = entry.header.version;
             cursor.offset += entry.header.length;
-            piece = LogPiece {
-                end: cursor.offset,
-                last: version,
-                time_ms: entry.header.time_ms,
-                ..piece
-            };
+            piece.end = cursor.offset;
+            piece.last = version;
+            piece.time_ms = entry.header.time_ms;
         }
         log_reader.release();
         pieces.push(piece);
+
         // Include an empty new segment, because a checkpoint may point to it.
         let segment = self.log.head().end().segment;
         if segment > piece.segment && segment == to.next() {
@@ -166,18 +167,17 @@ impl<'a> ReplicationSource<'a> {
         let next = from.version.next();
         // Ignore a segment after the end of the log: a crashed writer left it.
         let has_next = segments.contains(&next) && next <= self.log.head().end().segment;
-        match (
-            has_next && from.segment != next,
-            segments.contains(&from.segment),
-        ) {
-            (true, _) => Ok(begin(next)),
-            (false, true) => Ok(from),
-            _ => Err(LogError::Purged {
-                path: self.log.path().to_owned(),
-                version: next,
-            }
-            .into()),
+        if has_next && from.segment != next {
+            return Ok(begin(next));
         }
+        if segments.contains(&from.segment) {
+            return Ok(from);
+        }
+        Err(LogError::Purged {
+            path: self.log.path().to_owned(),
+            version: next,
+        }
+        .into())
     }
 
     /// Returns the entries from `from` to the next local segment boundary as a segment of their
@@ -193,27 +193,27 @@ impl<'a> ReplicationSource<'a> {
                 .wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
         }
         let first = from.version.next();
-        match self.log_pieces(Some(from), None)?[..] {
-            _ if self.log.list()?.contains(&first) => Ok(None),
-            [rest, _, ..] => {
-                let bytes = self
-                    .log
-                    .shipping()
-                    .excerpt(rest.segment, rest.start..rest.end)?;
-                Ok(Some((
-                    LogPiece {
-                        segment: first,
-                        start: 0,
-                        end: bytes.len() as u64,
-                        ..rest
-                    },
-                    bytes,
-                )))
-            }
-            _ => Err(StoreError::InDoubt {
-                reason: "the end of the log is not committed yet".into(),
-            }),
+        let pieces = self.log_pieces(Some(from), None)?;
+        if self.log.list()?.contains(&first) {
+            return Ok(None);
         }
+        // The first piece reaches the end of its segment only if another piece follows it.
+        let [rest, _, ..] = pieces[..] else {
+            return Err(StoreError::InDoubt {
+                reason: "the end of the log is not committed yet".into(),
+            });
+        };
+        let bytes = self
+            .log
+            .shipping()
+            .excerpt(rest.segment, rest.start..rest.end)?;
+        let piece = LogPiece {
+            segment: first,
+            start: 0,
+            end: bytes.len() as u64,
+            ..rest
+        };
+        Ok(Some((piece, bytes)))
     }
 
     /// Reads bytes of a segment at offset `start`. They must lie within a [`LogPiece`].
@@ -241,34 +241,25 @@ impl<'a> ReplicationSource<'a> {
         };
         let index = epoch.index.read();
         if index.start() == version && index.checkpoint_ms().is_some() {
-            let Manifest {
-                segment,
-                offset,
-                time_ms,
-                ..
-            } = Manifest::read(self.log, version)?;
-            return Ok(Some((
-                LogPosition {
-                    version,
-                    segment,
-                    offset,
-                },
-                time_ms,
-            )));
+            // The index starts after this version, so only the manifest has its position.
+            let manifest = Manifest::read(self.log, version)?;
+            let position = LogPosition {
+                version,
+                segment: manifest.segment,
+                offset: manifest.offset,
+            };
+            return Ok(Some((position, manifest.time_ms)));
         }
-        let Some(at) = index.entry(version) else {
+        let Some(entry) = index.entry(version) else {
             return Ok(None);
         };
-        let segment = epoch.log_reader.segment(at.segment);
-        let offset = at.offset + segment.entry(at.offset)?.header.length;
-        Ok(Some((
-            LogPosition {
-                version,
-                segment: segment.first,
-                offset,
-            },
-            at.time_ms,
-        )))
+        let segment = epoch.log_reader.segment(entry.segment);
+        let position = LogPosition {
+            version,
+            segment: segment.first,
+            offset: entry.offset + segment.entry(entry.offset)?.header.length,
+        };
+        Ok(Some((position, entry.time_ms)))
     }
 
     /// Returns the version before the first entry of the log.
@@ -311,19 +302,22 @@ impl<'a> ReplicationSource<'a> {
         after: Version,
         before: LogPosition,
     ) -> Result<Option<CheckpointFiles>, StoreError> {
-        for version in catalog::versions(self.log)?
-            .into_iter()
-            .filter(|version| *version > after)
-        {
-            let files = StoreError::readable(self.first_checkpoint(before, [version].into_iter()))?
-                .flatten();
-            if files.as_ref().is_some_and(|files| files.has_bulk_tree) {
-                return Ok(files);
+        for version in catalog::versions(self.log)? {
+            if version <= after {
+                continue;
+            }
+            let files = self.first_checkpoint(before, [version].into_iter());
+            if let Some(files) = StoreError::readable(files)?.flatten()
+                && files.has_bulk_tree
+            {
+                return Ok(Some(files));
             }
         }
         self.newest_checkpoint(before)
     }
 
+    /// Returns the first of `versions` that is at or before a position, and whose following log
+    /// still exists.
     fn first_checkpoint(
         &self,
         before: LogPosition,
@@ -369,8 +363,9 @@ impl<'a> ReplicationSource<'a> {
         let retention = self.epochs.retention()?;
         let head = self.store.head();
         let now_ms = self.log.disk().now_ms();
-        let is_old =
-            |at: &(Version, i64)| at.0 <= oldest && retention.starts_after(*at, (head, now_ms));
+        let is_old = |&(version, time_ms): &(Version, i64)| {
+            version <= oldest && retention.starts_after((version, time_ms), (head, now_ms))
+        };
         Ok(checkpoints.iter().rposition(is_old))
     }
 
@@ -407,7 +402,7 @@ impl<'a> ReplicationSource<'a> {
     ) -> Result<bool, StoreError> {
         let log = self.log;
         let manifest = ManifestFiles::of(log).read_original(version)?;
-        // A repack may have replaced the manifest.
+        // A repack may have replaced the manifest, so check only the packs that it still lists.
         let new = Vec::from_iter(
             new.iter()
                 .copied()

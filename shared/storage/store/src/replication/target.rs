@@ -143,9 +143,8 @@ impl<'a> ReplicationTarget<'a> {
     /// completes the installation.
     pub fn install(&self, image: &CheckpointImage) -> Result<(), StoreError> {
         with_checkpoint_lock(self.log, || {
-            image
-                .stage(self.log)
-                .and_then(|()| finish_install(self.log))
+            image.stage(self.log)?;
+            finish_install(self.log)
         })?;
         tracing::info!(store = %self.log.path().display(), version = %image.version(), "checkpoint installed");
         self.epochs.switch_if_outdated()

@@ -39,17 +39,19 @@ impl Snapshot {
     pub fn merge_bases_with(&self, merged: &[Snapshot]) -> Result<MergeBases, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
-            let here = self.point();
-            let there = Vec::from_iter(merged.iter().map(Snapshot::point));
-            for point in there.iter().chain([&here]) {
+            let ours = self.point();
+            let theirs = Vec::from_iter(merged.iter().map(Snapshot::point));
+            for point in theirs.iter().chain([&ours]) {
                 self.store
                     .epochs()
                     .check_remembered(&epoch.index.read(), *point)?;
             }
-            let points = epoch.index.read().merge_bases(here, &there);
-            let is_up_to_date = there
+            let points = epoch.index.read().merge_bases(ours, &theirs);
+            let is_up_to_date = theirs
                 .iter()
-                .all(|there| epoch.index.read().is_up_to_date(here, *there));
+                .all(|point| epoch.index.read().is_up_to_date(ours, *point));
+
+            // Open the bases. If all are pruned, fall back to the fork point.
             let mut others = Vec::new();
             let mut pruned = Vec::new();
             for point in points {
@@ -88,11 +90,13 @@ impl Snapshot {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
             let is_discarded = epoch.index.read().is_discarded((branch, version));
-            match (!is_discarded)
-                .then(|| Snapshot::from_epoch(&self.store, &epoch, branch, version))
-            {
-                Some(Err(StoreError::HistoryPruned { .. })) => Ok(None),
-                snapshot => snapshot.transpose(),
+            if is_discarded {
+                return Ok(None);
+            }
+            match Snapshot::from_epoch(&self.store, &epoch, branch, version) {
+                Ok(snapshot) => Ok(Some(snapshot)),
+                Err(StoreError::HistoryPruned { .. }) => Ok(None),
+                Err(error) => Err(error),
             }
         })
     }
@@ -158,10 +162,10 @@ impl Snapshot {
                 .find(|(branch, _)| *branch == id)
                 .map(|(_, at)| *at)
         };
-        let parted = self
+        let fork = self
             .lineage
             .iter()
             .find_map(|&(branch, at)| Some(at.min(limit(branch)?)));
-        parted.unwrap_or(Version(0))
+        fork.unwrap_or(Version(0))
     }
 }

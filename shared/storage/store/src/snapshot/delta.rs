@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use maniac_log::Defect;
 
+/// The bytes of a run's offset and length.
 const HEAD: usize = 4;
 /// The bytes compared at a time. This many equal bytes end a run.
 const WORD: usize = 8;
@@ -33,6 +34,8 @@ pub(crate) fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
     let mut at = 0;
     while let Some(start) = next_difference(before, now, at) {
         let mut end = start + 1;
+        // Extend the run to the last differing byte of each word, until a word is equal or the run
+        // is too long.
         while end - start <= limit.min(usize::from(u16::MAX) - WORD) {
             match differing_bits(before, now, end) {
                 0 => break,
@@ -90,14 +93,21 @@ fn equal_steps<const STEP: usize>(before: &[u8], now: &[u8], from: usize) -> usi
     from + STEP * steps.take_while(|(before, now)| before == now).count()
 }
 
+/// Returns the offset and the length of a run.
+fn decode_head(head: &[u8; HEAD]) -> (usize, usize) {
+    let start = u16::from_le_bytes([head[0], head[1]]);
+    let length = u16::from_le_bytes([head[2], head[3]]);
+    (usize::from(start), usize::from(length))
+}
+
 /// Returns the byte range from the first run of a difference to the end of its last.
 pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
     let mut reach: Option<Range<usize>> = None;
     let mut rest = difference;
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
-        let start = usize::from(u16::from_le_bytes([head[0], head[1]]));
-        let length = usize::from(u16::from_le_bytes([head[2], head[3]]));
-        reach = Some(reach.map_or(start, |reach| reach.start)..start + length);
+        let (start, length) = decode_head(head);
+        let first_start = reach.map_or(start, |reach| reach.start);
+        reach = Some(first_start..start + length);
         rest = tail.get(length..)?;
     }
     reach
@@ -107,8 +117,7 @@ pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
 pub(crate) fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
     let mut rest = difference;
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
-        let start = usize::from(u16::from_le_bytes([head[0], head[1]]));
-        let length = usize::from(u16::from_le_bytes([head[2], head[3]]));
+        let (start, length) = decode_head(head);
         let target = page
             .get_mut(start..start + length)
             .ok_or(Defect::Corrupt("a difference reaches beyond its page"))?;

@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 
 use maniac_base::{PageError, PageErrorKind, PageNo, PageSource};
 
-use super::{Draft, Slot, Snapshot, SnapshotState};
+use super::{Draft, DraftPage, Snapshot, SnapshotState};
 use crate::error::StoreError;
 use crate::spill::SpillFile;
 
-/// Further pages go to a spill file.
+/// A draft keeps this many bytes of pages in memory. Further pages go to a spill file.
 const MEMORY_BYTES: usize = 4 << 20;
 
 impl Draft {
@@ -43,20 +43,24 @@ impl Draft {
         let no = PageNo((offset / bytes.len() as u64) as u32 + 1);
         let store = &self.base.store;
         self.page_count = self.page_count.max(no.0);
-        let excess = (self.pages.len() * bytes.len()).checked_sub(MEMORY_BYTES);
-        let new =
-            || excess.map_or_else(|| Slot::Memory(bytes.into()), |at| Slot::Spilled(at as u64));
-        let failed = || StoreError::io(store.path(), "spill pages in");
-        match self.pages.entry(no).or_insert_with(new) {
-            Slot::Memory(page) => page.copy_from_slice(bytes),
-            Slot::Spilled(at) => {
+        // A new page beyond the memory limit goes to the end of the spill file.
+        let spill_offset = (self.pages.len() * bytes.len()).checked_sub(MEMORY_BYTES);
+        let new_page = || match spill_offset {
+            Some(at) => DraftPage::Spilled(at as u64),
+            None => DraftPage::Memory(bytes.into()),
+        };
+        let spill_error = || StoreError::io(store.path(), "spill pages in");
+        match self.pages.entry(no).or_insert_with(new_page) {
+            DraftPage::Memory(page) => page.copy_from_slice(bytes),
+            DraftPage::Spilled(at) => {
                 let file = match &mut self.spill {
                     Some(file) => file,
                     none => none.insert(
-                        SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?,
+                        SpillFile::create(store.path(), store.is_encrypted())
+                            .map_err(spill_error())?,
                     ),
                 };
-                file.write(bytes, *at).map_err(failed())?;
+                file.write(bytes, *at).map_err(spill_error())?;
             }
         }
         Ok(())
@@ -91,11 +95,13 @@ impl PageSource for Draft {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
+        if no.0 > self.page_count {
+            return Err(PageError::out_of_range(no, self.page_count));
+        }
         match self.pages.get(&no) {
-            _ if no.0 > self.page_count => Err(PageError::out_of_range(no, self.page_count)),
-            Some(Slot::Memory(page)) => Ok(Cow::Borrowed(page)),
-            Some(Slot::Spilled(at)) => {
-                let failed = |reason| PageError {
+            Some(DraftPage::Memory(page)) => Ok(Cow::Borrowed(page)),
+            Some(DraftPage::Spilled(at)) => {
+                let io_error = |reason| PageError {
                     page: no,
                     kind: PageErrorKind::Io,
                     reason,
@@ -103,10 +109,10 @@ impl PageSource for Draft {
                 let file = self
                     .spill
                     .as_ref()
-                    .ok_or_else(|| failed("an earlier write has failed".into()))?;
+                    .ok_or_else(|| io_error("an earlier write has failed".into()))?;
                 let mut page = vec![0; self.page_size()];
                 file.read(&mut page, *at)
-                    .map_err(|error| failed(error.to_string()))?;
+                    .map_err(|error| io_error(error.to_string()))?;
                 Ok(Cow::Owned(page))
             }
             None if no.0 > self.base.page_count => Ok(Cow::Owned(vec![0; self.page_size()])),

@@ -60,7 +60,7 @@ impl Deref for Snapshot {
 }
 
 /// The place of a draft's page.
-enum Slot {
+enum DraftPage {
     Memory(Box<[u8]>),
     /// The offset in the spill file.
     Spilled(u64),
@@ -69,11 +69,12 @@ enum Slot {
 /// The pages in which a private copy differs from a snapshot. It takes no lock, and leaves no file.
 pub struct Draft {
     base: Snapshot,
-    pages: BTreeMap<PageNo, Slot>,
+    pages: BTreeMap<PageNo, DraftPage>,
     page_count: u32,
     spill: Option<SpillFile>,
 }
 
+/// The length of SQLite's database header.
 const HEADER_BYTES: usize = 100;
 
 /// The source of the pages for which the epoch's index has no frame.
@@ -82,10 +83,12 @@ enum Backing {
     Nothing,
     /// A page tree in the epoch's checkpoint.
     Checkpoint(Root),
+    /// A snapshot in an earlier epoch.
     Before(Snapshot),
 }
 
 impl Snapshot {
+    /// Takes a snapshot from the local history.
     pub(crate) fn at_version(
         store: &Arc<Store>,
         branch: BranchId,
@@ -94,6 +97,7 @@ impl Snapshot {
         Snapshot::within(store, branch, at, Reach::Local)
     }
 
+    /// Takes a snapshot, and reads the bucket for it if `reach` allows that.
     pub(crate) fn within(
         store: &Arc<Store>,
         branch: BranchId,
@@ -153,60 +157,47 @@ impl Snapshot {
         lineage: &[(BranchId, Version)],
         reach: Reach,
     ) -> Result<Snapshot, StoreError> {
-        let (history, lineage, depth, origin, newest, page_size) = {
-            let index = epoch.index.read();
-            let known = lineage
-                .iter()
-                .find(|(branch, _)| *branch < index.next_branch());
-            let (known, at) = *known.expect("main is there from the start");
-            store.epochs().check_remembered(&index, (known, at))?;
-            let lineage = index.page_lineage(known, at);
-            let (depth, origin) = index.origin(&lineage);
-            let newest = index.newest_commit(&lineage[..depth]);
-            let newest = newest.map(|version| {
-                (
-                    version,
-                    index.entry(version).map_or(0, |entry| entry.page_count),
-                )
-            });
-            let first = newest.map_or_else(|| index.version_at(known, at), |(version, _)| version);
-            if first <= index.start() && index.lacks_base() {
-                let state = index.branch_or_dropped(known).expect("the branch is known");
-                let first = format!(
-                    "{}, and catalog/ has no checkpoint that can be read",
-                    index.start().next()
-                );
-                return Err(before_history(&state.name, format!("version {at}"), first));
-            }
-            (
-                index.lineage(known, at),
-                lineage,
-                depth,
-                origin,
-                newest,
-                index.page_size(),
-            )
-        };
-        let (visible, origin) = match origin {
+        // Find where the pages are, and the newest commit that this epoch has.
+        let index = epoch.index.read();
+        let existing = lineage
+            .iter()
+            .find(|(branch, _)| *branch < index.next_branch());
+        let (existing, at) = *existing.expect("main is there from the start");
+        store.epochs().check_remembered(&index, (existing, at))?;
+        let page_lineage = index.page_lineage(existing, at);
+        let (depth, origin) = index.origin(&page_lineage);
+        let newest = index.newest_commit(&page_lineage[..depth]);
+        let version = newest.unwrap_or_else(|| index.version_at(existing, at));
+        if version <= index.start() && index.lacks_base() {
+            let state = index
+                .branch_or_dropped(existing)
+                .expect("the branch is known");
+            let first = format!(
+                "{}, and catalog/ has no checkpoint that can be read",
+                index.start().next()
+            );
+            return Err(before_history(&state.name, format!("version {at}"), first));
+        }
+        let indexed_head = newest.map(|version| {
+            let page_count = index.entry(version).map_or(0, |entry| entry.page_count);
+            (version, page_count)
+        });
+        let lineage = index.lineage(existing, at);
+        let page_size = index.page_size();
+        drop(index);
+
+        // Open the source of the older pages. It also supplies the version and the page count if
+        // the epoch has no commit of the lineage.
+        let (origin_head, origin) = match origin {
             Origin::Nothing(version) => ((version, 0), Backing::Nothing),
             Origin::Checkpoint(version, root) => ((version, root.pages), Backing::Checkpoint(root)),
             Origin::Before => {
-                let mut rest = Lineage::from_slice(&lineage[depth - 1..]);
-                let (branch, at) = rest[0];
-                // The newest checkpoint pins fork points, even if their log has been pruned.
-                let now = store.epochs().current();
-                let is_pinned = now.index.read().pin(branch, at).is_some();
-                let (earlier, at) = if is_pinned {
-                    (now, at)
-                } else {
-                    store.epochs().with_branch(epoch, (branch, at), reach)?
-                };
-                rest[0].1 = at;
-                let before = Snapshot::from_lineage(store, &earlier, branch, &rest, reach)?;
+                let before =
+                    Snapshot::before_epoch(store, epoch, &page_lineage[depth - 1..], reach)?;
                 ((before.version, before.page_count), Backing::Before(before))
             }
         };
-        let (version, page_count) = newest.unwrap_or(visible);
+        let (version, page_count) = indexed_head.unwrap_or(origin_head);
         Ok(Snapshot(Arc::new(SnapshotState {
             store: store.clone(),
             epoch: epoch.clone(),
@@ -214,14 +205,36 @@ impl Snapshot {
             version,
             page_size,
             page_count,
-            lineage: history,
-            page_lineage: lineage,
+            lineage,
+            page_lineage,
             depth,
             origin,
             overlay: None,
             draft: None,
             header: OnceLock::new(),
         })))
+    }
+
+    /// Takes a snapshot of the rest of a page lineage, whose first step precedes `epoch`.
+    fn before_epoch(
+        store: &Arc<Store>,
+        epoch: &Arc<Epoch>,
+        rest: &[(BranchId, Version)],
+        reach: Reach,
+    ) -> Result<Snapshot, StoreError> {
+        let mut rest = Lineage::from_slice(rest);
+        let (branch, at) = rest[0];
+        // The newest checkpoint pins fork points, even if their log has been pruned, so try that
+        // first.
+        let current = store.epochs().current();
+        let is_pinned = current.index.read().pin(branch, at).is_some();
+        let (earlier, at) = if is_pinned {
+            (current, at)
+        } else {
+            store.epochs().with_branch(epoch, (branch, at), reach)?
+        };
+        rest[0] = (branch, at);
+        Snapshot::from_lineage(store, &earlier, branch, &rest, reach)
     }
 
     /// Returns the store of the snapshot.
@@ -280,7 +293,7 @@ impl Snapshot {
 
     /// Records that the snapshot's newest commit was acknowledged before it became visible.
     pub fn acknowledge(&self) {
-        for overlay in self.overlay.iter() {
+        if let Some(overlay) = &self.overlay {
             overlay.is_acknowledged.store(true, Relaxed);
         }
     }
@@ -320,7 +333,8 @@ impl Snapshot {
                     .and_then(|newer| self.differing_pages(&newer))
             };
             return match differing {
-                // An open snapshot stays usable after its version has been pruned.
+                // An open snapshot stays usable after its version has been pruned. Count every
+                // page that either epoch has written as differing then.
                 Err(StoreError::HistoryPruned { .. }) => {
                     self.with_unindexed([self.touched(), newer.touched()].concat(), newer)
                 }
@@ -379,29 +393,28 @@ impl Snapshot {
 
     /// Returns the pages that may differ in the data from before the epoch.
     fn differing_origins(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
-        let (mut pages, one) = self.checkpoint_base();
-        let (more, other) = newer.checkpoint_base();
-        match (one, other) {
-            // A checkpoint from another node or from the bucket may use the same pack numbers.
-            (Some((packs, _)), Some((more, _)))
-                if (self.store.is_replica()
-                    || [packs, more]
-                        .iter()
-                        .any(|packs| packs.directory().parent() != Some(self.store.path())))
-                    && !packs.agree_with(more) =>
-            {
-                pages.extend((1..=newer.page_count).map(PageNo));
-            }
-            (Some((_, one)), Some((_, other))) if one == other => (),
-            (Some((packs, one)), Some((more, other))) => {
-                pages.extend(one.differing(&other, &packs.and(more))?);
+        let (mut pages, old_tree) = self.checkpoint_base();
+        let (newer_pages, new_tree) = newer.checkpoint_base();
+        match (old_tree, new_tree) {
+            (Some((old_packs, old_root)), Some((new_packs, new_root))) => {
+                // A checkpoint from another node or from the bucket may use the same pack numbers
+                // for other packs. Addresses then mean nothing, so every page may differ.
+                let is_elsewhere =
+                    |packs: &Packs| packs.directory().parent() != Some(self.store.path());
+                let may_be_foreign =
+                    self.store.is_replica() || is_elsewhere(old_packs) || is_elsewhere(new_packs);
+                if may_be_foreign && !old_packs.agree_with(new_packs) {
+                    pages.extend((1..=newer.page_count).map(PageNo));
+                } else if old_root != new_root {
+                    pages.extend(old_root.differing(&new_root, &old_packs.and(new_packs))?);
+                }
             }
             (Some((packs, root)), None) | (None, Some((packs, root))) => {
                 pages.extend(Root::EMPTY.differing(&root, packs)?);
             }
             (None, None) => (),
         }
-        pages.extend(more);
+        pages.extend(newer_pages);
         Ok(pages)
     }
 
@@ -456,13 +469,12 @@ impl Snapshot {
     pub(crate) fn read_error(&self, error: &PageError) -> LogError {
         let path = self.store.path();
         let version = self.version;
+        if let Some(truncations) = self.truncations()
+            && self.store.is_lost(version, truncations)
+        {
+            return self.store.lost(version);
+        }
         match error.kind {
-            _ if self
-                .truncations()
-                .is_some_and(|truncations| self.store.is_lost(version, truncations)) =>
-            {
-                self.store.lost(version)
-            }
             PageErrorKind::Io => {
                 LogError::io(path, "read a page")(std::io::Error::other(error.to_string()))
             }

@@ -7,7 +7,7 @@ use maniac_base::PageNo;
 use maniac_log::TruncationCount;
 
 use crate::epoch::Epoch;
-use crate::index::Location;
+use crate::index::FrameLocation;
 use crate::tail_cache::TailEntry;
 
 /// The pages of one branch that are in the tail.
@@ -22,7 +22,7 @@ pub(crate) struct TailOverlay {
 
 impl TailOverlay {
     /// Returns the entries that wrote a page, with the locations of their frames, newest first.
-    pub(crate) fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, Location)> {
+    pub(crate) fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, FrameLocation)> {
         self.entries
             .iter()
             .rev()

@@ -9,7 +9,7 @@ use maniac_log::{LogError, TruncationCount};
 use super::{Backing, HEADER_BYTES, Snapshot};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
-use crate::index::{FrameId, Index, Location};
+use crate::index::{FrameId, FrameLocation, Index};
 use crate::snapshot::delta;
 
 impl PageSource for Snapshot {
@@ -46,6 +46,7 @@ impl Snapshot {
             self.stored_page(no)?.copy(from, out);
             return Ok(());
         }
+        // The read lies within the database header, which is cached.
         let header = match self.header.get() {
             Some(header) => header,
             None => {
@@ -101,9 +102,9 @@ impl StoredPage<'_> {
     fn into_vec(self, page_size: u32) -> Vec<u8> {
         match self {
             StoredPage::Opened(page) => page,
-            page => page
-                .bytes()
-                .map_or_else(|| vec![0; page_size as usize], <[u8]>::to_vec),
+            StoredPage::Mapped(page) => page.to_vec(),
+            StoredPage::Assembled(page) => page.to_vec(),
+            StoredPage::Hole => vec![0; page_size as usize],
         }
     }
 }
@@ -117,7 +118,7 @@ impl Snapshot {
     }
 
     /// Finds the newest frame of a page. It releases the index lock, which `load_page` takes again.
-    fn locate(&self, no: PageNo) -> Option<(FrameId, Location)> {
+    fn locate(&self, no: PageNo) -> Option<(FrameId, FrameLocation)> {
         let index = self.epoch.index.read();
         self.frame(&index, no)
             .map(|frame| (frame, index.location(frame)))
@@ -134,10 +135,10 @@ impl Snapshot {
                 }
                 (None, Backing::Checkpoint(root)) => {
                     let packs = self.epoch.packs.as_ref().expect("a checkpoint has packs");
-                    let read = packs
+                    let is_stored = packs
                         .read(root, no, out)
                         .map_err(|error| self.page_error(no, &error.into()))?;
-                    if !read {
+                    if !is_stored {
                         out.fill(0);
                     }
                     return Ok(());
@@ -145,7 +146,8 @@ impl Snapshot {
                 _ => (),
             }
         }
-        self.stored_page(no).map(|page| page.copy(0, out))
+        self.stored_page(no)?.copy(0, out);
+        Ok(())
     }
 
     fn stored_page(&self, no: PageNo) -> Result<StoredPage<'_>, PageError> {
@@ -169,23 +171,21 @@ impl Snapshot {
         if let Some(page) = self.overlay_page(no)? {
             return Ok((page, self.overlay_differences(no) < MAX_DIFFERENCES));
         }
-        let (found, own) = {
-            let index = self.epoch.index.read();
-            let found = self.frame(&index, no);
-            let own = found.filter(|frame| index.find_own(self.branch, no) == Some(*frame));
-            let found = found.map(|frame| (frame, index.location(frame)));
-            (
-                found,
-                own.is_some_and(|frame| index.differences(frame) < MAX_DIFFERENCES),
-            )
+        let index = self.epoch.index.read();
+        let frame = self.frame(&index, no);
+        // A difference must follow the branch's own newest frame of the page.
+        let allows_difference = frame.is_some_and(|frame| {
+            index.find_own(self.branch, no) == Some(frame)
+                && index.differences(frame) < MAX_DIFFERENCES
+        });
+        let newest = frame.map(|frame| (frame, index.location(frame)));
+        drop(index);
+
+        let page = match verified {
+            Some(page) => StoredPage::Assembled(page),
+            None => self.load_page(no, newest)?,
         };
-        Ok((
-            verified.map_or_else(
-                || self.load_page(no, found),
-                |page| Ok(StoredPage::Assembled(page)),
-            )?,
-            own,
-        ))
+        Ok((page, allows_difference))
     }
 
     /// Returns a page if a commit in the overlay wrote it.
@@ -194,11 +194,10 @@ impl Snapshot {
             return Ok(None);
         };
         self.check_overlay(no)?;
-        let newest = overlay
-            .pieces(no)
-            .next()
-            .filter(|_| no.0 != 0 && no.0 <= self.page_count);
-        let Some((entry, newest)) = newest else {
+        if no.0 == 0 || no.0 > self.page_count {
+            return Ok(None);
+        }
+        let Some((entry, newest)) = overlay.pieces(no).next() else {
             return Ok(None);
         };
         if let Some(page) = entry.assembled.lock().get(&no) {
@@ -207,8 +206,10 @@ impl Snapshot {
         if newest.stored.is_image() {
             return Ok(Some(self.stored(&overlay.epoch, no, &newest)?.into()));
         }
+
+        // Apply the differences to the overlay's last full image, or else to the visible page.
         let pieces = || overlay.pieces(no).map(|(_, piece)| piece);
-        let differences: Vec<Location> = pieces()
+        let differences: Vec<FrameLocation> = pieces()
             .take_while(|piece| !piece.stored.is_image())
             .collect();
         let mut image = match pieces().nth(differences.len()) {
@@ -232,49 +233,52 @@ impl Snapshot {
     ) {
         // Use the current count: a new leader may have replaced the entry since the snapshot's
         // count.
-        let overlay = self
-            .overlay
-            .as_ref()
-            .filter(|_| self.version == version && self.store.truncations() == truncations);
-        if let Some(entry) = overlay.and_then(|overlay| overlay.entries.last()) {
+        if let Some(overlay) = &self.overlay
+            && self.version == version
+            && self.store.truncations() == truncations
+            && let Some(entry) = overlay.entries.last()
+        {
             entry.assembled.lock().extend(pages);
         }
     }
 
     /// Fails if the entries of the overlay have been truncated, which can happen at any time.
     fn check_overlay(&self, page: PageNo) -> Result<(), PageError> {
-        match &self.overlay {
-            Some(overlay) if self.store.is_lost(self.version, overlay.truncations) => {
-                let error = self.store.lost(self.version);
-                let kind = if error.kind() == Kind::Stale {
-                    PageErrorKind::Gone
-                } else {
-                    PageErrorKind::Io
-                };
-                Err(PageError {
-                    page,
-                    kind,
-                    reason: error.to_string(),
-                })
-            }
-            _ => Ok(()),
+        let Some(overlay) = &self.overlay else {
+            return Ok(());
+        };
+        if !self.store.is_lost(self.version, overlay.truncations) {
+            return Ok(());
         }
+        let error = self.store.lost(self.version);
+        let kind = if error.kind() == Kind::Stale {
+            PageErrorKind::Gone
+        } else {
+            PageErrorKind::Io
+        };
+        Err(PageError {
+            page,
+            kind,
+            reason: error.to_string(),
+        })
     }
 
     /// Counts the differences since the last full image of a page, including the overlay's.
     fn overlay_differences(&self, no: PageNo) -> usize {
         let mut differences = 0;
-        for (_, piece) in self.overlay.iter().flat_map(|overlay| overlay.pieces(no)) {
-            if piece.stored.is_image() {
-                return differences;
+        if let Some(overlay) = &self.overlay {
+            for (_, piece) in overlay.pieces(no) {
+                if piece.stored.is_image() {
+                    return differences;
+                }
+                differences += 1;
             }
-            differences += 1;
         }
         let index = self.epoch.index.read();
-        differences
-            + self
-                .frame(&index, no)
-                .map_or(0, |frame| index.differences(frame))
+        let indexed = self
+            .frame(&index, no)
+            .map_or(0, |frame| index.differences(frame));
+        differences + indexed
     }
 
     fn page_error(&self, page: PageNo, error: &StoreError) -> PageError {
@@ -295,7 +299,7 @@ impl Snapshot {
         &self,
         epoch: &'e Epoch,
         no: PageNo,
-        location: &Location,
+        location: &FrameLocation,
     ) -> Result<Cow<'e, [u8]>, PageError> {
         let stored = epoch
             .log_reader
@@ -309,31 +313,30 @@ impl Snapshot {
         &self,
         epoch: &Epoch,
         no: PageNo,
-        differences: &[Location],
+        differences: &[FrameLocation],
         page: &mut [u8],
     ) -> Result<(), PageError> {
-        differences.iter().rev().try_for_each(|location| {
-            delta::apply(&self.stored(epoch, no, location)?, page).map_err(|defect| {
+        for location in differences.iter().rev() {
+            let difference = self.stored(epoch, no, location)?;
+            if let Err(defect) = delta::apply(&difference, page) {
                 let path = epoch.log_reader.segment(location.segment).path();
-                self.page_error(
-                    no,
-                    &defect
-                        .at(path, location.entry + location.frame(no).offset)
-                        .into(),
-                )
-            })
-        })
+                let error = defect.at(path, location.entry + location.frame(no).offset);
+                return Err(self.page_error(no, &error.into()));
+            }
+        }
+        Ok(())
     }
 
+    /// Reads a page, given its newest frame in the index if it has one.
     fn load_page(
         &self,
         no: PageNo,
-        found: Option<(FrameId, Location)>,
+        located: Option<(FrameId, FrameLocation)>,
     ) -> Result<StoredPage<'_>, PageError> {
         if no.0 == 0 || no.0 > self.page_count {
             return Err(PageError::out_of_range(no, self.page_count));
         }
-        let Some((frame, newest)) = found else {
+        let Some((frame, newest)) = located else {
             return self.backing_page(no);
         };
         self.assemble(no, frame, newest)
@@ -375,8 +378,9 @@ impl Snapshot {
         &self,
         no: PageNo,
         frame: FrameId,
-        newest: Location,
+        newest: FrameLocation,
     ) -> Result<StoredPage<'_>, PageError> {
+        // A plain image is read from the mapped log, so only other pages can be in the cache.
         if (newest.stored.is_encrypted() || !newest.stored.is_image())
             && let Some(page) = self.epoch.assembled.lock().get(&newest)
         {
