@@ -9,7 +9,7 @@ use rustc_hash::FxHashSet;
 
 use crate::DiffError;
 use crate::leaves;
-use crate::overflow::{Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
+use crate::overflow::{ChainHead, Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
 use crate::page_hints::PageHints;
 use crate::page_map::MapDelta;
 use crate::references::RowReferences;
@@ -19,10 +19,10 @@ use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_changes};
 use crate::segments::Cells;
 use crate::snapshots::{TableFilter, diff_all};
-use crate::table_pages::{Side, TablePages, TableVisitor};
+use crate::table_pages::{SnapshotTree, TablePages, TableVisitor};
 use crate::touched::Touched;
 use crate::tracked_schema::{SchemaStep, TrackedSchema, TrackedTable};
-use crate::tracker::{Captured, Step, Tracker, TrackerUpdate, Update, map_chains};
+use crate::tracker::{Captured, Tracker, TrackerStep, TrackerUpdate, Update, map_chains};
 use crate::tree_diff::{Segment, TreeDiff, TreeDiffer};
 
 /// The size of the database header on page 1.
@@ -35,11 +35,13 @@ struct Tree {
     /// The table whose rows are compared. It is `None` for indexes and for internal or dropped
     /// tables.
     rows: Option<TrackedTable>,
+    /// True if the overflow map covers this b-tree.
     tracked: bool,
     diff: TreeDiff,
     delta: MapDelta,
 }
 
+/// The general path of a capture, which handles changes of the schema and of the b-trees' shapes.
 struct Capture<'a, 's> {
     tracker: &'a Tracker,
     old: &'a Database<'s>,
@@ -120,18 +122,17 @@ impl Tracker {
     ) -> Result<(Vec<u8>, RowList), DiffError> {
         let mut rows = RowList::default();
         let visitor: TableVisitor<'_> = &mut |pages| {
-            if filter.as_mut().map_or(Ok(true), |filter| {
-                pages.extent().map(|extent| filter(pages.table, extent))
-            })? {
+            let is_wanted = match &mut filter {
+                Some(filter) => filter(pages.table, pages.extent()?),
+                None => true,
+            };
+            if is_wanted {
                 rows.add(pages)?;
             }
             Ok(false)
         };
-        Ok((
-            self.capture_for(old, new, dirty, Options::visiting(visitor))?
-                .schema,
-            rows,
-        ))
+        let captured = self.capture_for(old, new, dirty, Options::visiting(visitor))?;
+        Ok((captured.schema, rows))
     }
 
     /// Estimates the changed rows of each table from the interior pages and a sample of the leaves.
@@ -147,16 +148,16 @@ impl Tracker {
     ) -> Result<Vec<(String, RowCounts)>, DiffError> {
         let mut counts = Vec::new();
         let visitor: TableVisitor<'_> = &mut |pages| {
-            let mut rows = RowList::default();
             if pages.is_small()? {
-                rows.add(pages)?
+                let mut rows = RowList::default();
+                rows.add(pages)?;
+                counts.extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
             } else {
-                counts.push((pages.table.name.clone(), pages.estimate()?))
+                counts.push((pages.table.name.clone(), pages.estimate()?));
             }
-            counts.extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
             Ok(false)
         };
-        // Finding the owners of the other pages would read every changed leaf.
+        // Finding the owners of unmapped pages would read every changed leaf, so leave those out.
         let is_known = |page: &PageNo| {
             self.map.parent(*page).is_some() || self.schema_chains.owner(*page).is_some()
         };
@@ -169,24 +170,27 @@ impl Tracker {
         Ok(counts)
     }
 
+    /// Captures by the cheapest path that applies: leaves only, touched b-trees, or all rows.
     pub(crate) fn capture_for(
         &self,
         old: &dyn PageSource,
         new: &dyn PageSource,
         dirty: &[PageNo],
-        Options {
+        options: Options<'_>,
+    ) -> Result<Captured, DiffError> {
+        let Options {
             filter,
             newer,
             mut references,
             hints,
-        }: Options<'_>,
-    ) -> Result<Captured, DiffError> {
+        } = options;
         if old.page_count() != self.page_count() {
             return Err(DiffError::OutOfSync {
                 expected: self.page_count(),
                 found: old.page_count(),
             });
         }
+
         let old_db = self.header.map(|header| Database::known(old, header));
         if filter.is_none()
             && let Some(old_db) = &old_db
@@ -195,6 +199,7 @@ impl Tracker {
         {
             return Ok(captured);
         }
+
         let new_db = Database::open(new).map_err(DiffError::New)?;
         if let (Some(old_db), Some(new_db)) = (&old_db, &new_db)
             && same_geometry(old_db, new_db)
@@ -205,7 +210,7 @@ impl Tracker {
                 ..Chains::default()
             };
             let newer = newer.map(|newer| newer.schema.clone());
-            return Capture {
+            let capture = Capture {
                 tracker: self,
                 old: old_db,
                 new: new_db,
@@ -213,13 +218,15 @@ impl Tracker {
                 touched,
                 hints,
                 chains,
-            }
-            .run(filter, references);
+            };
+            return capture.run(filter, references);
         }
+
+        // This is the database's first transaction, or a VACUUM has changed the page layout. The
+        // page map is useless then, so compare all rows and build a new tracker.
         if self.is_partial {
             return Err(DiffError::BeyondPart);
         }
-        // This is the database's first transaction, or a VACUUM has changed the page layout.
         let tracker = Box::new(match newer {
             Some(newer) => newer.clone(),
             None => Tracker::with_selection(new, self.schema.selection)?,
@@ -244,6 +251,7 @@ impl Tracker {
     }
 }
 
+/// Returns true if two snapshots lay out their pages and encode their text in the same way.
 pub(crate) fn same_geometry(old: &Database<'_>, new: &Database<'_>) -> bool {
     let old = old.header();
     let new = new.header();
@@ -274,9 +282,10 @@ pub(crate) fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result
 impl Capture<'_, '_> {
     fn run(
         mut self,
-        mut filter: Option<TableVisitor<'_>>,
+        filter: Option<TableVisitor<'_>>,
         references: Option<&mut RowReferences>,
     ) -> Result<Captured, DiffError> {
+        // Compare the schema first, because it decides which b-trees correspond.
         let mut unknown = self.unknown_pages();
         self.chains.untouched = unknown.is_empty();
         let (schema, schema_delta, schema_tree) = self.schema_change(&unknown)?;
@@ -292,6 +301,9 @@ impl Capture<'_, '_> {
                 .step(self.new, &changed_rows(&schema))
                 .map_err(DiffError::New)?,
         };
+
+        // Compare the b-trees. If a dirty overflow page belongs to a clean leaf, mark that leaf as
+        // dirty and compare them again.
         let mut trees = self.trees(&step.changes)?;
         let (old_chains, owners) = self.explain(unknown, &schema_tree, &trees)?;
         if !owners.is_empty() {
@@ -312,41 +324,16 @@ impl Capture<'_, '_> {
             OverflowMap::default()
         };
 
-        let mut changeset = Vec::new();
-        let mut references = references.filter(|_| schema.is_empty());
-        for tree in &trees {
-            let Some((table, shape)) = &tree.rows else {
-                continue;
-            };
-            let old = Side {
-                db: Some(self.old),
-                root: tree.old,
-            };
-            let new = Side {
-                db: Some(self.new),
-                root: tree.new,
-            };
-            let pages = TablePages {
-                table,
-                shape,
-                old,
-                new,
-                diff: &tree.diff,
-                chains: &self.chains,
-            };
-            if filter.as_mut().map_or(Ok(true), |filter| filter(&pages))? {
-                pages
-                    .differ()
-                    .with_references(references.as_deref_mut())
-                    .run(&tree.diff, &mut changeset)?;
-            }
-        }
+        // Compare the rows. References cannot describe a transaction that changes the schema.
+        let references = if schema.is_empty() { references } else { None };
+        let changeset = self.compare_rows(&trees, filter, references)?;
+
         let mut delta = schema_delta;
         for tree in trees {
             delta.removed.extend(tree.delta.removed);
             delta.set.extend(tree.delta.set);
         }
-        let step = Step {
+        let step = TrackerStep {
             delta,
             page_count: self.new.page_count(),
             header: *self.new.header(),
@@ -362,6 +349,45 @@ impl Capture<'_, '_> {
         })
     }
 
+    /// Returns the changeset of the tables that `filter` accepts.
+    fn compare_rows(
+        &self,
+        trees: &[Tree],
+        mut filter: Option<TableVisitor<'_>>,
+        mut references: Option<&mut RowReferences>,
+    ) -> Result<Vec<u8>, DiffError> {
+        let mut changeset = Vec::new();
+        for tree in trees {
+            let Some(TrackedTable { table, shape }) = &tree.rows else {
+                continue;
+            };
+            let pages = TablePages {
+                table,
+                shape,
+                old: SnapshotTree {
+                    db: Some(self.old),
+                    root: tree.old,
+                },
+                new: SnapshotTree {
+                    db: Some(self.new),
+                    root: tree.new,
+                },
+                diff: &tree.diff,
+                chains: &self.chains,
+            };
+            if let Some(filter) = &mut filter
+                && !filter(&pages)?
+            {
+                continue;
+            }
+            pages
+                .differ()
+                .with_references(references.as_deref_mut())
+                .run(&tree.diff, &mut changeset)?;
+        }
+        Ok(changeset)
+    }
+
     /// Returns the dirty pages that belonged to no b-tree and may have been overflow pages.
     fn unknown_pages(&self) -> FxHashSet<PageNo> {
         let may_be_overflow = |page: &PageNo| {
@@ -374,7 +400,8 @@ impl Capture<'_, '_> {
         self.touched.dirty().filter(may_be_overflow).collect()
     }
 
-    /// Compares `sqlite_schema` itself.
+    /// Compares `sqlite_schema` itself. Returns its changeset, its changes to the page map, and its
+    /// compared pages.
     fn schema_change(
         &mut self,
         unknown: &FxHashSet<PageNo>,
@@ -389,7 +416,8 @@ impl Capture<'_, '_> {
         let mut delta = MapDelta::default();
         let root = Some(PageNo(1));
         let tree = self.differ(false).run(root, root, &mut delta)?;
-        // Page 1 is always dirty because of its header, but the rest of it rarely changes.
+        // Page 1 is always dirty because of its header, but the rest of it rarely changes. Skip the
+        // rows if it has not.
         let page_1 = [Segment {
             page: PageNo(1),
             cell: None,
@@ -433,7 +461,7 @@ impl Capture<'_, '_> {
             let all = tree
                 .rows
                 .as_ref()
-                .is_some_and(|(_, shape)| tree.old.is_some() && !shape.raw_comparable);
+                .is_some_and(|rows| tree.old.is_some() && !rows.shape.raw_comparable);
             tree.diff = self.differ(all).run(tree.old, tree.new, &mut tree.delta)?;
         }
         Ok(trees)
@@ -465,6 +493,8 @@ impl Capture<'_, '_> {
         };
         let mut old_roots = roots_of(|row| &row.old, |pair| &pair.old);
         let mut new_roots = roots_of(|row| &row.new, |pair| &pair.new);
+
+        // A touched b-tree whose definition is unchanged has the same root in both snapshots.
         let touched = self
             .touched
             .roots()
@@ -477,6 +507,8 @@ impl Capture<'_, '_> {
                 tree(Some(*root), Some(*root), rows, tracked)
             })
             .collect();
+
+        // A tracked table with a changed definition is compared with its match.
         for pair in &pairs {
             let old = pair
                 .old
@@ -492,18 +524,24 @@ impl Capture<'_, '_> {
                     (Some(self.old), Some(self.new)),
                 )
             };
-            let rows = new.map(|table| (table.clone(), Arc::new(shape(table))));
+            let rows = new.map(|table| TrackedTable {
+                table: table.clone(),
+                shape: Arc::new(shape(table)),
+            });
             let new = new.map(|table| table.root);
-            for root in old.iter() {
-                _ = old_roots.remove(root);
+            if let Some(root) = old {
+                old_roots.remove(&root);
             }
-            for root in new.iter() {
-                _ = new_roots.remove(root);
+            if let Some(root) = new {
+                new_roots.remove(&root);
             }
             if old.is_some() || new.is_some() {
                 trees.push(tree(old, new, rows, true));
             }
         }
+
+        // The remaining roots are those of indexes and untracked tables. Only the page map needs
+        // them.
         for root in &old_roots {
             let new = new_roots.remove(root).then_some(*root);
             trees.push(tree(Some(*root), new, None, false));
@@ -513,8 +551,9 @@ impl Capture<'_, '_> {
                 .into_iter()
                 .map(|root| tree(None, Some(root), None, false)),
         );
+
         // The changeset lists tables in schema order.
-        trees.sort_by_key(|tree| tree.rows.as_ref().map(|(table, _)| table.schema_rowid));
+        trees.sort_by_key(|tree| tree.rows.as_ref().map(|rows| rows.table.schema_rowid));
         trees
     }
 
@@ -526,6 +565,7 @@ impl Capture<'_, '_> {
         schema_tree: &TreeDiff,
         trees: &[Tree],
     ) -> Result<(Option<OverflowMap>, Vec<PageNo>), DiffError> {
+        // Rule out the pages that have joined a b-tree, and the chains that were rewritten.
         for tree in trees {
             for (page, _) in &tree.delta.set {
                 unknown.remove(page);
@@ -535,9 +575,11 @@ impl Capture<'_, '_> {
         let segments = || std::iter::once(schema_tree).chain(trees.iter().map(|tree| &tree.diff));
         for diff in segments() {
             chains
-                .explain_by_cells(self.new, &diff.new, true, &mut unknown)
+                .explain_by_cells(self.new, &diff.new, ChainHead::Dirty, &mut unknown)
                 .map_err(DiffError::New)?;
         }
+
+        // A writer's hints usually lead to the owner without a search.
         let mut owners = Vec::new();
         if let Some(hints) = &mut self.hints {
             // The pages that the transaction has freed are at the start of the freelist.
@@ -550,19 +592,23 @@ impl Capture<'_, '_> {
             {
                 owners.push(owner);
                 chains.dirty.insert(chain[0]);
-                for page in chain.iter() {
-                    _ = unknown.remove(page);
+                for page in &chain {
+                    unknown.remove(page);
                 }
             }
         }
+
+        // Rule out the free pages, and the remaining chains of cells that are compared anyway.
         explain_by_freelist(self.new, &mut unknown, |_| true).map_err(DiffError::New)?;
         let unexplained = unknown.clone();
         for diff in segments() {
             chains
-                .explain_by_cells(self.new, &diff.new, false, &mut unknown)
+                .explain_by_cells(self.new, &diff.new, ChainHead::Clean, &mut unknown)
                 .map_err(DiffError::New)?;
         }
         self.chains.unexplained = unexplained;
+
+        // Look up the owners of the rest in the pointer maps, or else in the overflow map.
         if !unknown.is_empty() && !self.tracker.map.is_complete() {
             return Err(DiffError::BeyondPart);
         }
@@ -580,12 +626,10 @@ impl Capture<'_, '_> {
                     map_chains(self.old, self.tracker.schema.roots()).map_err(DiffError::Old)?,
                 );
             }
-            owners.extend(
-                old_chains
-                    .as_ref()
-                    .or(self.tracker.overflow.as_ref())
-                    .and_then(|map| map.owner(page)),
-            );
+            let overflow = old_chains.as_ref().or(self.tracker.overflow.as_ref());
+            if let Some(owner) = overflow.and_then(|map| map.owner(page)) {
+                owners.push(owner);
+            }
         }
         Ok((old_chains, owners))
     }

@@ -26,10 +26,11 @@ struct Run {
 
 impl CellList {
     pub(crate) fn push(&mut self, CellId { page, index }: CellId) {
-        if let Some(run) = self.0.back_mut().filter(|run| run.page == page)
-            && let Some(bit) = index
-                .checked_sub(run.first)
-                .and_then(|n| 1_u16.checked_shl(n.into()))
+        // Extend the last run if the cell comes after all of its cells, and has a bit in it.
+        if let Some(run) = self.0.back_mut()
+            && run.page == page
+            && let Some(distance) = index.checked_sub(run.first)
+            && let Some(bit) = 1_u16.checked_shl(distance.into())
             && bit > run.cells
         {
             run.cells |= bit;
@@ -48,6 +49,7 @@ impl CellList {
             page: run.page,
             index: run.first + run.cells.trailing_zeros() as u16,
         };
+        // Clear the lowest bit that is set.
         run.cells &= run.cells - 1;
         if run.cells == 0 {
             self.0.pop_front();

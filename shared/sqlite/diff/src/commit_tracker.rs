@@ -45,6 +45,8 @@ impl CommitTracker {
             self.map_dirty_pages(db, dirty, hints)
                 .map_err(DiffError::Old)?;
         }
+
+        // Capture, and map more pages as long as the capture needs some that are not mapped.
         loop {
             let mut references = RowReferences::default();
             let options = Options {
@@ -52,23 +54,24 @@ impl CommitTracker {
                 hints: Some(hints),
                 ..Options::default()
             };
-            match (self.0.capture_for(old, new, dirty, options), &db) {
-                (Err(DiffError::BeyondPart), Some(db)) if !self.0.map.is_complete() => {
-                    if !hints.expand(&mut self.0.map, db).map_err(DiffError::Old)? {
-                        self.map_all_pages(db).map_err(DiffError::Old)?;
-                    }
+            let result = self.0.capture_for(old, new, dirty, options);
+            if matches!(result, Err(DiffError::BeyondPart))
+                && let Some(db) = &db
+                && !self.0.map.is_complete()
+            {
+                let has_grown = hints.expand(&mut self.0.map, db).map_err(DiffError::Old)?;
+                if !has_grown {
+                    self.map_all_pages(db).map_err(DiffError::Old)?;
                 }
-                (captured, _) if references.has_overflow() => {
-                    return Ok((
-                        Captured {
-                            changeset: Vec::new(),
-                            ..captured?
-                        },
-                        Some(references),
-                    ));
-                }
-                (captured, _) => return Ok((captured?, None)),
+                continue;
             }
+
+            let mut captured = result?;
+            if !references.has_overflow() {
+                return Ok((captured, None));
+            }
+            captured.changeset = Vec::new();
+            return Ok((captured, Some(references)));
         }
     }
 
@@ -94,7 +97,8 @@ impl CommitTracker {
                 unexplained.insert(page);
             }
         }
-        // A free page keeps its content. SQLite allocates from the start of the freelist.
+        // A free page keeps its content, so it may look like a b-tree page. SQLite allocates from
+        // the start of the freelist, so the search there usually ends early.
         explain_by_freelist(db, &mut unexplained, |_| true)?;
         if unexplained.is_empty() {
             Ok(())
@@ -143,6 +147,7 @@ impl CommitTracker {
                 .invalidate(&old, dirty, new.page_count())
                 .map_err(DiffError::Old);
         }
+        // The database was or is empty, or its schema or its geometry has changed. Start again.
         *self = CommitTracker::new(new)?;
         Ok(())
     }

@@ -4,6 +4,12 @@ use maniac_base::{Value, write_varint};
 use maniac_changeset::push_value;
 use maniac_sqlite_format::{Encoding, FieldReader, FieldSource, RowLayout, Serial, utf16_to_utf8};
 
+/// The serial types from this one on are blobs if they are even, and text if they are odd.
+pub(crate) const FIRST_VARIABLE_SERIAL: u64 = 12;
+/// The type bytes of text and of a blob in a changeset.
+const CHANGESET_TEXT: u8 = 3;
+const CHANGESET_BLOB: u8 = 4;
+
 /// Encodes the rows of one table in one snapshot, using the changeset's columns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowEncoder<'a> {
@@ -41,7 +47,8 @@ impl<'a> RowEncoder<'a> {
                     default,
                 } => {
                     if *index < next {
-                        // Only the key of a WITHOUT ROWID table is stored out of column order.
+                        // Only the key of a WITHOUT ROWID table is stored out of column order. Read
+                        // the record again from its start then.
                         fields = FieldReader::new(payload)?;
                         next = 0;
                     }
@@ -65,21 +72,25 @@ impl<'a> RowEncoder<'a> {
     }
 }
 
+/// Appends a field of a record. Text and blobs are copied directly, without building a `Value`.
 #[inline]
 fn push_field(out: &mut Vec<u8>, serial: Serial, bytes: &[u8], encoding: Encoding, real: bool) {
-    match serial.0 {
-        kind if kind >= 12 => {
-            let text = kind % 2 == 1;
-            out.push(if text { 3 } else { 4 });
-            if text && encoding != Encoding::Utf8 {
-                let utf8 = utf16_to_utf8(bytes, encoding);
-                write_varint(out, utf8.len() as u64);
-                out.extend_from_slice(&utf8);
-            } else {
-                write_varint(out, bytes.len() as u64);
-                out.extend_from_slice(bytes);
-            }
-        }
-        _ => push_value(out, &serial.value(bytes, encoding, real)),
+    if serial.0 < FIRST_VARIABLE_SERIAL {
+        push_value(out, &serial.value(bytes, encoding, real));
+        return;
+    }
+    let is_text = serial.0 % 2 == 1;
+    out.push(if is_text {
+        CHANGESET_TEXT
+    } else {
+        CHANGESET_BLOB
+    });
+    if is_text && encoding != Encoding::Utf8 {
+        let utf8 = utf16_to_utf8(bytes, encoding);
+        write_varint(out, utf8.len() as u64);
+        out.extend_from_slice(&utf8);
+    } else {
+        write_varint(out, bytes.len() as u64);
+        out.extend_from_slice(bytes);
     }
 }

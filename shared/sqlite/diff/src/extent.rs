@@ -10,7 +10,7 @@ use rustc_hash::FxHashSet;
 
 use crate::DiffError;
 use crate::row_counts::RowCounts;
-use crate::table_pages::{Side, TablePages};
+use crate::table_pages::{SnapshotTree, TablePages};
 use crate::tree_diff::Segment;
 
 /// The estimated size of the changes to one table.
@@ -62,10 +62,11 @@ impl TablePages<'_, '_> {
             .map_err(DiffError::New)?;
         let deleted = before.extrapolate(diff.old.len(), before.missing);
         let inserted = after.extrapolate(diff.new.len(), after.missing);
-        let rows = match by_rowid {
-            true => deleted + inserted + after.extrapolate(diff.new.len(), after.differing),
-            // An update appears as one deleted and one inserted row.
-            false => deleted.max(inserted),
+        let rows = if by_rowid {
+            deleted + inserted + after.extrapolate(diff.new.len(), after.differing)
+        } else {
+            // An update appears as one deleted and one inserted row, so count only one side.
+            deleted.max(inserted)
         };
         Ok(Extent {
             rows,
@@ -79,6 +80,7 @@ impl TablePages<'_, '_> {
         let &TablePages { old, new, diff, .. } = self;
         let by_rowid = !self.table.without_rowid;
         // Leaves alternate with single interior cells, so a regular sample could miss all of them.
+        // Sample only the leaves.
         let leaves = |all: &[Segment]| {
             all.iter()
                 .filter(|segment| segment.cell.is_none())
@@ -124,9 +126,11 @@ impl TablePages<'_, '_> {
     }
 }
 
+/// Samples up to `max_cells` rows of evenly spaced `segments`, and looks for each of them in the
+/// `other` snapshot, whose compared segments are `others`.
 fn take_sample(
-    side: Side<'_, '_>,
-    other: Side<'_, '_>,
+    side: SnapshotTree<'_, '_>,
+    other: SnapshotTree<'_, '_>,
     (segments, others): (&[Segment], &[Segment]),
     by_rowid: bool,
     max_cells: usize,
@@ -134,67 +138,73 @@ fn take_sample(
     let mut sample = Sample::default();
     let Some(db) = side.db else { return Ok(sample) };
     // A freed page may keep its content, so only pages of the other tree are searched.
-    let pages: FxHashSet<PageNo> = others
-        .iter()
-        .filter(|_| !by_rowid)
-        .map(|segment| segment.page)
-        .collect();
+    let other_pages: FxHashSet<PageNo> = if by_rowid {
+        FxHashSet::default()
+    } else {
+        others.iter().map(|segment| segment.page).collect()
+    };
     let count = segments.len().min(SEGMENTS);
     for n in 0..count {
         let segment = segments[n * segments.len() / count];
         let page = db.tree_page(segment.page, segment.page, 0)?;
-        let cells = match segment.cell.map(usize::from) {
-            Some(cell) => cell..(cell + 1).min(page.cell_count()),
-            None => 0..page.cell_count(),
-        };
+        let cells = segment.cells(page.cell_count());
         sample.segments += 1;
         sample.rows += cells.len() as u64;
-        let known = pages
-            .get(&segment.page)
-            .map(|page| records_of(other, *page))
-            .unwrap_or_default();
-        for cell in cells
-            .clone()
-            .step_by(cells.len().div_ceil(max_cells).max(1))
-        {
-            let cell = page.cell(cell)?;
+        let other_records = if other_pages.contains(&segment.page) {
+            records_of(other, segment.page)
+        } else {
+            FxHashSet::default()
+        };
+        let stride = cells.len().div_ceil(max_cells).max(1);
+        for index in cells.step_by(stride) {
+            let cell = page.cell(index)?;
             sample.sampled += 1;
             sample.bytes += cell.len as u64;
             if by_rowid {
                 match find(other, &cell)? {
-                    None => sample.missing += 1,
-                    Some(same) => sample.differing += u64::from(!same),
+                    Counterpart::Missing => sample.missing += 1,
+                    Counterpart::Different => sample.differing += 1,
+                    Counterpart::Identical => {}
                 }
-            } else {
-                sample.missing += u64::from(!known.contains(cell.local))
+            } else if !other_records.contains(cell.local) {
+                sample.missing += 1;
             }
         }
     }
     Ok(sample)
 }
 
-/// Returns whether the other snapshot has an identical row, or `None` if it lacks the rowid. Rows
-/// with overflow pages count as different, to avoid reading those pages.
-fn find(other: Side<'_, '_>, cell: &Cell<'_>) -> Result<Option<bool>, FormatError> {
-    let (Some(db), Some(root)) = (other.db, other.root) else {
-        return Ok(None);
-    };
-    let Some((page, index)) = db.seek(root, cell.rowid)? else {
-        return Ok(None);
-    };
-    let found = page.cell(index)?;
-    Ok(Some(
-        cell.overflow.is_none() && found.overflow.is_none() && found.local == cell.local,
-    ))
+/// The row with the same rowid in the other snapshot.
+enum Counterpart {
+    Missing,
+    Different,
+    Identical,
 }
 
-/// Returns the local payloads on a page of the other snapshot.
-fn records_of(other: Side<'_, '_>, page: PageNo) -> FxHashSet<Vec<u8>> {
-    let page = other.db.and_then(|db| db.tree_page(page, page, 0).ok());
-    let cells = |page: maniac_sqlite_format::TreePage<'_>| {
-        let cells = (0..page.cell_count())
-            .filter_map(|cell| page.cell(cell).ok().map(|cell| cell.local.to_vec()));
-        cells.collect()
+/// Looks up a row in the other snapshot. Rows with overflow pages count as different, to avoid
+/// reading those pages.
+fn find(other: SnapshotTree<'_, '_>, cell: &Cell<'_>) -> Result<Counterpart, FormatError> {
+    let (Some(db), Some(root)) = (other.db, other.root) else {
+        return Ok(Counterpart::Missing);
     };
-    page.map(cells).unwrap_or_default()
+    let Some((page, index)) = db.seek(root, cell.rowid)? else {
+        return Ok(Counterpart::Missing);
+    };
+    let other_cell = page.cell(index)?;
+    if cell.overflow.is_none() && other_cell.overflow.is_none() && other_cell.local == cell.local {
+        Ok(Counterpart::Identical)
+    } else {
+        Ok(Counterpart::Different)
+    }
+}
+
+/// Returns the local payloads on a page of the other snapshot. Unreadable ones are left out.
+fn records_of(other: SnapshotTree<'_, '_>, page: PageNo) -> FxHashSet<Vec<u8>> {
+    let Some(page) = other.db.and_then(|db| db.tree_page(page, page, 0).ok()) else {
+        return FxHashSet::default();
+    };
+    (0..page.cell_count())
+        .filter_map(|index| page.cell(index).ok())
+        .map(|cell| cell.local.to_vec())
+        .collect()
 }

@@ -17,7 +17,7 @@ use crate::tracker::{Captured, Tracker, TrackerUpdate, Update};
 
 /// A dirty leaf of a table, before and after.
 struct Leaf<'t, 's> {
-    table: &'t TrackedTable,
+    tracked: &'t TrackedTable,
     before: TreePage<'s>,
     after: TreePage<'s>,
 }
@@ -30,7 +30,7 @@ pub(crate) fn capture(
     dirty: &[PageNo],
     mut references: Option<&mut RowReferences>,
 ) -> Result<Option<Captured>, DiffError> {
-    // Only the general path maintains the overflow map.
+    // Only the general path maintains the overflow map, so use that path if there is one.
     if old.page_count() != new.page_count() || tracker.overflow.is_some() {
         return Ok(None);
     }
@@ -41,8 +41,9 @@ pub(crate) fn capture(
     };
     let new = &Database::known(new, *old.header());
     let mut changeset = Vec::new();
+    // Most commits change one leaf, which needs no list and no sorting.
     if let [page] = *pages {
-        match leaf(tracker, old, new, page) {
+        match classify(tracker, old, new, page) {
             DirtyPage::Leaf(leaf) => compare(&[leaf], (old, new), &mut changeset, references)?,
             DirtyPage::Untracked => {}
             DirtyPage::Unsupported => return Ok(None),
@@ -51,7 +52,7 @@ pub(crate) fn capture(
         let Some(leaves) = leaves(tracker, old, new, pages)? else {
             return Ok(None);
         };
-        for leaves in leaves.chunk_by(|a, b| a.table.0.root == b.table.0.root) {
+        for leaves in leaves.chunk_by(|a, b| a.tracked.table.root == b.tracked.table.root) {
             compare(
                 leaves,
                 (old, new),
@@ -96,7 +97,7 @@ enum DirtyPage<'t, 's> {
     Unsupported,
 }
 
-fn leaf<'t, 's>(
+fn classify<'t, 's>(
     tracker: &'t Tracker,
     old: &Database<'s>,
     new: &Database<'s>,
@@ -105,7 +106,7 @@ fn leaf<'t, 's>(
     let Some(root) = tracker.map.root_of(page).filter(|root| root.0 != 1) else {
         return DirtyPage::Unsupported;
     };
-    // The general path reports malformed pages.
+    // Leave a malformed page to the general path, which reports it.
     let (Ok(before), Ok(after)) = (old.tree_page(page, page, 0), new.tree_page(page, page, 0))
     else {
         return DirtyPage::Unsupported;
@@ -114,8 +115,8 @@ fn leaf<'t, 's>(
         return DirtyPage::Unsupported;
     }
     match tracker.schema.by_root.get(&root) {
-        Some(table) => DirtyPage::Leaf(Leaf {
-            table,
+        Some(tracked) => DirtyPage::Leaf(Leaf {
+            tracked,
             before,
             after,
         }),
@@ -133,9 +134,10 @@ fn leaves<'t, 's>(
 ) -> Result<Option<Vec<Leaf<'t, 's>>>, DiffError> {
     let mut leaves: Vec<Leaf<'t, 's>> = Vec::new();
     for &page in pages {
-        match leaf(tracker, old, new, page) {
+        match classify(tracker, old, new, page) {
             DirtyPage::Leaf(leaf) => {
-                let same_table = |other: &Leaf<'_, '_>| other.table.0.root == leaf.table.0.root;
+                let same_table =
+                    |other: &Leaf<'_, '_>| other.tracked.table.root == leaf.tracked.table.root;
                 if !leaf.before.kind().is_table() && leaves.iter().any(same_table) {
                     // Sorting the leaves of a WITHOUT ROWID table would require comparing keys.
                     return Ok(None);
@@ -154,13 +156,13 @@ fn leaves<'t, 's>(
         })
     };
     if leaves.len() > 1 {
-        leaves
-            .iter()
-            .try_for_each(|leaf| first_rowid(leaf).map(drop))
-            .map_err(DiffError::New)?;
+        // The sort cannot return an error, so check the keys first.
+        for leaf in &leaves {
+            first_rowid(leaf).map_err(DiffError::New)?;
+        }
         leaves.sort_by_cached_key(|leaf| {
             (
-                leaf.table.0.schema_rowid,
+                leaf.tracked.table.schema_rowid,
                 first_rowid(leaf).unwrap_or_default(),
             )
         });
@@ -179,7 +181,7 @@ fn compare(
         untouched: true,
         ..Chains::default()
     };
-    let mut differ = RowDiffer::new(&leaves[0].table.1, Some(old), Some(new), &chains)
+    let mut differ = RowDiffer::new(&leaves[0].tracked.shape, Some(old), Some(new), &chains)
         .with_references(references);
     for Leaf { before, after, .. } in leaves {
         differ.compare_leaf(before, after, new.source().changed_bytes(after.no()).end)?;

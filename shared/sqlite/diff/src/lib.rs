@@ -11,6 +11,28 @@
 //! The same algorithm captures a commit, compares any two versions or branches, and lets a lagging
 //! consumer catch up. If the dirty pages are known, its cost is proportional to their number. It
 //! reads only pages and needs no hooks, triggers or SQL.
+//!
+//! Start with [`Tracker`], which captures a snapshot's successors from their dirty pages. A writer
+//! uses a [`CommitTracker`], and [`diff`] compares two snapshots in full. The crate leaves the
+//! parsing of pages to `maniac_sqlite_format`, the changeset's encoding to `maniac_changeset`, and
+//! the storage of snapshots to the caller.
+//!
+//! ```
+//! use maniac_base::{PageNo, PageSource};
+//! use maniac_diff::{DiffError, Tracker};
+//!
+//! /// Returns the row changes of one commit, and moves the tracker from `old` to `new`.
+//! fn on_commit(
+//!     tracker: &mut Tracker,
+//!     old: &dyn PageSource,
+//!     new: &dyn PageSource,
+//!     dirty: &[PageNo],
+//! ) -> Result<Vec<u8>, DiffError> {
+//!     let captured = tracker.capture(old, new, dirty)?;
+//!     tracker.advance(captured.update);
+//!     Ok(captured.changeset)
+//! }
+//! ```
 
 #![warn(missing_docs)]
 

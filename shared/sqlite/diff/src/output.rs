@@ -8,6 +8,7 @@ use maniac_changeset::{Op, Record, TableHeader, Writer};
 /// The byte range of a change in its buffer, including the operation and indirect bytes.
 type Span = std::ops::Range<usize>;
 
+/// The bytes before a change's record: its operation and its indirect flag.
 const PREFIX: usize = 2;
 
 /// The initial size of the insert buffer in bytes, enough for a row or two.
@@ -105,18 +106,22 @@ impl<'a> Output<'a> {
         self.pair();
         let updates = self.updates.take();
         let (header, inserts) = self.inserts.split_at(self.header_len);
-        match (
-            self.deletes.is_empty() && updates.is_empty(),
-            inserts.is_empty(),
-        ) {
-            (true, true) => {}
-            (true, false) if changeset.is_empty() => *changeset = self.inserts,
-            _ => [header, &self.deletes, &updates, inserts]
-                .iter()
-                .for_each(|part| changeset.extend_from_slice(part)),
+        if self.deletes.is_empty() && updates.is_empty() {
+            if inserts.is_empty() {
+                return;
+            }
+            // The insert buffer is a complete changeset, so hand it over without a copy.
+            if changeset.is_empty() {
+                *changeset = self.inserts;
+                return;
+            }
+        }
+        for part in [header, &self.deletes, &updates, inserts] {
+            changeset.extend_from_slice(part);
         }
     }
 
+    /// Turns each delete and insert with the same key into an update.
     fn pair(&mut self) {
         if self.unpaired_old.is_empty() || self.unpaired_new.is_empty() {
             return;
@@ -137,6 +142,8 @@ impl<'a> Output<'a> {
                 Some(old) => self.update(&old_rows[old.start + PREFIX..old.end], &row[PREFIX..]),
             }
         }
+
+        // The old rows that found no partner stay deletes, in their original order.
         let mut deleted: Vec<Span> = by_key.into_values().collect();
         deleted.sort_unstable_by_key(|span| span.start);
         self.deletes = deleted
@@ -150,12 +157,10 @@ impl<'a> Output<'a> {
     fn key_of(&self, row: &[u8]) -> Vec<u8> {
         let mut key = Vec::new();
         if let Ok(record) = Record::parse(&row[PREFIX..], self.key.len()) {
-            for (field, _) in record
-                .fields()
-                .zip(self.key.iter())
-                .filter(|(_, position)| **position != 0)
-            {
-                key.extend_from_slice(field.bytes());
+            for (field, position) in record.fields().zip(self.key.iter()) {
+                if *position != 0 {
+                    key.extend_from_slice(field.bytes());
+                }
             }
         }
         key

@@ -19,6 +19,11 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::segments::Cells;
 use crate::tree_diff::Segment;
 
+/// The offset in the database header of the number of the first freelist trunk.
+const FREELIST_TRUNK_OFFSET: usize = 32;
+/// In an auto-vacuum database, page 1 has the header and page 2 is the first pointer map.
+const FIRST_MAPPED_PAGE: u32 = 3;
+
 /// Maps overflow pages to the b-tree pages that own them. Entries of freed chains are not removed,
 /// so a result is only a hint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,6 +80,13 @@ pub(crate) struct Chains {
     pub untouched: bool,
 }
 
+/// Selects overflow chains by the state of their first page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChainHead {
+    Dirty,
+    Clean,
+}
+
 impl Chains {
     /// Returns true if the overflow chain of an unchanged cell may contain a dirty page.
     pub(crate) fn may_differ(
@@ -96,21 +108,20 @@ impl Chains {
             .any(|page| self.unexplained.contains(page)))
     }
 
-    /// Removes from `left` the overflow pages of the cells in `segments`. Only chains whose first
-    /// page is dirty are followed if `rewritten` is true, and only the others if it is false.
+    /// Removes from `left` the overflow pages of the cells in `segments`. It follows only the
+    /// chains whose first page is in the state `heads`.
     pub(crate) fn explain_by_cells(
         &self,
         db: &Database<'_>,
         segments: &[Segment],
-        rewritten: bool,
+        heads: ChainHead,
         left: &mut FxHashSet<PageNo>,
     ) -> Result<(), FormatError> {
         let mut cells = Cells::new(Some(db), segments)?;
         while !left.is_empty() {
             let Some(cell) = cells.current()? else { break };
-            if cell
-                .overflow
-                .is_some_and(|head| self.dirty.contains(&head) == rewritten)
+            if let Some(head) = cell.overflow
+                && self.dirty.contains(&head) == (heads == ChainHead::Dirty)
             {
                 for page in chain(db, &cell)? {
                     left.remove(&page);
@@ -131,7 +142,8 @@ pub(crate) fn explain_by_freelist(
 ) -> Result<(), FormatError> {
     let header = db.header();
     let mut next = PageNo(header.freelist_trunk);
-    let mut from = (PageNo(1), 32);
+    // The page and the offset that refer to `next`, for error messages.
+    let mut from = (PageNo(1), FREELIST_TRUNK_OFFSET);
     let mut trunks = 0;
     while next.0 != 0 && !left.is_empty() && is_wanted(next) {
         trunks += 1;
@@ -179,7 +191,7 @@ pub(crate) fn owner_by_ptrmap(
         match db.ptrmap_entry(page)? {
             (PtrmapKind::OverflowHead, owner) => return Ok(Some(owner)),
             (PtrmapKind::OverflowNext, before) => {
-                if before.0 < 3
+                if before.0 < FIRST_MAPPED_PAGE
                     || before.0 > db.page_count()
                     || db.is_ptrmap(before)
                     || before == db.lock_page()

@@ -30,7 +30,8 @@ pub struct PageHints {
 }
 
 impl PageHints {
-    /// Records a page that SQLite has read. It reads page 1 only into an empty cache.
+    /// Records a page that SQLite has read. SQLite reads page 1 only into an empty cache, so that
+    /// page resets the hints.
     pub fn record_read(&mut self, no: PageNo, page: &[u8]) {
         if no == PageNo(1) {
             self.interior.clear();
@@ -43,11 +44,16 @@ impl PageHints {
 
     /// Records a page that SQLite has written.
     pub fn record_write(&mut self, no: PageNo, page: &[u8]) {
-        let Some(start) = page.first_chunk::<4>().filter(|_| no != PageNo(1)) else {
+        if no == PageNo(1) {
+            return;
+        }
+        let Some(start) = page.first_chunk::<4>() else {
             return;
         };
         let Some(kind) = PageKind::from_byte(start[0]) else {
-            return insert_bounded(&mut self.previous, PageNo(u32::from_be_bytes(*start)), no);
+            // This may be an overflow page, which starts with the number of its successor.
+            insert_bounded(&mut self.previous, PageNo(u32::from_be_bytes(*start)), no);
+            return;
         };
         if !kind.is_leaf() && self.interior.len() < MAX_INTERIOR_PAGES {
             self.interior.insert(no);
@@ -64,12 +70,16 @@ impl PageHints {
     pub(crate) fn expand(&self, map: &mut PageMap, db: &Database<'_>) -> Result<bool, FormatError> {
         let mut has_grown = false;
         // Each pass reaches at least one level further down.
-        while self.interior.iter().try_fold(false, |grew, page| {
-            map.expand(db, *page).map(|is_new| grew | is_new)
-        })? {
+        loop {
+            let mut pass_has_grown = false;
+            for page in &self.interior {
+                pass_has_grown |= map.expand(db, *page)?;
+            }
+            if !pass_has_grown {
+                return Ok(has_grown);
+            }
             has_grown = true;
         }
-        Ok(has_grown)
     }
 
     /// Returns the b-tree page that owns an overflow page in `db`, and the pages of that chain.
@@ -79,31 +89,42 @@ impl PageHints {
         db: &Database<'_>,
         page: PageNo,
     ) -> Result<Option<(PageNo, Vec<PageNo>)>, FormatError> {
-        // Stale links can lead beyond the first page, or into a cycle.
+        // Walk back along the chain. Stale links can lead beyond its first page, or into a cycle,
+        // so each page on the way counts as a possible first page.
         let mut heads = FxHashSet::default();
-        let path = std::iter::successors(Some(page), |page| self.previous.get(page).copied());
-        let owners = path
-            .take_while(|page| heads.insert(*page))
-            .filter_map(|head| self.owners.get(&head).copied());
-        let mut known: Vec<PageNo> = owners.collect();
-        while let Some(owner) = known.pop().or_else(|| self.unsearched.pop_back()) {
+        let mut candidates = Vec::new();
+        for head in std::iter::successors(Some(page), |page| self.previous.get(page).copied()) {
+            if !heads.insert(head) {
+                break;
+            }
+            if let Some(owner) = self.owners.get(&head) {
+                candidates.push(*owner);
+            }
+        }
+
+        // Search the recorded owners first, and then the most recently accessed pages.
+        while let Some(owner) = candidates.pop().or_else(|| self.unsearched.pop_back()) {
             if map.parent(owner).is_none() {
                 continue;
             }
             let cells = db.tree_page(owner, owner, 0)?;
-            let mut found = None;
+            // The interior pages of a table have no payloads.
             if cells.kind().is_table() && !cells.kind().is_leaf() {
                 continue;
             }
+            let mut matching_chain = None;
             for index in 0..cells.cell_count() {
                 let cell = cells.cell(index)?;
                 let Some(head) = cell.overflow else { continue };
                 insert_bounded(&mut self.owners, head, owner);
-                if found.is_none() && heads.contains(&head) {
-                    found = Some(chain(db, &cell)?).filter(|chain| chain.contains(&page));
+                if matching_chain.is_none() && heads.contains(&head) {
+                    let pages = chain(db, &cell)?;
+                    if pages.contains(&page) {
+                        matching_chain = Some(pages);
+                    }
                 }
             }
-            if let Some(chain) = found {
+            if let Some(chain) = matching_chain {
                 return Ok(Some((owner, chain)));
             }
         }
@@ -111,6 +132,7 @@ impl PageHints {
     }
 }
 
+/// Inserts an entry, and empties the map first if it is full.
 fn insert_bounded(map: &mut FxHashMap<PageNo, PageNo>, key: PageNo, value: PageNo) {
     if map.len() == MAX_PAGES {
         map.clear();

@@ -53,7 +53,9 @@ impl PageMap {
             ..PageMap::empty(db)
         };
         map.add(db, PageNo(1)).map_err(|(error, _)| error)?;
-        schema.roots().try_for_each(|root| map.insert(root, root))?;
+        for root in schema.roots() {
+            map.insert(root, root)?;
+        }
         Ok(map)
     }
 
@@ -74,11 +76,16 @@ impl PageMap {
         let mut overlaps = None;
         let mut last_parent = None;
         let added = tree_pages(db, root, |page, parent| {
-            if last_parent.replace(parent) != Some(parent) {
+            // Siblings arrive together, so record their parent only once.
+            if last_parent != Some(parent) {
+                last_parent = Some(parent);
                 self.expanded.insert(parent);
             }
-            self.insert(page, parent)
-                .inspect_err(|_| overlaps = self.root_of(page).filter(|other| *other != root))
+            let inserted = self.insert(page, parent);
+            if inserted.is_err() {
+                overlaps = self.root_of(page).filter(|other| *other != root);
+            }
+            inserted
         });
         added.map_err(|error| (error, overlaps))
     }
@@ -107,13 +114,13 @@ impl PageMap {
 
     /// Maps the children of a page. Returns false if the page is unmapped or already expanded.
     pub(crate) fn expand(&mut self, db: &Database<'_>, page: PageNo) -> Result<bool, FormatError> {
-        let is_new = self.parent(page).is_some() && self.expanded.insert(page);
-        if is_new {
-            db.tree_page(page, page, 0)?
-                .children()
-                .try_for_each(|child| self.insert(child?, page))?;
+        if self.parent(page).is_none() || !self.expanded.insert(page) {
+            return Ok(false);
         }
-        Ok(is_new)
+        for child in db.tree_page(page, page, 0)?.children() {
+            self.insert(child?, page)?;
+        }
+        Ok(true)
     }
 
     /// Forgets the descendants that the `dirty` pages have in `old`. The other entries stay valid,
@@ -125,17 +132,19 @@ impl PageMap {
         dirty: &[PageNo],
         page_count: u32,
     ) -> Result<(), FormatError> {
-        let mut stale = Vec::from_iter(
-            dirty
-                .iter()
-                .copied()
-                .filter(|page| page.0 > 1 && self.expanded.remove(page)),
-        );
+        let mut stale = Vec::new();
+        for page in dirty {
+            if page.0 > 1 && self.expanded.remove(page) {
+                stale.push(*page);
+            }
+        }
         while let Some(page) = stale.pop() {
             for child in old.tree_page(page, page, 0)?.children() {
                 let child = child?;
                 self.remove(child);
-                stale.extend(self.expanded.take(&child));
+                if self.expanded.remove(&child) {
+                    stale.push(child);
+                }
             }
         }
         self.is_incomplete = true;

@@ -167,17 +167,17 @@ impl Readable {
         let new = Database::open(new).map_err(DiffError::New)?;
         let mut changeset = Vec::new();
         for pair in match_tables(older.schema(), self.schema()) {
-            let Some(found) = pair
+            let Some(new_table) = pair
                 .new
                 .as_ref()
-                .filter(|found| found.is_tracked() && found.name == table.name)
+                .filter(|new_table| new_table.is_tracked() && new_table.name == table.name)
             else {
                 continue;
             };
             let selection = self.tracker.schema.selection;
             rows_of_pair(
                 &pair,
-                found,
+                new_table,
                 selection,
                 (old.as_ref(), new.as_ref()),
                 &mut None,
@@ -222,9 +222,9 @@ impl Excluded {
     /// Excludes a b-tree. Only tables are reported, because indexes do not appear in changesets.
     fn owner(&mut self, owner: &Owner, reason: String) {
         if owner.is_table {
-            self.table(owner.rowid, &owner.name, reason)
+            self.table(owner.rowid, &owner.name, reason);
         } else {
-            _ = self.rowids.insert(owner.rowid);
+            self.rowids.insert(owner.rowid);
         }
     }
 }
@@ -243,6 +243,8 @@ fn read(
     };
     let (mut schema, rows) = Schema::read_valid(&db)?;
     let owners = owners(&schema, &rows);
+
+    // Exclude what the schema alone shows to be invalid, and what the caller has named.
     let mut out = Excluded::default();
     for row in rows.into_iter().filter(|row| row.is_table) {
         out.table(row.rowid, &row.name, row.reason);
@@ -251,7 +253,7 @@ fn read(
         if schema
             .tables
             .iter()
-            .any(|known| known.schema_rowid == table.rowid)
+            .any(|valid| valid.schema_rowid == table.rowid)
         {
             out.table(table.rowid, &table.name, table.reason.clone());
         }
@@ -268,26 +270,39 @@ fn read(
     }
     if which == Trees::Tables {
         for owner in owners.iter().filter(|owner| !owner.is_table) {
-            _ = out.rowids.insert(owner.rowid);
+            out.rowids.insert(owner.rowid);
         }
     }
+
+    // Map the remaining b-trees. After each invalid one, exclude it and start again.
     let map = loop {
         let readable: Vec<&Owner> = owners
             .iter()
             .filter(|owner| !out.rowids.contains(&owner.rowid))
             .collect();
-        match trees(&db, &schema, &readable) {
+        let TreeError {
+            owner,
+            error,
+            overlaps,
+        } = match trees(&db, &schema, &readable) {
             Ok(map) => break map,
-            Err((None, error, _)) => return Err(error),
-            Err((_, error, _)) if !is_invalid_content(&error) => return Err(error),
-            // If two b-trees overlap, the true owner of the pages is unknown, so both are excluded.
-            Err((Some(owner), error, overlaps)) => {
-                out.owner(owner, error.to_string());
-                let others = readable.iter().filter(|other| Some(other.root) == overlaps);
-                others.for_each(|other| out.owner(other, error.to_string()));
+            Err(error) => error,
+        };
+        let Some(owner) = owner else {
+            return Err(error);
+        };
+        if !is_invalid_content(&error) {
+            return Err(error);
+        }
+        out.owner(owner, error.to_string());
+        // If two b-trees overlap, the true owner of the pages is unknown, so both are excluded.
+        for other in readable {
+            if Some(other.root) == overlaps {
+                out.owner(other, error.to_string());
             }
         }
     };
+
     schema.rows.retain(|row| !out.rowids.contains(&row.rowid));
     schema
         .tables
@@ -311,8 +326,14 @@ fn read(
     })
 }
 
-/// The first invalid b-tree, its error, and the root of the b-tree that it overlaps, if any.
-type TreeError<'o> = (Option<&'o Owner>, FormatError, Option<PageNo>);
+/// The first invalid b-tree.
+struct TreeError<'o> {
+    /// The b-tree's owner, or `None` for `sqlite_schema` itself.
+    owner: Option<&'o Owner>,
+    error: FormatError,
+    /// The root of the b-tree that it overlaps, if any.
+    overlaps: Option<PageNo>,
+}
 
 /// Maps the pages of `sqlite_schema` and of the given b-trees.
 fn trees<'o>(
@@ -327,13 +348,24 @@ fn trees<'o>(
         .map(|table| (table.schema_rowid, table))
         .collect();
     let mut map = PageMap::empty(db);
-    map.add(db, PageNo(1))
-        .map_err(|(error, _)| (None, error, None))?;
+    map.add(db, PageNo(1)).map_err(|(error, _)| TreeError {
+        owner: None,
+        error,
+        overlaps: None,
+    })?;
     for &owner in readable {
         map.add(db, owner.root)
-            .map_err(|(error, overlaps)| (Some(owner), error, overlaps))?;
+            .map_err(|(error, overlaps)| TreeError {
+                owner: Some(owner),
+                error,
+                overlaps,
+            })?;
         if let Some(table) = tables.get(&owner.rowid) {
-            check_root(db, table).map_err(|error| (Some(owner), error, None))?;
+            check_root(db, table).map_err(|error| TreeError {
+                owner: Some(owner),
+                error,
+                overlaps: None,
+            })?;
         }
     }
     Ok(map)
@@ -341,23 +373,26 @@ fn trees<'o>(
 
 /// Returns all schema rows that have a root page, including invalid rows.
 fn owners(schema: &Schema, unreadable: &[InvalidSchemaRow]) -> Vec<Owner> {
-    let rows = schema
+    let valid = schema
         .rows
         .iter()
-        .map(|row| (row.rowid, &row.name, row.kind == "table", row.root));
-    let others = unreadable
+        .filter(|row| row.root != 0)
+        .map(|row| Owner {
+            rowid: row.rowid,
+            name: row.name.clone(),
+            is_table: row.kind == "table",
+            root: PageNo(row.root),
+        });
+    let invalid = unreadable
         .iter()
-        .map(|row| (row.rowid, &row.name, row.is_table, row.root));
-    let owner = |(rowid, name, is_table, root): (i64, &String, bool, u32)| {
-        Some(Owner {
-            rowid,
-            name: name.clone(),
-            is_table,
-            root: PageNo(root),
-        })
-        .filter(|_| root != 0)
-    };
-    let mut owners: Vec<Owner> = rows.chain(others).filter_map(owner).collect();
+        .filter(|row| row.root != 0)
+        .map(|row| Owner {
+            rowid: row.rowid,
+            name: row.name.clone(),
+            is_table: row.is_table,
+            root: PageNo(row.root),
+        });
+    let mut owners: Vec<Owner> = valid.chain(invalid).collect();
     owners.sort_by_key(|owner| owner.rowid);
     owners
 }
@@ -368,12 +403,14 @@ fn shared_roots(owners: &[Owner]) -> Vec<(&Owner, &Owner)> {
     for owner in owners {
         by_root.entry(owner.root).or_default().push(owner);
     }
-    let mut found = Vec::new();
+    let mut pairs = Vec::new();
     for owner in owners {
         let other = by_root[&owner.root]
             .iter()
             .find(|other| other.rowid != owner.rowid);
-        found.extend(other.map(|other| (owner, *other)));
+        if let Some(other) = other {
+            pairs.push((owner, *other));
+        }
     }
-    found
+    pairs
 }

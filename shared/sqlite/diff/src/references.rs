@@ -42,24 +42,28 @@ impl RowReferences {
 
     /// Adds a deleted, inserted or possibly updated row.
     pub(crate) fn add(&mut self, table: &str, old: Option<&Cell<'_>>, new: Option<&Cell<'_>>) {
-        if !std::mem::replace(&mut self.is_in_table, true) {
+        if !self.is_in_table {
+            self.is_in_table = true;
             self.bytes.reserve(table.len() + 32);
             write_varint(&mut self.bytes, table.len() as u64);
             self.bytes.extend_from_slice(table.as_bytes());
         }
         for cell in [old, new] {
-            let position = cell.map_or(0, |cell| {
-                u64::from(cell.page.0) << OFFSET_BITS | cell.offset as u64
-            });
+            let Some(cell) = cell else {
+                write_varint(&mut self.bytes, 0);
+                continue;
+            };
+            let position = (u64::from(cell.page.0) << OFFSET_BITS) | cell.offset as u64;
             write_varint(&mut self.bytes, position);
-            self.row_bytes += cell.map_or(0, |cell| cell.len as u64);
-            self.has_overflow |= cell.is_some_and(|cell| cell.overflow.is_some());
+            self.row_bytes += cell.len as u64;
+            self.has_overflow |= cell.overflow.is_some();
         }
     }
 
     /// Ends the rows of the current table.
     pub(crate) fn end_table(&mut self) {
-        if std::mem::take(&mut self.is_in_table) {
+        if self.is_in_table {
+            self.is_in_table = false;
             self.bytes.extend([0, 0]);
         }
     }
@@ -68,11 +72,17 @@ impl RowReferences {
 /// A page, and the byte offset of a cell in it.
 pub(crate) type Position = (PageNo, usize);
 
+/// The positions of a changed row. An inserted row has no old one, and a deleted row no new one.
+#[derive(Clone, Copy)]
+pub(crate) struct RowPositions {
+    pub old: Option<Position>,
+    pub new: Option<Position>,
+}
+
 /// The decoded references of one table.
 pub(crate) struct TableReferences<'r> {
     pub name: &'r str,
-    /// The old and the new position of each row.
-    pub rows: Vec<[Option<Position>; 2]>,
+    pub rows: Vec<RowPositions>,
 }
 
 pub(crate) fn decode(mut bytes: &[u8]) -> Result<Vec<TableReferences<'_>>, DiffError> {
@@ -95,13 +105,16 @@ fn decode_table<'r>(bytes: &mut &'r [u8]) -> Option<TableReferences<'r>> {
     let name = std::str::from_utf8(bytes.split_off(..length)?).ok()?;
     let mut rows = Vec::new();
     loop {
-        match [take_position(bytes)?, take_position(bytes)?] {
-            [None, None] => return Some(TableReferences { name, rows }),
-            row => rows.push(row),
+        let old = take_position(bytes)?;
+        let new = take_position(bytes)?;
+        if old.is_none() && new.is_none() {
+            return Some(TableReferences { name, rows });
         }
+        rows.push(RowPositions { old, new });
     }
 }
 
+/// Reads a position. The outer `None` means malformed bytes, and the inner one an absent row.
 fn take_position(bytes: &mut &[u8]) -> Option<Option<Position>> {
     let position = take_varint(bytes)?;
     let page = PageNo(u32::try_from(position >> OFFSET_BITS).ok()?);

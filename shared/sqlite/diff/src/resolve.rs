@@ -5,13 +5,17 @@ use maniac_sqlite_format::{Cell, Database, FormatError, Schema, Selection, Table
 
 use crate::DiffError;
 use crate::cell_list::CellReader;
+use crate::encode::FIRST_VARIABLE_SERIAL;
 use crate::extent::Extent;
 use crate::overflow::Chains;
-use crate::references::{Position, decode};
+use crate::references::{RowPositions, decode};
 use crate::row_counts::RowCounts;
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::snapshots::TableFilter;
-use crate::tracked_schema::tracked;
+use crate::tracked_schema::{TrackedTable, tracked};
+
+/// An overflow page starts with the number of the next one, which has this many bytes.
+const LINK_BYTES: usize = 4;
 
 /// Returns the changeset of a transaction, given its [`RowReferences`](crate::RowReferences) and
 /// the snapshots before and after it. Only the schema and the referenced rows are read.
@@ -62,7 +66,9 @@ pub fn count_references(
     let mut counts = Vec::new();
     each_table(old, new, references, |rows| {
         let count = rows.count()?;
-        counts.extend((count.total() > 0).then(|| (rows.table.name.clone(), count)));
+        if count.total() > 0 {
+            counts.push((rows.table.name.clone(), count));
+        }
         Ok(())
     })?;
     Ok(counts)
@@ -86,16 +92,16 @@ fn each_table(
     let tables = decode(references)?;
     let schema = Schema::read_part(new, &[], tables.iter().map(|table| table.name))
         .map_err(DiffError::New)?;
-    for table in tables {
-        let missing = || FormatError::Schema {
-            table: table.name.to_owned(),
-            reason: "it does not exist".into(),
+    for referenced in tables {
+        let Some(table) = schema.table(referenced.name) else {
+            return Err(DiffError::New(FormatError::Schema {
+                table: referenced.name.to_owned(),
+                reason: "it does not exist".into(),
+            }));
         };
-        let found = schema.table(table.name).ok_or_else(missing);
-        let positions = table.rows;
-        let (table, shape) = &found
-            .and_then(|found| tracked(found, new, Selection::Changeset))
-            .map_err(DiffError::New)?;
+        let positions = referenced.rows;
+        let TrackedTable { table, shape } =
+            &tracked(table, new, Selection::Changeset).map_err(DiffError::New)?;
         visit(ReferencedRows {
             table,
             shape,
@@ -114,7 +120,7 @@ struct ReferencedRows<'a, 's> {
     shape: &'a TableShape,
     old: &'a Database<'s>,
     new: &'a Database<'s>,
-    positions: Vec<[Option<Position>; 2]>,
+    positions: Vec<RowPositions>,
     chains: Chains,
 }
 
@@ -129,10 +135,10 @@ impl<'s> ReferencedRows<'_, 's> {
     ) -> Result<(), DiffError> {
         let mut before = CellReader::new(Some(self.old));
         let mut after = CellReader::new(Some(self.new));
-        for &[from, to] in &self.positions {
-            let from = before.cell_at(from).map_err(DiffError::Old)?;
-            let to = after.cell_at(to).map_err(DiffError::New)?;
-            visit(from.as_ref(), to.as_ref())?;
+        for row in &self.positions {
+            let old = before.cell_at(row.old).map_err(DiffError::Old)?;
+            let new = after.cell_at(row.new).map_err(DiffError::New)?;
+            visit(old.as_ref(), new.as_ref())?;
         }
         Ok(())
     }
@@ -154,8 +160,11 @@ impl<'s> ReferencedRows<'_, 's> {
     }
 
     fn count(&self) -> Result<RowCounts, DiffError> {
-        let has_side = |side: usize| self.positions.iter().any(|row| row[side].is_some());
-        let may_move = !self.shape.by_rowid && has_side(0) && has_side(1);
+        // With a key other than the rowid, a deleted and an inserted row may be the same row. Only
+        // the differ can pair those.
+        let may_move = !self.shape.by_rowid
+            && self.positions.iter().any(|row| row.old.is_some())
+            && self.positions.iter().any(|row| row.new.is_some());
         let mut differ = self.differ();
         let mut count = RowCounts::default();
         let mut others = Vec::new();
@@ -188,7 +197,7 @@ impl<'s> ReferencedRows<'_, 's> {
             return Ok(false);
         };
         let len = new.len - new.local.len();
-        let capacity = self.new.header().usable - 4;
+        let capacity = self.new.header().usable - LINK_BYTES;
         if len / capacity > self.new.page_count() as usize {
             let error = FormatError::malformed(
                 new.page,
@@ -206,12 +215,14 @@ impl<'s> ReferencedRows<'_, 's> {
                 .new
                 .page(to, new.page, new.offset)
                 .map_err(DiffError::New)?;
-            let end = 4 + capacity.min(len - done);
-            if before.get(4..end) != after.get(4..end) {
+            let end = LINK_BYTES + capacity.min(len - done);
+            if before.get(LINK_BYTES..end) != after.get(LINK_BYTES..end) {
                 return Ok(true);
             }
-            [from, to] = [before, after]
-                .map(|page| PageNo(u32::from_be_bytes([page[0], page[1], page[2], page[3]])));
+            let next_page =
+                |page: &[u8]| PageNo(u32::from_be_bytes([page[0], page[1], page[2], page[3]]));
+            from = next_page(&before);
+            to = next_page(&after);
         }
         Ok(false)
     }
@@ -227,7 +238,11 @@ fn trailing_blob(start: &[u8]) -> Option<(usize, u64)> {
         let (serial, length) = read_varint(types)?;
         types = &types[length..];
         if types.is_empty() {
-            return (serial >= 12 && serial.is_multiple_of(2)).then(|| (field, (serial - 12) / 2));
+            let is_blob = serial >= FIRST_VARIABLE_SERIAL && serial.is_multiple_of(2);
+            if !is_blob {
+                return None;
+            }
+            return Some((field, (serial - FIRST_VARIABLE_SERIAL) / 2));
         }
         field += 1;
     }

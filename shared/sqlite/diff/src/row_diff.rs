@@ -35,9 +35,11 @@ pub(crate) struct TableShape {
     new: RowLayout,
     /// Changes are keyed by rowid, either as an extra column or as the INTEGER PRIMARY KEY.
     pub by_rowid: bool,
+    /// The rowid is prepended to each record as its key column.
     rowid_first: bool,
     /// The changeset's key columns if the key can contain NULL, otherwise empty.
     nullable_key: Vec<usize>,
+    /// The order of a WITHOUT ROWID table's rows. Other tables are ordered by rowid.
     order: Option<KeyOrder>,
     /// Equal stored bytes mean equal rows.
     pub raw_comparable: bool,
@@ -53,6 +55,8 @@ impl TableShape {
     ) -> TableShape {
         let encoding =
             |db: Option<&Database<'_>>| db.map(|db| db.header().encoding).unwrap_or_default();
+
+        // Read old rows in the columns of the new table. An added column has its default.
         let new_layout = RowLayout::new(table, encoding(new), selection);
         let mut old_layout = RowLayout {
             encoding: encoding(old),
@@ -64,6 +68,9 @@ impl TableShape {
                 _ => FieldSource::Constant(column.default_value()),
             });
         }
+
+        // Equal bytes mean equal rows if each column comes from the same place. That includes a
+        // column that was appended, because an old record ends before it and so gets its default.
         let stored = pair.old.as_ref().map_or(0, |before| before.stored.len());
         let raw_comparable = old_layout.encoding == new_layout.encoding
             && old_layout
@@ -76,6 +83,7 @@ impl TableShape {
                     }
                     (old, new) => old == new,
                 });
+
         let key_form = if selection == Selection::ByRowid && !table.without_rowid {
             KeyForm::Rowid
         } else {
@@ -86,7 +94,7 @@ impl TableShape {
             .selected_columns(selection)
             .map(|(i, _)| table.key_position(i))
             .collect();
-        let is_key = key
+        let key_columns = key
             .iter()
             .enumerate()
             .filter(|(_, position)| **position != 0)
@@ -104,7 +112,7 @@ impl TableShape {
             by_rowid: rowid_first || table.rowid_alias.is_some(),
             rowid_first,
             nullable_key: if key_form == (KeyForm::Declared { nullable: true }) {
-                is_key
+                key_columns
             } else {
                 Vec::new()
             },
@@ -149,8 +157,8 @@ impl TableShape {
 
     /// Returns true if a field of the new records is a column of the changeset, outside its key.
     pub(crate) fn is_plain_field(&self, field: usize) -> bool {
-        let is_it = |source: &FieldSource| matches!(source, FieldSource::Field { index, .. } if *index == field);
-        let column = self.new.sources.iter().position(is_it);
+        let is_field = |source: &FieldSource| matches!(source, FieldSource::Field { index, .. } if *index == field);
+        let column = self.new.sources.iter().position(is_field);
         column.is_some_and(|column| self.key[column + usize::from(self.rowid_first)] == 0)
     }
 
@@ -180,6 +188,7 @@ impl TableShape {
     }
 }
 
+/// Merges the old and new rows of one table, and builds the table's changeset.
 pub(crate) struct RowDiffer<'a, 's> {
     shape: &'a TableShape,
     old_db: Option<&'a Database<'s>>,
@@ -190,27 +199,36 @@ pub(crate) struct RowDiffer<'a, 's> {
     rows: Output<'a>,
     /// Rows whose declared key holds NULL. Few tables have any.
     null_rows: Option<Output<'a>>,
-    scratch: (Vec<u8>, Vec<u8>),
-    fields: (RecordFields, RecordFields),
+    /// Reusable buffers for the encoded records of two rows.
+    old_record: Vec<u8>,
+    new_record: Vec<u8>,
+    /// Reusable buffers for the parsed keys of two rows.
+    old_fields: RecordFields,
+    new_fields: RecordFields,
     references: Option<&'a mut RowReferences>,
 }
 
+/// The next step of the merge, given the current old and new rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum MergeStep {
+    /// The rows are equal.
     Skip,
+    /// The old row has no counterpart.
     Old,
+    /// The new row has no counterpart.
     New,
+    /// The rows have the same b-tree key, and may differ.
     Both,
     Done,
 }
 
-impl Step {
+impl MergeStep {
     fn advances_old(self) -> bool {
-        matches!(self, Step::Old | Step::Both | Step::Skip)
+        matches!(self, MergeStep::Old | MergeStep::Both | MergeStep::Skip)
     }
 
     fn advances_new(self) -> bool {
-        matches!(self, Step::New | Step::Both | Step::Skip)
+        matches!(self, MergeStep::New | MergeStep::Both | MergeStep::Skip)
     }
 }
 
@@ -230,8 +248,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
             new: RowEncoder::new(&shape.new, shape.rowid_first),
             rows: Output::new(Cow::Borrowed(&shape.name), Cow::Borrowed(&shape.key)),
             null_rows: None,
-            scratch: Default::default(),
-            fields: Default::default(),
+            old_record: Vec::new(),
+            new_record: Vec::new(),
+            old_fields: RecordFields::default(),
+            new_fields: RecordFields::default(),
             references: None,
         }
     }
@@ -271,17 +291,12 @@ impl<'a, 's> RowDiffer<'a, 's> {
             let before = before.as_ref();
             let after = after.as_ref();
             let step = self.step(before, after)?;
-            if step == Step::Done {
-                return Ok(());
-            }
-            if step != Step::Skip {
-                let ids = [old.id(), new.id()];
-                visit(
-                    self,
-                    before.filter(|_| step.advances_old()),
-                    after.filter(|_| step.advances_new()),
-                    ids,
-                )?;
+            match step {
+                MergeStep::Done => return Ok(()),
+                MergeStep::Skip => {}
+                MergeStep::Old => visit(self, before, None, [old.id(), new.id()])?,
+                MergeStep::New => visit(self, None, after, [old.id(), new.id()])?,
+                MergeStep::Both => visit(self, before, after, [old.id(), new.id()])?,
             }
             if step.advances_old() {
                 old.advance().map_err(DiffError::Old)?;
@@ -330,16 +345,18 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let end_old = old.cell_count() - back;
         let end_new = new.cell_count() - back;
         loop {
-            let before = (at_old < end_old)
-                .then(|| old.cell(at_old))
-                .transpose()
-                .map_err(DiffError::Old)?;
-            let after = (at_new < end_new)
-                .then(|| new.cell(at_new))
-                .transpose()
-                .map_err(DiffError::New)?;
+            let before = if at_old < end_old {
+                Some(old.cell(at_old).map_err(DiffError::Old)?)
+            } else {
+                None
+            };
+            let after = if at_new < end_new {
+                Some(new.cell(at_new).map_err(DiffError::New)?)
+            } else {
+                None
+            };
             let step = self.compare(before.as_ref(), after.as_ref())?;
-            if step == Step::Done {
+            if step == MergeStep::Done {
                 return Ok(());
             }
             at_old += usize::from(step.advances_old());
@@ -353,13 +370,13 @@ impl<'a, 's> RowDiffer<'a, 's> {
         &mut self,
         before: Option<&Cell<'_>>,
         after: Option<&Cell<'_>>,
-    ) -> Result<Step, DiffError> {
+    ) -> Result<MergeStep, DiffError> {
         let step = self.step(before, after)?;
-        if matches!(step, Step::Old | Step::New | Step::Both) {
-            self.record(
-                before.filter(|_| step.advances_old()),
-                after.filter(|_| step.advances_new()),
-            )?;
+        match step {
+            MergeStep::Old => self.record(before, None)?,
+            MergeStep::New => self.record(None, after)?,
+            MergeStep::Both => self.record(before, after)?,
+            MergeStep::Skip | MergeStep::Done => {}
         }
         Ok(step)
     }
@@ -397,11 +414,15 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Decides how to handle the two current rows. Cells with equal bytes are skipped unless their
     /// overflow chain may have changed.
-    fn step(&mut self, old: Option<&Cell<'_>>, new: Option<&Cell<'_>>) -> Result<Step, DiffError> {
+    fn step(
+        &mut self,
+        old: Option<&Cell<'_>>,
+        new: Option<&Cell<'_>>,
+    ) -> Result<MergeStep, DiffError> {
         let (old, new) = match (old, new) {
-            (None, None) => return Ok(Step::Done),
-            (Some(_), None) => return Ok(Step::Old),
-            (None, Some(_)) => return Ok(Step::New),
+            (None, None) => return Ok(MergeStep::Done),
+            (Some(_), None) => return Ok(MergeStep::Old),
+            (None, Some(_)) => return Ok(MergeStep::New),
             (Some(old), Some(new)) => (old, new),
         };
         let same_cell = old.rowid == new.rowid
@@ -416,22 +437,26 @@ impl<'a, 's> RowDiffer<'a, 's> {
                 }
                 _ => false,
             };
-            return Ok(if differs { Step::Both } else { Step::Skip });
+            return Ok(if differs {
+                MergeStep::Both
+            } else {
+                MergeStep::Skip
+            });
         }
         let order = match &self.shape.order {
             None => old.rowid.cmp(&new.rowid),
             Some(order) => {
                 let before =
-                    payload(self.old_db, old, &mut self.fields.0).map_err(DiffError::Old)?;
+                    payload(self.old_db, old, &mut self.old_fields).map_err(DiffError::Old)?;
                 let after =
-                    payload(self.new_db, new, &mut self.fields.1).map_err(DiffError::New)?;
-                order.compare((&before, &self.fields.0), (&after, &self.fields.1))
+                    payload(self.new_db, new, &mut self.new_fields).map_err(DiffError::New)?;
+                order.compare((&before, &self.old_fields), (&after, &self.new_fields))
             }
         };
         Ok(match order {
-            Ordering::Less => Step::Old,
-            Ordering::Greater => Step::New,
-            Ordering::Equal => Step::Both,
+            Ordering::Less => MergeStep::Old,
+            Ordering::Greater => MergeStep::New,
+            Ordering::Equal => MergeStep::Both,
         })
     }
 
@@ -442,20 +467,22 @@ impl<'a, 's> RowDiffer<'a, 's> {
         } else {
             (self.new_db, self.new)
         };
-        let error = |error| {
+        let to_diff_error = |to_diff_error| {
             if op == Op::Delete {
-                DiffError::Old(error)
+                DiffError::Old(to_diff_error)
             } else {
-                DiffError::New(error)
+                DiffError::New(to_diff_error)
             }
         };
         let (buffer, start) = self.rows.start(op);
         let record = buffer.len();
-        encode(db, encoder, cell, buffer).map_err(error)?;
+        encode(db, encoder, cell, buffer).map_err(to_diff_error)?;
         if !self.shape.has_null_key(&buffer[record..]) {
             self.rows.end(op, start, self.shape.by_rowid);
             return Ok(());
         }
+
+        // A key with NULL identifies no row, so move the change to a table that is keyed by rowid.
         let record = self.rows.pop(op, start);
         let null_rows = self.null_rows.get_or_insert_with(|| {
             let mut key = vec![0; self.shape.key.len() + 1];
@@ -474,8 +501,8 @@ impl<'a, 's> RowDiffer<'a, 's> {
 
     /// Compares two rows with the same b-tree key. They may turn out equal once decoded.
     fn both(&mut self, old: &Cell<'_>, new: &Cell<'_>) -> Result<(), DiffError> {
-        let before = &mut self.scratch.0;
-        let after = &mut self.scratch.1;
+        let before = &mut self.old_record;
+        let after = &mut self.new_record;
         before.clear();
         after.clear();
         encode(self.old_db, self.old, old, before).map_err(DiffError::Old)?;
@@ -492,6 +519,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
     }
 }
 
+/// Returns the whole payload of a cell, and parses it into `fields`.
 fn payload<'p>(
     db: Option<&Database<'_>>,
     cell: &Cell<'p>,

@@ -31,14 +31,16 @@ impl RowList {
 
     pub(crate) fn add(&mut self, pages: &TablePages<'_, '_>) -> Result<(), DiffError> {
         let mut table = TableList::scan(pages, &mut DeletedKeys::default())?;
-        // With a key other than the rowid, a deleted and an inserted row may be the same row.
+        // With a key other than the rowid, a deleted and an inserted row may be the same row. Scan
+        // again with the deleted keys to find such rows.
         if !pages.shape.by_rowid && !table.deleted.is_empty() && !table.inserted.is_empty() {
             let mut keys = DeletedKeys::read(pages, table.deleted)?;
             table = TableList::scan(pages, &mut keys)?;
             table.deleted = keys.without_moved(table.deleted);
         }
-        self.tables
-            .extend((table.count().total() > 0).then_some(table));
+        if table.count().total() > 0 {
+            self.tables.push_back(table);
+        }
         Ok(())
     }
 
@@ -84,8 +86,9 @@ impl RowList {
 struct TableList {
     shape: Arc<TableShape>,
     deleted: CellList,
-    /// The old and the new cells, pairwise.
-    updated: [CellList; 2],
+    /// The old and the new cells of the updated rows, in the same order.
+    updated_old: CellList,
+    updated_new: CellList,
     inserted: CellList,
     /// The changeset of the rows whose declared key holds NULL. Few tables have any.
     null_keys: Vec<u8>,
@@ -97,23 +100,42 @@ impl TableList {
         let shape = pages.shape.clone();
         let mut differ = pages.differ();
         let mut old_cells = CellReader::new(pages.old.db);
-        let [mut deleted, mut from, mut to, mut inserted] = <[CellList; 4]>::default();
+        let mut deleted = CellList::default();
+        let mut updated_old = CellList::default();
+        let mut updated_new = CellList::default();
+        let mut inserted = CellList::default();
         let mut before = Vec::new();
         let mut after = Vec::new();
         let mut null_keys = Vec::new();
         differ.walk(pages.diff, |differ, mut old, mut new, [old_id, new_id]| {
-            old.map_or(Ok(()), |old| differ.encode_old(old, &mut before))?;
-            new.map_or(Ok(()), |new| differ.encode_new(new, &mut after))?;
+            if let Some(old) = old {
+                differ.encode_old(old, &mut before)?;
+            }
+            if let Some(new) = new {
+                differ.encode_new(new, &mut after)?;
+            }
             if old.is_some() && new.is_some() && before == after {
                 return Ok(());
             }
-            differ.record(old.take_if(|_| shape.has_null_key(&before)), None)?;
-            differ.record(None, new.take_if(|_| shape.has_null_key(&after)))?;
+
+            // Rows whose key holds NULL are encoded at once instead of listed.
+            if old.is_some() && shape.has_null_key(&before) {
+                differ.record(old.take(), None)?;
+            }
+            if new.is_some() && shape.has_null_key(&after) {
+                differ.record(None, new.take())?;
+            }
+
+            // Find the old row with the new row's key: in the same place, or among the deleted.
             let has_same_key =
                 |before: &[u8]| shape.by_rowid || shape.key_of(before).eq(shape.key_of(&after));
-            let mut origin = old.map(|_| old_id);
-            if let Some(id) = origin.take_if(|_| new.is_none() || !has_same_key(&before)) {
-                deleted.push(id);
+            let mut origin = None;
+            if old.is_some() {
+                if new.is_some() && has_same_key(&before) {
+                    origin = Some(old_id);
+                } else {
+                    deleted.push(old_id);
+                }
             }
             if new.is_none() {
                 return Ok(());
@@ -128,8 +150,8 @@ impl TableList {
                 None => inserted.push(new_id),
                 Some(_) if before == after => {}
                 Some(id) => {
-                    from.push(id);
-                    to.push(new_id);
+                    updated_old.push(id);
+                    updated_new.push(new_id);
                 }
             }
             Ok(())
@@ -138,7 +160,8 @@ impl TableList {
         Ok(TableList {
             shape,
             deleted,
-            updated: [from, to],
+            updated_old,
+            updated_new,
             inserted,
             null_keys,
         })
@@ -147,7 +170,7 @@ impl TableList {
     fn count(&self) -> RowCounts {
         RowCounts {
             inserts: self.inserted.count(),
-            updates: self.updated[0].count(),
+            updates: self.updated_old.count(),
             deletes: self.deleted.count(),
         }
         .with(&self.null_keys)
@@ -168,22 +191,22 @@ impl TableList {
         let mut before = Vec::new();
         let mut after = Vec::new();
         while writer.len() < RowList::PIECE_BYTES {
-            let (from, to) = match self.deleted.pop() {
-                None => (
-                    self.updated[0].pop(),
-                    self.updated[1].pop().or_else(|| self.inserted.pop()),
-                ),
-                deleted => (deleted, None),
+            let (from, to) = if let Some(deleted) = self.deleted.pop() {
+                (Some(deleted), None)
+            } else if let Some(updated) = self.updated_old.pop() {
+                (Some(updated), self.updated_new.pop())
+            } else {
+                (None, self.inserted.pop())
             };
-            if writer.is_empty() && from.or(to).is_some() {
+            if writer.is_empty() && (from.is_some() || to.is_some()) {
                 writer.table(&header);
             }
-            from.map_or(Ok(()), |id| {
-                differ.encode_old(&old.cell(id).map_err(DiffError::Old)?, &mut before)
-            })?;
-            to.map_or(Ok(()), |id| {
-                differ.encode_new(&new.cell(id).map_err(DiffError::New)?, &mut after)
-            })?;
+            if let Some(id) = from {
+                differ.encode_old(&old.cell(id).map_err(DiffError::Old)?, &mut before)?;
+            }
+            if let Some(id) = to {
+                differ.encode_new(&new.cell(id).map_err(DiffError::New)?, &mut after)?;
+            }
             match (from, to) {
                 (None, None) => break,
                 (Some(_), None) => writer.whole_row(Op::Delete, &before),
@@ -212,7 +235,9 @@ struct DeletedKey {
 
 fn key_hash(shape: &TableShape, record: &[u8]) -> u32 {
     let mut hasher = DefaultHasher::new();
-    shape.key_of(record).for_each(|field| hasher.write(field));
+    for field in shape.key_of(record) {
+        hasher.write(field);
+    }
     hasher.finish() as u32
 }
 
@@ -234,13 +259,13 @@ impl DeletedKeys {
         Ok(DeletedKeys(keys))
     }
 
-    /// Finds the row with the key of `record`, and marks it as moved. `is_it` compares the key of a
-    /// row whose hash matches.
+    /// Finds the row with the key of `record`, and marks it as moved. `has_same_key` compares the
+    /// key of a row whose hash matches.
     fn take(
         &mut self,
         shape: &TableShape,
         record: &[u8],
-        mut is_it: impl FnMut(CellId) -> Result<bool, DiffError>,
+        mut has_same_key: impl FnMut(CellId) -> Result<bool, DiffError>,
     ) -> Result<Option<CellId>, DiffError> {
         if self.0.is_empty() {
             return Ok(None);
@@ -251,7 +276,7 @@ impl DeletedKeys {
             .iter_mut()
             .take_while(|key| key.hash == hash)
         {
-            if !key.has_moved && is_it(key.id)? {
+            if !key.has_moved && has_same_key(key.id)? {
                 key.has_moved = true;
                 return Ok(Some(key.id));
             }
@@ -259,6 +284,7 @@ impl DeletedKeys {
         Ok(None)
     }
 
+    /// Removes the rows that have moved from a list of deleted rows.
     fn without_moved(mut self, mut deleted: CellList) -> CellList {
         self.0.retain(|key| key.has_moved);
         self.0.sort_unstable_by_key(|key| key.id);

@@ -45,11 +45,14 @@ pub fn match_changed(old: &Schema, new: &Schema) -> Vec<TableMatch> {
 
 /// Matches the tables that are known to have changed.
 pub(crate) fn match_changes(tables: &[Changed<Table>]) -> Vec<TableMatch> {
-    let side = |side: fn(&Changed<Table>) -> &Option<Arc<Table>>| {
-        tables.iter().flat_map(side).cloned().collect()
-    };
-    let old: Vec<_> = side(|table| &table.old);
-    let new: Vec<_> = side(|table| &table.new);
+    let old: Vec<_> = tables
+        .iter()
+        .filter_map(|table| table.old.clone())
+        .collect();
+    let new: Vec<_> = tables
+        .iter()
+        .filter_map(|table| table.new.clone())
+        .collect();
     match_lists(&old, &new)
 }
 
@@ -70,12 +73,8 @@ pub(crate) fn differing<T>(
                 news.next();
                 continue;
             }
-            (old, new) => old
-                .iter()
-                .chain(new.iter())
-                .map(|one| rowid_of(one))
-                .min()
-                .unwrap_or_default(),
+            (Some(old), Some(new)) => rowid_of(old).min(rowid_of(new)),
+            (Some(only), None) | (None, Some(only)) => rowid_of(only),
         };
         let old = olds.next_if(|old| rowid_of(old) == rowid).cloned();
         let new = news.next_if(|new| rowid_of(new) == rowid).cloned();
@@ -84,16 +83,18 @@ pub(crate) fn differing<T>(
 }
 
 fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
-    let older = Names::of(olds);
-    let newer = Names::of(news);
+    let older = TableLookup::of(olds);
+    let newer = TableLookup::of(news);
     let mut matches = Vec::new();
     let mut taken = vec![false; olds.len()];
     for table in news {
-        let found = older.find(&newer, table);
-        let found = found.filter(|&(i, _)| !std::mem::replace(&mut taken[i], true));
-        let (old, columns) = match found {
-            Some((i, columns)) => (Some(olds[i].clone()), columns),
-            None => (None, vec![None; table.columns.len()]),
+        let (old, columns) = match older.find(&newer, table) {
+            // An old table matches at most one new table.
+            Some((i, columns)) if !taken[i] => {
+                taken[i] = true;
+                (Some(olds[i].clone()), columns)
+            }
+            _ => (None, vec![None; table.columns.len()]),
         };
         matches.push(TableMatch {
             old,
@@ -114,16 +115,16 @@ fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
 }
 
 /// Tables indexed by lower-case name and by `sqlite_schema` rowid.
-struct Names<'s> {
+struct TableLookup<'s> {
     tables: &'s [Arc<Table>],
     by_name: HashMap<String, usize>,
     by_rowid: HashMap<i64, usize>,
 }
 
-impl<'s> Names<'s> {
-    fn of(tables: &'s [Arc<Table>]) -> Names<'s> {
+impl<'s> TableLookup<'s> {
+    fn of(tables: &'s [Arc<Table>]) -> TableLookup<'s> {
         let numbered = || tables.iter().enumerate();
-        Names {
+        TableLookup {
             tables,
             by_name: numbered()
                 .map(|(i, table)| (table.name.to_ascii_lowercase(), i))
@@ -139,7 +140,7 @@ impl<'s> Names<'s> {
     }
 
     /// Returns the index of the old table that matches the new `table`, and the column mapping.
-    fn find(&self, newer: &Names<'_>, table: &Table) -> Option<(usize, Vec<Option<usize>>)> {
+    fn find(&self, newer: &TableLookup<'_>, table: &Table) -> Option<(usize, Vec<Option<usize>>)> {
         if let Some(i) = self.by_name(&table.name) {
             let columns = match_columns(&self.tables[i], table);
             return same_row_identity(&self.tables[i], table, &columns).then_some((i, columns));
@@ -155,31 +156,33 @@ impl<'s> Names<'s> {
     }
 }
 
+/// Returns, for each column of `new`, the index of the matching column of `old`.
 fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     let is_generated = |column: &Column| column.generated != Generated::No;
     // ALTER TABLE cannot make a column generated or ordinary. If that differs under the same name,
-    // columns were renamed.
-    let before = |after: &Column| {
-        let same = |before: &Column| before.name.eq_ignore_ascii_case(&after.name);
-        old.columns
-            .iter()
-            .position(|column| same(column) && is_generated(column) == is_generated(after))
+    // columns were renamed, so they do not match by name.
+    let match_by_name = |after: &Column| {
+        old.columns.iter().position(|before| {
+            before.name.eq_ignore_ascii_case(&after.name)
+                && is_generated(before) == is_generated(after)
+        })
     };
-    let mut columns: Vec<Option<usize>> = new.columns.iter().map(before).collect();
+    let mut columns: Vec<Option<usize>> = new.columns.iter().map(match_by_name).collect();
+
     // Unmatched columns between the same matched neighbours are taken as renamed.
     let mut from = 0;
     for i in 0..columns.len() {
-        if let Some(known) = columns[i] {
-            from = known + 1;
+        if let Some(matched) = columns[i] {
+            from = matched + 1;
             continue;
         }
         let gap = (from..old.columns.len()).take_while(|&old| !columns.contains(&Some(old)));
-        let same = |&before: &usize| {
+        let has_same_type = |&before: &usize| {
             let before = &old.columns[before];
             let after = &new.columns[i];
             before.declared_type == after.declared_type && before.generated == after.generated
         };
-        if let Some(renamed) = gap.into_iter().find(same) {
+        if let Some(renamed) = gap.into_iter().find(has_same_type) {
             columns[i] = Some(renamed);
             from = renamed + 1;
         }

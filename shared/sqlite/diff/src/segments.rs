@@ -57,7 +57,8 @@ impl<'s, 'g> Cells<'s, 'g> {
                         "a b-tree has leaves at several depths",
                     ));
                 }
-                if *self.is_table.get_or_insert(page.kind().is_table()) != page.kind().is_table() {
+                let is_table = *self.is_table.get_or_insert(page.kind().is_table());
+                if is_table != page.kind().is_table() {
                     return Err(FormatError::malformed(
                         page.no(),
                         0,
@@ -67,10 +68,9 @@ impl<'s, 'g> Cells<'s, 'g> {
                 self.page = Some(page);
             }
             let count = self.page.as_ref().map_or(0, TreePage::cell_count);
-            (self.cell, self.end) = match segment.cell.map(usize::from) {
-                Some(cell) => (cell, (cell + 1).min(count)),
-                None => (0, count),
-            };
+            let cells = segment.cells(count);
+            self.cell = cells.start;
+            self.end = cells.end;
         }
         Ok(())
     }
@@ -78,10 +78,10 @@ impl<'s, 'g> Cells<'s, 'g> {
     /// Returns the current cell, or `None` at the end.
     #[inline]
     pub(crate) fn current(&self) -> Result<Option<Cell<'_>>, FormatError> {
-        self.page
-            .as_ref()
-            .map(|page| page.cell(self.cell))
-            .transpose()
+        match &self.page {
+            Some(page) => Ok(Some(page.cell(self.cell)?)),
+            None => Ok(None),
+        }
     }
 
     /// Identifies the current cell. The result is meaningless at the end.

@@ -12,7 +12,7 @@ use crate::page_map::{MapDelta, PageMap};
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_tables};
-use crate::table_pages::{Side, TablePages, TableVisitor};
+use crate::table_pages::{SnapshotTree, TablePages, TableVisitor};
 use crate::touched::Touched;
 use crate::tree_diff::TreeDiffer;
 
@@ -44,12 +44,14 @@ pub fn diff(
     new: &dyn PageSource,
     sink: Sink<'_>,
 ) -> Result<Vec<u8>, DiffError> {
-    let open = |source| Database::open(source);
-    let old = open(old).map_err(DiffError::Old)?;
-    let new = open(new).map_err(DiffError::New)?;
-    let read = |db: &Option<Database<'_>>| db.as_ref().map(Schema::read_from).transpose();
-    let old_schema = read(&old).map_err(DiffError::Old)?.unwrap_or_default();
-    let new_schema = read(&new).map_err(DiffError::New)?.unwrap_or_default();
+    let old = Database::open(old).map_err(DiffError::Old)?;
+    let new = Database::open(new).map_err(DiffError::New)?;
+    let read_schema = |db: &Option<Database<'_>>| match db {
+        Some(db) => Schema::read_from(db),
+        None => Ok(Schema::default()),
+    };
+    let old_schema = read_schema(&old).map_err(DiffError::Old)?;
+    let new_schema = read_schema(&new).map_err(DiffError::New)?;
     diff_all(
         (old.as_ref(), &old_schema),
         (new.as_ref(), &new_schema),
@@ -99,7 +101,10 @@ pub fn list_table(
     let new = Database::open(new).map_err(DiffError::New)?;
     let mut rows = RowList::default();
     if let Some(table) = &pair.new {
-        let list: TableVisitor<'_> = &mut |pages| rows.add(pages).map(|()| false);
+        let list: TableVisitor<'_> = &mut |pages| {
+            rows.add(pages)?;
+            Ok(false)
+        };
         rows_of_pair(
             pair,
             table,
@@ -137,11 +142,11 @@ pub(crate) fn rows_of_pair(
     let before = pair.old.as_ref().map(|table| table.root);
     let tree = differ.run(before, Some(table.root), &mut MapDelta::default())?;
     let shape = &Arc::new(TableShape::new(pair, table, selection, (old, new)));
-    let old = Side {
+    let old = SnapshotTree {
         db: old,
         root: before,
     };
-    let new = Side {
+    let new = SnapshotTree {
         db: new,
         root: Some(table.root),
     };
@@ -153,12 +158,15 @@ pub(crate) fn rows_of_pair(
         diff: &tree,
         chains: &chains,
     };
-    if filter.as_mut().map_or(Ok(true), |filter| filter(&pages))? {
-        pages.differ().run(&tree, changeset)?;
+    if let Some(filter) = filter
+        && !filter(&pages)?
+    {
+        return Ok(());
     }
-    Ok(())
+    pages.differ().run(&tree, changeset)
 }
 
+/// Compares all rows of all tracked tables, and returns the changeset of `sqlite_schema`.
 pub(crate) fn diff_all<'s>(
     (old, old_schema): (Option<&Database<'s>>, &Schema),
     (new, new_schema): (Option<&Database<'s>>, &Schema),

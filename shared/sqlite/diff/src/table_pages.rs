@@ -12,7 +12,7 @@ use crate::tree_diff::TreeDiff;
 
 /// A b-tree in one of the two snapshots.
 #[derive(Clone, Copy)]
-pub(crate) struct Side<'a, 's> {
+pub(crate) struct SnapshotTree<'a, 's> {
     pub db: Option<&'a Database<'s>>,
     pub root: Option<PageNo>,
 }
@@ -21,8 +21,8 @@ pub(crate) struct Side<'a, 's> {
 pub(crate) struct TablePages<'a, 's> {
     pub table: &'a Table,
     pub shape: &'a Arc<TableShape>,
-    pub old: Side<'a, 's>,
-    pub new: Side<'a, 's>,
+    pub old: SnapshotTree<'a, 's>,
+    pub new: SnapshotTree<'a, 's>,
     pub diff: &'a TreeDiff,
     pub chains: &'a Chains,
 }

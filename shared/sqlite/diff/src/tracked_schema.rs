@@ -23,7 +23,12 @@ pub(crate) struct TrackedSchema {
     pub selection: Selection,
 }
 
-pub(crate) type TrackedTable = (Arc<Table>, Arc<TableShape>);
+/// A table whose changes are captured, and the way to decode its rows.
+#[derive(Clone, Debug)]
+pub(crate) struct TrackedTable {
+    pub table: Arc<Table>,
+    pub shape: Arc<TableShape>,
+}
 
 /// The schema changes of one transaction.
 #[derive(Debug, Default)]
@@ -66,12 +71,14 @@ impl TrackedSchema {
                 return Err(shared_root(row, &schema, other));
             }
         }
-        let track = |table: &Arc<Table>| match self.by_root.get(&table.root) {
-            Some(known) if Arc::ptr_eq(&known.0, table) => Ok((table.root, known.clone())),
-            _ => tracked(table, db, self.selection).map(|tracked| (table.root, tracked)),
-        };
-        let tables = schema.tables.iter().filter(|table| table.is_tracked());
-        let by_root = tables.map(track).collect::<Result<_, _>>()?;
+        let mut by_root = FxHashMap::default();
+        for table in schema.tables.iter().filter(|table| table.is_tracked()) {
+            let tracked = match self.by_root.get(&table.root) {
+                Some(unchanged) if Arc::ptr_eq(&unchanged.table, table) => unchanged.clone(),
+                _ => tracked(table, db, self.selection)?,
+            };
+            by_root.insert(table.root, tracked);
+        }
         Ok(TrackedSchema {
             schema,
             by_root,
@@ -88,6 +95,8 @@ impl TrackedSchema {
         rowids: &[i64],
     ) -> Result<SchemaStep, FormatError> {
         let changes = self.schema.changes(db, rowids)?;
+
+        // No changed object may share its root page with another one, changed or not.
         let has_changed = |rowid: &i64| {
             changes
                 .rows
@@ -110,6 +119,7 @@ impl TrackedSchema {
                 return Err(shared_root(row, &self.schema, other));
             }
         }
+
         let tables = changes
             .tables
             .iter()
@@ -143,7 +153,7 @@ impl TrackedSchema {
     pub(crate) fn apply(&mut self, step: SchemaStep) {
         let SchemaStep { changes, tracked } = step;
         for row in changes.rows.iter().flat_map(|row| &row.old) {
-            _ = self.owners.remove(&row.root);
+            self.owners.remove(&row.root);
         }
         let added = changes
             .rows
@@ -152,10 +162,13 @@ impl TrackedSchema {
             .filter(|row| row.root != 0);
         self.owners.extend(added.map(|row| (row.root, row.rowid)));
         for table in changes.tables.iter().flat_map(|table| &table.old) {
-            _ = self.by_root.remove(&table.root);
+            self.by_root.remove(&table.root);
         }
-        self.by_root
-            .extend(tracked.into_iter().map(|tracked| (tracked.0.root, tracked)));
+        self.by_root.extend(
+            tracked
+                .into_iter()
+                .map(|tracked| (tracked.table.root, tracked)),
+        );
         self.schema.apply(&changes);
     }
 
@@ -166,13 +179,16 @@ impl TrackedSchema {
 
     /// Returns true if this incrementally maintained schema equals a freshly read one.
     pub(crate) fn agrees_with(&self, fresh: &TrackedSchema) -> bool {
-        let same = |(root, (table, _)): (&PageNo, &TrackedTable)| {
-            fresh.by_root.get(root).is_some_and(|(t, _)| t == table)
+        let is_in_fresh = |(root, tracked): (&PageNo, &TrackedTable)| {
+            fresh
+                .by_root
+                .get(root)
+                .is_some_and(|other| other.table == tracked.table)
         };
         self.schema == fresh.schema
             && self.owners == fresh.owners
             && self.by_root.len() == fresh.by_root.len()
-            && self.by_root.iter().all(same)
+            && self.by_root.iter().all(is_in_fresh)
     }
 }
 
@@ -189,15 +205,11 @@ pub(crate) fn tracked(
         new: Some(table.clone()),
         columns,
     };
-    Ok((
-        table.clone(),
-        Arc::new(TableShape::new(
-            &pair,
-            table,
-            selection,
-            (Some(db), Some(db)),
-        )),
-    ))
+    let shape = TableShape::new(&pair, table, selection, (Some(db), Some(db)));
+    Ok(TrackedTable {
+        table: table.clone(),
+        shape: Arc::new(shape),
+    })
 }
 
 /// Returns the error for two objects with one root page, which `PRAGMA writable_schema` can cause.

@@ -49,12 +49,14 @@ pub struct TrackerUpdate(pub(crate) Update);
 pub(crate) enum Update {
     /// The b-tree structure and the relevant header fields are unchanged.
     InPlace,
-    Step(Box<Step>),
+    Step(Box<TrackerStep>),
+    /// The old state is of no use, and this tracker replaces it.
     Rebuilt(Box<Tracker>),
 }
 
+/// The changes that one transaction makes to a tracker's maps and schema.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct TrackerStep {
     pub delta: MapDelta,
     pub page_count: u32,
     pub header: Header,
@@ -214,8 +216,8 @@ impl Tracker {
             &self.overflow,
             Database::open(source).map_err(DiffError::Old)?,
         ) {
-            (Some(known), Some(db)) => {
-                known.covers(&map_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?)
+            (Some(overflow), Some(db)) => {
+                overflow.covers(&map_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?)
             }
             _ => true,
         };

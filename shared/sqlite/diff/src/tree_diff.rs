@@ -10,6 +10,8 @@
 //! All leaves of a b-tree have the same depth, so the siblings of a leaf are not read here. `Cells`
 //! checks later that they are leaves.
 
+use std::ops::Range;
+
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Database, FormatError, TreePage};
 use rustc_hash::FxHashSet;
@@ -25,6 +27,20 @@ pub(crate) struct Segment {
     pub cell: Option<u16>,
 }
 
+impl Segment {
+    fn leaf(page: PageNo) -> Segment {
+        Segment { page, cell: None }
+    }
+
+    /// Returns the indexes of the segment's cells, on a page with `cell_count` cells.
+    pub(crate) fn cells(self, cell_count: usize) -> Range<usize> {
+        match self.cell.map(usize::from) {
+            Some(cell) => cell..(cell + 1).min(cell_count),
+            None => 0..cell_count,
+        }
+    }
+}
+
 /// The rows that may differ, in key order for each snapshot. All other rows are unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct TreeDiff {
@@ -32,6 +48,7 @@ pub(crate) struct TreeDiff {
     pub new: Vec<Segment>,
 }
 
+/// Compares b-trees between two snapshots.
 pub(crate) struct TreeDiffer<'a, 's> {
     pub map: &'a PageMap,
     pub touched: &'a Touched,
@@ -41,6 +58,7 @@ pub(crate) struct TreeDiffer<'a, 's> {
     pub all: bool,
 }
 
+/// The state of comparing one b-tree.
 struct Walk<'a, 's, 'd> {
     differ: &'a TreeDiffer<'a, 's>,
     old_root: Option<PageNo>,
@@ -98,6 +116,7 @@ impl<'s> TreeDiffer<'_, 's> {
 }
 
 impl<'s> Walk<'_, 's, '_> {
+    /// Counts a visit, and fails if the walk is deeper or longer than any valid tree allows.
     fn visit(&mut self, db: &Database<'_>, page: PageNo, depth: usize) -> Result<(), FormatError> {
         self.visits += 1;
         if depth >= MAX_DEPTH || self.visits > u64::from(db.page_count()) {
@@ -111,7 +130,7 @@ impl<'s> Walk<'_, 's, '_> {
     }
 
     /// Walks the new tree and returns true if page `no` is a leaf. `fresh` means that the page was
-    /// not in this tree before, and `leaf` that a sibling is a leaf.
+    /// not in this tree before, and `has_leaf_sibling` that the page must be a leaf too.
     fn newer(
         &mut self,
         db: &Database<'s>,
@@ -119,21 +138,19 @@ impl<'s> Walk<'_, 's, '_> {
         fresh: bool,
         depth: usize,
         is_table: Option<bool>,
-        leaf: bool,
+        has_leaf_sibling: bool,
     ) -> Result<bool, FormatError> {
         self.visit(db, no, depth)?;
-        let mut leaves = false;
+        let mut children_are_leaves = false;
         if !fresh && !self.differ.is_dirty(no) {
             for child in self.touched_children(db, no)? {
-                leaves = self.newer(db, child, false, depth + 1, is_table, leaves)?;
+                children_are_leaves =
+                    self.newer(db, child, false, depth + 1, is_table, children_are_leaves)?;
             }
             return Ok(false);
         }
-        if leaf {
-            self.result.new.push(Segment {
-                page: no,
-                cell: None,
-            });
+        if has_leaf_sibling {
+            self.result.new.push(Segment::leaf(no));
             return Ok(true);
         }
         let page = db.tree_page(no, no, 0)?;
@@ -146,10 +163,7 @@ impl<'s> Walk<'_, 's, '_> {
             ));
         }
         if page.kind().is_leaf() {
-            self.result.new.push(Segment {
-                page: no,
-                cell: None,
-            });
+            self.result.new.push(Segment::leaf(no));
             return Ok(true);
         }
         for i in 0..page.child_count() {
@@ -162,17 +176,26 @@ impl<'s> Walk<'_, 's, '_> {
                 ));
             }
             let parent = self.differ.map.parent(child);
-            let stays = parent == Some(Parent::Page(no));
-            let known = (stays && !fresh)
+            let has_same_parent = parent == Some(Parent::Page(no));
+            let was_in_tree = (has_same_parent && !fresh)
                 || (parent.is_some()
                     && self.differ.map.root_of(child) == self.old_root
                     && self.old_root.is_some());
-            if !known || !stays {
+            if !was_in_tree || !has_same_parent {
                 self.delta.set.push((child, Parent::Page(no)));
             }
-            if !known || self.differ.is_dirty(child) || self.differ.touched.is_touched(child) {
-                leaves = self.newer(db, child, !known, depth + 1, Some(table), leaves)?;
+            if !was_in_tree || self.differ.is_dirty(child) || self.differ.touched.is_touched(child)
+            {
+                children_are_leaves = self.newer(
+                    db,
+                    child,
+                    !was_in_tree,
+                    depth + 1,
+                    Some(table),
+                    children_are_leaves,
+                )?;
             }
+            // An index also has rows on its interior pages, between their children.
             if !table && i < page.cell_count() {
                 self.result.new.push(Segment {
                     page: no,
@@ -183,39 +206,35 @@ impl<'s> Walk<'_, 's, '_> {
         Ok(false)
     }
 
-    /// Walks the old tree, after the new one. `retained` means that the page is in both trees.
+    /// Walks the old tree, after the new one, and returns true if page `no` is a leaf. `retained`
+    /// means that the page is in both trees.
     fn older(
         &mut self,
         db: &Database<'s>,
         no: PageNo,
         retained: bool,
         depth: usize,
-        leaf: bool,
+        has_leaf_sibling: bool,
     ) -> Result<bool, FormatError> {
         self.visit(db, no, depth)?;
-        let mut leaves = false;
+        let mut children_are_leaves = false;
         if retained && !self.differ.is_dirty(no) {
             for child in self.touched_children(db, no)? {
-                leaves = self.older(db, child, true, depth + 1, leaves)?;
+                children_are_leaves =
+                    self.older(db, child, true, depth + 1, children_are_leaves)?;
             }
             return Ok(false);
         }
         if !retained {
             self.delta.removed.push(no);
         }
-        if leaf {
-            self.result.old.push(Segment {
-                page: no,
-                cell: None,
-            });
+        if has_leaf_sibling {
+            self.result.old.push(Segment::leaf(no));
             return Ok(true);
         }
         let page = db.tree_page(no, no, 0)?;
         if page.kind().is_leaf() {
-            self.result.old.push(Segment {
-                page: no,
-                cell: None,
-            });
+            self.result.old.push(Segment::leaf(no));
             return Ok(true);
         }
         if !self.differ.map.is_expanded(no) {
@@ -226,7 +245,8 @@ impl<'s> Walk<'_, 's, '_> {
             let child = page.child(i)?;
             let retained = self.referenced.contains(&child);
             if !retained || self.differ.all || self.differ.touched.is_touched(child) {
-                leaves = self.older(db, child, retained, depth + 1, leaves)?;
+                children_are_leaves =
+                    self.older(db, child, retained, depth + 1, children_are_leaves)?;
             }
             if !page.kind().is_table() && i < page.cell_count() {
                 self.result.old.push(Segment {

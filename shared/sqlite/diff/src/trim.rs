@@ -26,6 +26,7 @@ pub(crate) fn same_cells(
     ) else {
         return (0, 0);
     };
+    // An offset below `tail` wraps around, so one comparison checks both bounds.
     let above_tail = |offset: &[u8; 2]| u16::from_be_bytes(*offset).wrapping_sub(tail);
     let is_within = |offset: &[u8; 2]| above_tail(offset) < width;
     let old = old.cell_offsets();
