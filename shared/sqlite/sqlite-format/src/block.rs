@@ -201,12 +201,11 @@ impl<'b> BlockFields<'b> {
     #[inline(always)]
     pub fn get(&self, row: usize) -> Option<(Serial, &'b [u8])> {
         let field = &self.fields[row * self.width];
-        (field.serial != ABSENT).then(|| {
-            (
-                field.serial,
-                &self.bytes[field.start as usize..field.end as usize],
-            )
-        })
+        if field.serial == ABSENT {
+            return None;
+        }
+        let bytes = &self.bytes[field.start as usize..field.end as usize];
+        Some((field.serial, bytes))
     }
 
     /// Returns a row's value if it is stored as an integer.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use maniac_base::{PageNo, PageSource};
 
+use crate::header::OFFSET_PAGE_SIZE;
 use crate::{FormatError, Header, TreePage};
 
 /// The byte where SQLite keeps its file locks; the page that holds it is never used.
@@ -29,7 +30,7 @@ impl<'s> Database<'s> {
         if header.page_size != source.page_size() {
             return Err(FormatError::malformed(
                 PageNo(1),
-                16,
+                OFFSET_PAGE_SIZE,
                 "the page size in the header differs from the stored page size",
             ));
         }

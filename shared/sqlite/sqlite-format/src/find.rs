@@ -26,39 +26,23 @@ impl<'s> Database<'s> {
         key: &[Value<'static>],
     ) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
         if table.key.is_empty() || table.rowid_alias.is_some() {
-            return match key
-                .first()
-                .map(|rowid| Affinity::Integer.apply(rowid.clone()))
-            {
-                Some(Value::Integer(rowid)) => self.seek(table.root, rowid),
+            let Some(rowid) = key.first() else {
+                return Ok(None);
+            };
+            return match Affinity::Integer.apply(rowid.clone()) {
+                Value::Integer(rowid) => self.seek(table.root, rowid),
                 _ => Ok(None),
             };
         }
+
         let header = self.header();
-        let columns = table.key_columns();
-        let stored = |column: usize| {
-            let given = columns
-                .iter()
-                .position(|known| *known == column)
-                .and_then(|position| key.get(position));
-            // A comparison does not round an integer to a REAL.
-            let affinity =
-                Some(table.columns[column].affinity).filter(|own| *own != Affinity::Real);
-            match affinity
-                .unwrap_or(Affinity::Numeric)
-                .apply(given.cloned().unwrap_or_default())
-            {
-                Value::Text(text) if header.encoding != Encoding::Utf8 => {
-                    Value::Text(utf8_to_utf16(&text, header.encoding).into())
-                }
-                value => value,
-            }
-        };
-        let key: Vec<Value<'_>> = table.key.iter().map(|part| stored(part.column)).collect();
+        let key = stored_key(table, key, header.encoding);
         let order = KeyOrder::new(table, header.encoding, header.descends);
         if table.without_rowid {
             return self.seek_entry(table.root, &order, &key);
         }
+
+        // Find the key in its index, and then the row by the rowid with which the entry ends.
         let no_index = || FormatError::Schema {
             table: table.name.clone(),
             reason: "its key has no index".into(),
@@ -67,7 +51,6 @@ impl<'s> Database<'s> {
         let Some((page, position)) = self.seek_entry(index, &order, &key)? else {
             return Ok(None);
         };
-        // An entry ends with the rowid.
         let cell = page.cell(position)?;
         let payload = full_payload(self, &cell)?;
         let mut fields = RecordFields::default();
@@ -77,11 +60,10 @@ impl<'s> Database<'s> {
             .len()
             .checked_sub(1)
             .and_then(|last| fields.get(last, &payload));
-        let rowid = rowid.and_then(|(serial, bytes)| serial.integer(bytes));
-        self.seek(
-            table.root,
-            rowid.ok_or_else(|| malformed("an entry of an index has no rowid"))?,
-        )
+        let rowid = rowid
+            .and_then(|(serial, bytes)| serial.integer(bytes))
+            .ok_or_else(|| malformed("an entry of an index has no rowid"))?;
+        self.seek(table.root, rowid)
     }
 
     /// Returns the page and cell index of the index entry that starts with `key`.
@@ -125,4 +107,28 @@ impl<'s> Database<'s> {
             "the b-tree contains a cycle",
         ))
     }
+}
+
+/// Converts the values of a table's key columns to the form that its index stores: one value for
+/// each part of the key, with the column's affinity and in the database's encoding.
+fn stored_key(table: &Table, key: &[Value<'static>], encoding: Encoding) -> Vec<Value<'static>> {
+    let key_columns = table.key_columns();
+    let stored = |column: usize| {
+        let given = key_columns
+            .iter()
+            .position(|key_column| *key_column == column)
+            .and_then(|position| key.get(position));
+        // A comparison does not round an integer to a REAL, so use NUMERIC for such a column.
+        let affinity = match table.columns[column].affinity {
+            Affinity::Real => Affinity::Numeric,
+            affinity => affinity,
+        };
+        match affinity.apply(given.cloned().unwrap_or_default()) {
+            Value::Text(text) if encoding != Encoding::Utf8 => {
+                Value::Text(utf8_to_utf16(&text, encoding).into())
+            }
+            value => value,
+        }
+    };
+    table.key.iter().map(|part| stored(part.column)).collect()
 }

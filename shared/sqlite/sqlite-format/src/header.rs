@@ -18,7 +18,7 @@ use crate::FormatError;
 pub(crate) const HEADER_LEN: usize = 100;
 const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
-const OFFSET_PAGE_SIZE: usize = 16;
+pub(crate) const OFFSET_PAGE_SIZE: usize = 16;
 const OFFSET_RESERVED: usize = 20;
 const OFFSET_FREELIST_TRUNK: usize = 32;
 const OFFSET_FREELIST_COUNT: usize = 36;
@@ -28,6 +28,8 @@ const OFFSET_ENCODING: usize = 56;
 
 /// The smallest usable page size that SQLite allows, in bytes.
 const MIN_USABLE: usize = 480;
+/// The first schema format in which indexes honour DESC.
+const DESC_SCHEMA_FORMAT: u32 = 4;
 
 /// The text encoding of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -110,7 +112,7 @@ impl Header {
             auto_vacuum: word(OFFSET_LARGEST_ROOT) != 0,
             freelist_trunk: word(OFFSET_FREELIST_TRUNK),
             freelist_count: word(OFFSET_FREELIST_COUNT),
-            descends: word(OFFSET_SCHEMA_FORMAT) >= 4,
+            descends: word(OFFSET_SCHEMA_FORMAT) >= DESC_SCHEMA_FORMAT,
         })
     }
 }

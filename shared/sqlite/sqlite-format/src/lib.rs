@@ -9,6 +9,19 @@
 //! All input is untrusted. A malformed page causes an error that names the page and the offset,
 //! never a panic, an endless loop or an allocation out of proportion to the database. The formats
 //! are specified in SQLite's fileformat2.html.
+//!
+//! Start with [`Database`], which wraps a page source. [`Schema`] lists its tables, and [`Rows`]
+//! scans one of them. The crate only reads: it leaves the storage of pages to the caller, and the
+//! comparison of snapshots to `maniac_diff`. A [`Table`] can also be parsed without a database:
+//!
+//! ```
+//! use maniac_sqlite_format::{Affinity, Encoding, Table};
+//!
+//! let sql = "CREATE TABLE t(id INTEGER PRIMARY KEY, name VARCHAR(20))";
+//! let table = Table::from_sql("t", sql, Encoding::Utf8).unwrap();
+//! assert_eq!(table.rowid_alias, Some(0));
+//! assert_eq!(table.columns[1].affinity, Affinity::Text);
+//! ```
 
 #![warn(missing_docs)]
 

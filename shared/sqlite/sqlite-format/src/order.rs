@@ -12,17 +12,24 @@ use crate::{Collation, Encoding, RecordFields, Table, utf16_to_utf8};
 /// Compares records whose leading fields are a table's declared key.
 #[derive(Clone, Debug)]
 pub struct KeyOrder {
-    parts: Vec<(Collation, bool)>,
+    parts: Vec<PartOrder>,
     encoding: Encoding,
+}
+
+/// The order of one column of a key.
+#[derive(Clone, Debug)]
+struct PartOrder {
+    collation: Collation,
+    descending: bool,
 }
 
 impl KeyOrder {
     /// Returns the order of a table's key. DESC is ignored unless `descends` is true.
     pub fn new(table: &Table, encoding: Encoding, descends: bool) -> KeyOrder {
-        let parts = table
-            .key
-            .iter()
-            .map(|part| (part.collation.clone(), part.descending && descends));
+        let parts = table.key.iter().map(|part| PartOrder {
+            collation: part.collation.clone(),
+            descending: part.descending && descends,
+        });
         KeyOrder {
             parts: parts.collect(),
             encoding,
@@ -44,11 +51,15 @@ impl KeyOrder {
     }
 
     fn compare_by<'v>(&self, values: impl Fn(usize) -> (Value<'v>, Value<'v>)) -> Ordering {
-        for (i, (collation, descending)) in self.parts.iter().enumerate() {
+        for (i, part) in self.parts.iter().enumerate() {
             let (a, b) = values(i);
-            let order = compare_values(&a, &b, collation, self.encoding);
+            let order = compare_values(&a, &b, &part.collation, self.encoding);
             if order != Ordering::Equal {
-                return if *descending { order.reverse() } else { order };
+                return if part.descending {
+                    order.reverse()
+                } else {
+                    order
+                };
             }
         }
         Ordering::Equal
@@ -65,6 +76,7 @@ fn field<'p>((payload, fields): (&'p [u8], &RecordFields), i: usize) -> Value<'p
         })
 }
 
+/// Returns the position of a value's storage class in SQLite's sort order.
 fn rank(value: &Value<'_>) -> u8 {
     match value {
         Value::Null => 0,
@@ -113,12 +125,9 @@ fn compare_text(a: &[u8], b: &[u8], collation: &Collation, encoding: Encoding) -
     };
     let trimmed = |bytes: &[u8]| {
         let mut bytes = utf8(bytes);
-        bytes.truncate(
-            bytes
-                .iter()
-                .rposition(|&byte| byte != b' ')
-                .map_or(0, |last| last + 1),
-        );
+        while bytes.last() == Some(&b' ') {
+            bytes.pop();
+        }
         bytes
     };
     match collation {

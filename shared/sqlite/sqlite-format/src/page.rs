@@ -16,6 +16,20 @@ use maniac_base::{PageNo, read_varint};
 use crate::header::HEADER_LEN;
 use crate::{Cell, FormatError};
 
+/// The offset of the cell count in a page's header.
+const OFFSET_CELL_COUNT: usize = 3;
+const LEAF_HEADER_LEN: usize = 8;
+const INTERIOR_HEADER_LEN: usize = 12;
+/// The bytes of a page number, with which an interior cell and an overflow page start.
+pub(crate) const PAGE_NO_LEN: usize = 4;
+
+/// Reads the big-endian page number at an offset.
+#[inline(always)]
+pub(crate) fn page_no_at(bytes: &[u8], offset: usize) -> PageNo {
+    let bytes = &bytes[offset..offset + PAGE_NO_LEN];
+    PageNo(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]))
+}
+
 /// The type of a b-tree page. WITHOUT ROWID tables are stored as index b-trees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageKind {
@@ -78,12 +92,18 @@ impl<'s> TreePage<'s> {
         let Some(kind) = PageKind::from_byte(bytes[start]) else {
             return Err(FormatError::malformed(no, start, "not a b-tree page"));
         };
-        let cells = usize::from(u16::from_be_bytes([bytes[start + 3], bytes[start + 4]]));
-        let pointers = start + if kind.is_leaf() { 8 } else { 12 };
+        let count_at = start + OFFSET_CELL_COUNT;
+        let cells = usize::from(u16::from_be_bytes([bytes[count_at], bytes[count_at + 1]]));
+        let header_len = if kind.is_leaf() {
+            LEAF_HEADER_LEN
+        } else {
+            INTERIOR_HEADER_LEN
+        };
+        let pointers = start + header_len;
         if pointers + 2 * cells > usable {
             return Err(FormatError::malformed(
                 no,
-                start + 3,
+                count_at,
                 "more cells than the page has room for",
             ));
         }
@@ -127,14 +147,12 @@ impl<'s> TreePage<'s> {
     /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     pub fn child(&self, i: usize) -> Result<PageNo, FormatError> {
         let offset = if i == self.cells {
-            self.pointers - 4
+            // The right-most child is the last field of the page's header.
+            self.pointers - PAGE_NO_LEN
         } else {
             self.cell_offset(i)?
         };
-        let bytes = &self.bytes[offset..offset + 4];
-        Ok(PageNo(u32::from_be_bytes([
-            bytes[0], bytes[1], bytes[2], bytes[3],
-        ])))
+        Ok(page_no_at(&self.bytes, offset))
     }
 
     /// Returns the key of cell `i` of an interior table page: the upper bound of its child's
@@ -144,7 +162,7 @@ impl<'s> TreePage<'s> {
     /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     pub fn interior_rowid(&self, i: usize) -> Result<i64, FormatError> {
         let offset = self.cell_offset(i)?;
-        let (rowid, _) = read_varint(&self.bytes[offset + 4..self.usable])
+        let (rowid, _) = read_varint(&self.bytes[offset + PAGE_NO_LEN..self.usable])
             .ok_or_else(|| FormatError::malformed(self.no, offset, "a cell is truncated"))?;
         Ok(rowid as i64)
     }
@@ -189,8 +207,10 @@ impl<'s> TreePage<'s> {
         debug_assert!(i < self.cells && self.kind != PageKind::InteriorTable);
         let offset = self.cell_offset(i)?;
         let malformed = |what| FormatError::malformed(self.no, offset, what);
+
+        // A cell starts with a child if it is interior, the payload's length, and a table's rowid.
         let mut at = if self.kind == PageKind::InteriorIndex {
-            offset + 4
+            offset + PAGE_NO_LEN
         } else {
             offset
         };
@@ -207,20 +227,19 @@ impl<'s> TreePage<'s> {
         if len > i32::MAX as u64 {
             return Err(malformed("a payload is larger than SQLite allows"));
         }
+
+        // The local part of the payload follows, and then the first overflow page if there is one.
         let len = len as usize;
         let local = local_len(len, self.usable, self.kind.is_table());
-        let tail = if local < len { 4 } else { 0 };
-        if at + local + tail > self.usable {
+        let has_overflow = local < len;
+        let link_len = if has_overflow { PAGE_NO_LEN } else { 0 };
+        if at + local + link_len > self.usable {
             return Err(malformed("a cell reaches beyond its page"));
         }
-        let overflow = match tail {
-            0 => None,
-            _ => {
-                let bytes = &page[at + local..at + local + 4];
-                Some(PageNo(u32::from_be_bytes([
-                    bytes[0], bytes[1], bytes[2], bytes[3],
-                ])))
-            }
+        let overflow = if has_overflow {
+            Some(page_no_at(page, at + local))
+        } else {
+            None
         };
         Ok(Cell {
             page: self.no,
@@ -242,12 +261,14 @@ impl<'s> TreePage<'s> {
             .cell_offsets()
             .iter()
             .position(|cell| usize::from(u16::from_be_bytes(*cell)) == offset);
-        let index = index.filter(|_| self.kind != PageKind::InteriorTable);
-        self.cell(index.ok_or(FormatError::malformed(
-            self.no,
-            offset,
-            "no row starts here",
-        ))?)
+        match index {
+            Some(index) if self.kind != PageKind::InteriorTable => self.cell(index),
+            _ => Err(FormatError::malformed(
+                self.no,
+                offset,
+                "no row starts here",
+            )),
+        }
     }
 
     /// Returns the raw page.
@@ -257,8 +278,8 @@ impl<'s> TreePage<'s> {
 }
 
 /// Returns how many bytes of a payload are stored in its cell (fileformat2.html, section 1.6).
-fn local_len(len: usize, usable: usize, table: bool) -> usize {
-    let max = if table {
+fn local_len(len: usize, usable: usize, is_table: bool) -> usize {
+    let max = if is_table {
         usable - 35
     } else {
         (usable - 12) * 64 / 255 - 23

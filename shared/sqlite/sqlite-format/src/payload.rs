@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use maniac_base::PageNo;
 
+use crate::page::{PAGE_NO_LEN, page_no_at};
 use crate::{Cell, Database, FormatError};
 
 /// Returns a cell's whole payload. It is borrowed unless the cell has overflow pages.
@@ -60,7 +61,7 @@ fn for_each_page(
         return Ok(());
     };
     let usable = db.header().usable;
-    let pages = (cell.len - cell.local.len()).div_ceil(usable - 4);
+    let pages = (cell.len - cell.local.len()).div_ceil(usable - PAGE_NO_LEN);
     if pages > db.page_count() as usize {
         return Err(FormatError::malformed(
             cell.page,
@@ -68,12 +69,15 @@ fn for_each_page(
             "a payload is larger than the database",
         ));
     }
-    let mut from = (cell.page, cell.offset);
+    // The page and the offset that refer to `next`, for error messages.
+    let mut from_page = cell.page;
+    let mut from_offset = cell.offset;
     for _ in 0..pages {
-        let page = db.page(next, from.0, from.1)?;
-        visit(next, &page[4..usable])?;
-        from = (next, 0);
-        next = PageNo(u32::from_be_bytes([page[0], page[1], page[2], page[3]]));
+        let page = db.page(next, from_page, from_offset)?;
+        visit(next, &page[PAGE_NO_LEN..usable])?;
+        from_page = next;
+        from_offset = 0;
+        next = page_no_at(&page, 0);
     }
     Ok(())
 }

@@ -5,9 +5,12 @@
 
 use maniac_base::PageNo;
 
+use crate::page::page_no_at;
 use crate::{Database, FormatError};
 
+/// An entry is a type byte and the number of the parent.
 const ENTRY_LEN: usize = 5;
+const FIRST_MAP: u32 = 2;
 
 /// The type of a page according to the pointer map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +28,10 @@ pub enum PtrmapKind {
 }
 
 impl Database<'_> {
+    /// Returns the pointer map that covers a page.
     fn ptrmap_of(&self, no: PageNo) -> PageNo {
         let span = (self.header().usable / ENTRY_LEN) as u32 + 1;
-        let map = (no.0 - 2) / span * span + 2;
+        let map = (no.0 - FIRST_MAP) / span * span + FIRST_MAP;
         if PageNo(map) == self.lock_page() {
             PageNo(map + 1)
         } else {
@@ -37,7 +41,7 @@ impl Database<'_> {
 
     /// Returns true if the page is a pointer map.
     pub fn is_ptrmap(&self, no: PageNo) -> bool {
-        self.header().auto_vacuum && no.0 >= 2 && self.ptrmap_of(no) == no
+        self.header().auto_vacuum && no.0 >= FIRST_MAP && self.ptrmap_of(no) == no
     }
 
     /// Returns the type and parent of a page in an auto-vacuum database.
@@ -46,7 +50,7 @@ impl Database<'_> {
     /// Fails if the pointer map cannot be read or has no valid entry for the page.
     pub fn ptrmap_entry(&self, no: PageNo) -> Result<(PtrmapKind, PageNo), FormatError> {
         debug_assert!(self.header().auto_vacuum && !self.is_ptrmap(no));
-        if no.0 < 3 || no == self.lock_page() {
+        if no.0 <= FIRST_MAP || no == self.lock_page() {
             return Err(FormatError::malformed(
                 no,
                 0,
@@ -79,13 +83,7 @@ impl Database<'_> {
                 ));
             }
         };
-        let parent = &page[offset + 1..offset + ENTRY_LEN];
-        Ok((
-            kind,
-            PageNo(u32::from_be_bytes([
-                parent[0], parent[1], parent[2], parent[3],
-            ])),
-        ))
+        Ok((kind, page_no_at(&page, offset + 1)))
     }
 }
 

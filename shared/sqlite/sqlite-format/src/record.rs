@@ -21,6 +21,7 @@ use crate::{Encoding, utf16_to_utf8};
 pub struct Serial(pub u64);
 
 impl Serial {
+    /// Returns the field's length in bytes, or `None` for a reserved serial type.
     #[inline]
     fn len(self) -> Option<usize> {
         const SMALL: [u8; 10] = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0];
@@ -46,7 +47,7 @@ impl Serial {
                 // The first byte is sign-extended.
                 let mut value = i64::from(*bytes.first()? as i8);
                 for &byte in &bytes[1..] {
-                    value = value << 8 | i64::from(byte);
+                    value = (value << 8) | i64::from(byte);
                 }
                 Some(value)
             }
@@ -58,10 +59,11 @@ impl Serial {
     /// because SQLite reads it as NULL.
     #[inline]
     pub fn real(self, bytes: &[u8]) -> Option<f64> {
-        match (self.0, bytes.try_into()) {
-            (7, Ok(bits)) => Some(f64::from_be_bytes(bits)).filter(|real| !real.is_nan()),
-            _ => None,
+        if self.0 != 7 {
+            return None;
         }
+        let real = f64::from_be_bytes(bytes.try_into().ok()?);
+        (!real.is_nan()).then_some(real)
     }
 
     /// Decodes the field and converts text to UTF-8. Set `real` for a column of REAL affinity,
@@ -151,6 +153,7 @@ impl<'p> FieldReader<'p> {
 /// The field offsets of one record. A scan reuses one instance to avoid allocation.
 #[derive(Clone, Debug, Default)]
 pub struct RecordFields {
+    /// The serial type of each field, with the start and the end of its bytes.
     fields: Vec<(Serial, u32, u32)>,
 }
 

@@ -102,6 +102,7 @@ impl RowLayout {
     }
 }
 
+/// Copies a value without copying its bytes.
 pub(crate) fn borrow<'v>(value: &'v Value<'static>) -> Value<'v> {
     match value {
         Value::Text(bytes) => Value::Text(Cow::Borrowed(bytes)),

@@ -22,8 +22,8 @@ impl<'s> Database<'s> {
             match page.kind() {
                 PageKind::LeafTable => {
                     let index = partition(page.cell_count(), |i| Ok(page.cell(i)?.rowid < rowid))?;
-                    let found = index < page.cell_count() && page.cell(index)?.rowid == rowid;
-                    return Ok(found.then_some((page, index)));
+                    let exists = index < page.cell_count() && page.cell(index)?.rowid == rowid;
+                    return Ok(exists.then_some((page, index)));
                 }
                 PageKind::InteriorTable => {
                     // An interior cell's key is the largest rowid of its child.
@@ -56,12 +56,10 @@ impl<'s> Database<'s> {
         for _ in 0..MAX_DEPTH {
             match page.kind() {
                 PageKind::LeafTable => {
-                    let last = page
-                        .cell_count()
-                        .checked_sub(1)
-                        .map(|last| page.cell(last))
-                        .transpose()?;
-                    return Ok(last.map(|cell| cell.rowid));
+                    let Some(last) = page.cell_count().checked_sub(1) else {
+                        return Ok(None);
+                    };
+                    return Ok(Some(page.cell(last)?.rowid));
                 }
                 PageKind::InteriorTable => {
                     page = self.tree_page(page.child(page.cell_count())?, page.no(), 0)?

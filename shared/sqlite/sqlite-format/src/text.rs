@@ -35,6 +35,7 @@ pub(crate) fn utf8_to_utf16(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
     while let Some(first) = bytes.next() {
         let mut code = u32::from(first);
         if first >= 0xc0 {
+            // Take the bits of the leading byte, and six more from each continuation byte.
             code = match first {
                 0xc0..0xe0 => code & 0x1f,
                 0xe0..0xf0 => code & 0xf,
@@ -44,15 +45,19 @@ pub(crate) fn utf8_to_utf16(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
                 _ => 0,
             };
             while let Some(next) = bytes.next_if(|next| next & 0xc0 == 0x80) {
-                code = code << 6 | u32::from(next & 0x3f);
+                code = (code << 6) | u32::from(next & 0x3f);
             }
-            if code < 0x80 || code & 0xffff_f800 == 0xd800 || code & 0xffff_fffe == 0xfffe {
+            let is_overlong = code < 0x80;
+            let is_surrogate = code & 0xffff_f800 == 0xd800;
+            let is_noncharacter = code & 0xffff_fffe == 0xfffe;
+            if is_overlong || is_surrogate || is_noncharacter {
                 code = 0xfffd;
             }
         }
         if code <= 0xffff {
             push(code);
         } else {
+            // Write a surrogate pair. A code beyond Unicode's range loses its high bits.
             let beyond = code.wrapping_sub(0x10000);
             push(0xd800 | (beyond >> 18 & 3) << 8 | ((code >> 10 & 0x3f) + (beyond >> 10 & 0xc0)));
             push(0xdc00 | code & 0x3ff);

@@ -52,17 +52,18 @@ impl<'s> TreeWalk<'s> {
         db: &Database<'s>,
         position: &WalkPosition,
     ) -> Result<TreeWalk<'s>, FormatError> {
-        let stack = position
-            .stack
-            .iter()
-            .map(|(no, step)| Ok((db.tree_page(*no, PageNo(1), 0)?, *step)));
+        let mut stack = Vec::new();
+        for &(no, step) in &position.stack {
+            stack.push((db.tree_page(no, PageNo(1), 0)?, step));
+        }
         Ok(TreeWalk {
             db: *db,
-            stack: stack.collect::<Result<_, FormatError>>()?,
+            stack,
             visited: position.visited,
         })
     }
 
+    /// Enters a page. `from` and `offset` locate the reference to it, for error messages.
     fn descend(&mut self, no: PageNo, from: PageNo, offset: usize) -> Result<(), FormatError> {
         self.visited += 1;
         if self.stack.len() >= MAX_DEPTH || self.visited > self.db.page_count() {
@@ -107,8 +108,10 @@ impl<'s> TreeWalk<'s> {
             // An interior index page alternates children and cells; a table page has only children.
             let child = if page.kind().is_table() {
                 Some(at)
+            } else if at.is_multiple_of(2) {
+                Some(at / 2)
             } else {
-                at.is_multiple_of(2).then_some(at / 2)
+                None
             };
             match child {
                 Some(child) if child < page.child_count() => {

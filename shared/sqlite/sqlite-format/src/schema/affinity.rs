@@ -30,7 +30,8 @@ pub(super) fn declared_type(text: &str) -> String {
         matches.then(|| text[..head].trim_end().to_string())
     };
     let mut text = text.to_string();
-    if text.len() >= 16
+    // As in SQLite, only a type that could hold both words is shortened.
+    if text.len() >= "generated always".len()
         && let Some(shorter) = strip(&text, "always")
     {
         text = strip(&shorter, "generated").unwrap_or(shorter);
@@ -138,6 +139,8 @@ fn real_text(value: f64) -> String {
         return scientific;
     };
     let exponent: i32 = exponent.parse().unwrap_or(0);
+
+    // Take the sign and the significant digits, and place the decimal point by the exponent.
     let sign = if mantissa.starts_with('-') { "-" } else { "" };
     let all: String = mantissa.chars().filter(char::is_ascii_digit).collect();
     let digits = all.trim_end_matches('0');

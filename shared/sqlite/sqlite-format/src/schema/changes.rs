@@ -58,7 +58,8 @@ impl Schema {
         }
         changes.rows.sort_unstable_by_key(|row| row.rowid);
         changes.rows.dedup_by_key(|row| row.rowid);
-        // The tables that must be parsed again, with their new rows.
+
+        // Collect the tables that must be parsed again, with their new rows.
         let mut affected = BTreeMap::new();
         for Changed { rowid, old, new } in &changes.rows {
             if [old, new].into_iter().flatten().any(|row| row.is_table()) {
@@ -74,7 +75,8 @@ impl Schema {
         let created = changes.virtual_tables(|row| row.new.as_ref());
         modules.retain(|name, _| !dropped.contains_key(name));
         for name in dropped.keys().chain(created.keys()) {
-            // Creating or dropping a virtual table changes which tables are shadow tables.
+            // Creating or dropping a virtual table changes which tables are shadow tables, so parse
+            // its possible shadow tables again too.
             for row in self
                 .rows
                 .iter()
@@ -86,15 +88,16 @@ impl Schema {
             }
         }
         modules.extend(created);
+
         for (rowid, row) in affected {
             let old = self
                 .tables
                 .binary_search_by_key(&rowid, |table| table.schema_rowid);
             let old = old.ok().map(|index| self.tables[index].clone());
-            let new = row
-                .filter(|row| row.is_table())
-                .map(|row| table(&row, &modules, db.header().encoding));
-            let new = new.transpose()?;
+            let new = match row {
+                Some(row) if row.is_table() => Some(table(&row, &modules, db.header().encoding)?),
+                _ => None,
+            };
             if old != new {
                 changes.tables.push(Changed { rowid, old, new });
             }
@@ -138,11 +141,14 @@ fn may_be_shadow(name: &str, of: &str) -> bool {
         .is_some_and(|(start, end)| start.eq_ignore_ascii_case(of) && end.starts_with('_'))
 }
 
+/// Applies changes to a list that is sorted by rowid.
 fn put<T>(list: &mut Vec<Arc<T>>, changes: &[Changed<T>], rowid_of: fn(&T) -> i64) {
     for Changed { rowid, new, .. } in changes {
         match (list.binary_search_by_key(rowid, |one| rowid_of(one)), new) {
             (Ok(index), Some(new)) => list[index] = new.clone(),
-            (Ok(index), None) => drop(list.remove(index)),
+            (Ok(index), None) => {
+                list.remove(index);
+            }
             (Err(index), Some(new)) => list.insert(index, new.clone()),
             (Err(_), None) => {}
         }

@@ -32,20 +32,21 @@ fn same_token(one: &Token<'_>, other: &Token<'_>) -> bool {
 /// RENAME does. Returns `None` if the token counts differ or the replacements conflict.
 pub fn merged_statement(base: &str, ours: &str, theirs: &str) -> Option<String> {
     let base = tokens(base)?;
-    let here = tokens(ours)?;
-    let there = tokens(theirs)?;
-    if base.len() != here.len() || base.len() != there.len() {
+    let our_tokens = tokens(ours)?;
+    let their_tokens = tokens(theirs)?;
+    if base.len() != our_tokens.len() || base.len() != their_tokens.len() {
         return None;
     }
     let mut merged = String::with_capacity(ours.len());
     let mut copied = 0;
-    for ((base, here), there) in base.iter().zip(&here).zip(&there) {
-        merged.push_str(&ours[copied..here.start]);
-        copied = here.end();
-        let chosen = if same_token(there, base) || same_token(here, there) {
-            here
-        } else if same_token(here, base) {
-            there
+    for ((base, our_token), their_token) in base.iter().zip(&our_tokens).zip(&their_tokens) {
+        // Keep our white space and comments.
+        merged.push_str(&ours[copied..our_token.start]);
+        copied = our_token.end();
+        let chosen = if same_token(their_token, base) || same_token(our_token, their_token) {
+            our_token
+        } else if same_token(our_token, base) {
+            their_token
         } else {
             return None;
         };

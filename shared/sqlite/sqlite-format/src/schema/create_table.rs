@@ -64,10 +64,10 @@ pub(super) fn parse(text: &str) -> Result<Definition, String> {
 pub(super) fn virtual_module(text: &str) -> Option<String> {
     let tokens = tokens(text)?;
     let is_virtual = tokens.first()?.is("create") && tokens.get(1)?.is("virtual");
-    let using = tokens
-        .iter()
-        .position(|token| token.is("using"))
-        .filter(|_| is_virtual)?;
+    if !is_virtual {
+        return None;
+    }
+    let using = tokens.iter().position(|token| token.is("using"))?;
     Some(tokens.get(using + 1)?.unquoted())
 }
 
@@ -76,16 +76,22 @@ impl<'t> Parser<'t> {
         self.tokens.get(self.at).copied()
     }
 
+    /// Advances past the next token if it is this keyword, and returns true if it was.
     fn accept(&mut self, keyword: &str) -> bool {
-        let found = self.peek().is_some_and(|token| token.is(keyword));
-        self.at += usize::from(found);
-        found
+        let is_next = self.peek().is_some_and(|token| token.is(keyword));
+        if is_next {
+            self.at += 1;
+        }
+        is_next
     }
 
+    /// Like `accept`, for a punctuation character.
     fn accept_sign(&mut self, sign: &str) -> bool {
-        let found = self.peek().is_some_and(|token| token.is_sign(sign));
-        self.at += usize::from(found);
-        found
+        let is_next = self.peek().is_some_and(|token| token.is_sign(sign));
+        if is_next {
+            self.at += 1;
+        }
+        is_next
     }
 
     fn name(&mut self) -> Result<Token<'t>, String> {
@@ -127,6 +133,7 @@ impl<'t> Parser<'t> {
             return Err("not a CREATE TABLE statement".into());
         }
         if self.accept("if") {
+            // Skip NOT EXISTS.
             self.at += 2;
         }
         self.name()?;
@@ -144,6 +151,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
+    /// Parses the columns and table constraints, up to the closing parenthesis.
     fn elements(&mut self) -> Result<(), String> {
         loop {
             let token = self.peek().ok_or("the column list is not closed")?;
@@ -174,11 +182,13 @@ impl<'t> Parser<'t> {
 
     fn column(&mut self) -> Result<(), String> {
         let name = self.name()?.unquoted();
+
+        // The type is any number of names, and optionally arguments in parentheses.
         let start = self.peek().map_or(self.text.len(), |token| token.start);
         let mut end = start;
-        while let Some(token) = self
-            .peek()
-            .filter(|token| token.can_be_name() && !token.is_any(&AFTER_TYPE))
+        while let Some(token) = self.peek()
+            && token.can_be_name()
+            && !token.is_any(&AFTER_TYPE)
         {
             self.at += 1;
             end = token.end();
@@ -231,22 +241,7 @@ impl<'t> Parser<'t> {
                 self.definition.columns[index].collation =
                     Collation::named(&self.name()?.unquoted());
             } else if token.is("primary") && self.accept("key") {
-                let descending = self.accept("desc");
-                self.definition.has_key = true;
-                let column = &self.definition.columns[index];
-                // INTEGER PRIMARY KEY DESC is not a rowid alias: an early SQLite bug that is kept
-                // for compatibility.
-                if is_integer(column) && !descending {
-                    self.definition.rowid_alias = Some(index);
-                }
-                self.definition.key = vec![KeyPart {
-                    column: index,
-                    collation: Collation::Unset,
-                    descending,
-                }];
-                if self.definition.rowid_alias != Some(index) {
-                    self.definition.unique.push(self.definition.key.clone());
-                }
+                self.column_key(index);
             } else if token.is("unique") {
                 let part = KeyPart {
                     column: index,
@@ -267,7 +262,26 @@ impl<'t> Parser<'t> {
         Err("the column list is not closed".into())
     }
 
-    /// `DEFAULT (expression)`, `DEFAULT literal`, `DEFAULT -literal` or `DEFAULT word`.
+    /// Parses the rest of a column's `PRIMARY KEY` constraint.
+    fn column_key(&mut self, index: usize) {
+        let descending = self.accept("desc");
+        self.definition.has_key = true;
+        // INTEGER PRIMARY KEY DESC is not a rowid alias: an early SQLite bug that is kept for
+        // compatibility.
+        if is_integer(&self.definition.columns[index]) && !descending {
+            self.definition.rowid_alias = Some(index);
+        }
+        self.definition.key = vec![KeyPart {
+            column: index,
+            collation: Collation::Unset,
+            descending,
+        }];
+        if self.definition.rowid_alias != Some(index) {
+            self.definition.unique.push(self.definition.key.clone());
+        }
+    }
+
+    /// Parses `DEFAULT (expression)`, `DEFAULT literal`, `DEFAULT -literal` or `DEFAULT word`.
     fn default_value(&mut self, column: usize) -> Result<(), String> {
         let first = self.at;
         if self.peek().is_some_and(|token| token.is_sign("(")) {
@@ -306,6 +320,8 @@ impl<'t> Parser<'t> {
             let parts = self.key_parts()?;
             self.definition.unique.push(parts);
         }
+
+        // Skip the rest of the constraint.
         while let Some(token) = self.peek() {
             if token.is_sign(",") || token.is_sign(")") || token.is_any(&TABLE_CONSTRAINTS) {
                 break;
@@ -344,7 +360,7 @@ impl<'t> Parser<'t> {
             .to_vec();
         let mut parts = Vec::new();
         for term in inside.split(|token| token.is_sign(",")) {
-            // A name may stand in parentheses of its own.
+            // A name may stand in parentheses of its own, so ignore parentheses.
             let mut words = term
                 .iter()
                 .filter(|token| !token.is_sign("(") && !token.is_sign(")"));

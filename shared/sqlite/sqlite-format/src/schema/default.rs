@@ -34,9 +34,13 @@ pub(super) fn constant(
         encoding,
     };
     let value = expression.term(affinity, bare, 0)?;
-    (expression.at == tokens.len()).then(|| value.stored(encoding))
+    if expression.at != tokens.len() {
+        return None;
+    }
+    Some(value.stored(encoding))
 }
 
+/// A parser that evaluates a constant expression.
 struct Expression<'t> {
     tokens: &'t [Token<'t>],
     at: usize,
@@ -68,30 +72,35 @@ impl Term {
 
     /// Applies CAST.
     fn cast_to(self, target: Affinity, encoding: Encoding) -> Term {
-        let (value, text) = match self {
-            Term::BytesOf(text) => (None, text),
-            Term::Value(Value::Text(text)) => (None, text),
+        match self {
+            Term::BytesOf(text) | Term::Value(Value::Text(text)) => Term::cast_text(text, target),
             Term::Value(Value::Blob(bytes)) => match target {
-                Affinity::Blob => return Term::Value(Value::Blob(bytes)),
-                Affinity::Text => return Term::Value(Value::Text(text_of_blob(bytes, encoding))),
-                _ => (None, bytes),
+                Affinity::Blob => Term::Value(Value::Blob(bytes)),
+                Affinity::Text => Term::Value(Value::Text(text_of_blob(bytes, encoding))),
+                _ => Term::cast_text(bytes, target),
             },
-            Term::Value(value) => (Some(value), Cow::default()),
-        };
-        match (target, value) {
-            (_, Some(Value::Null)) => Term::Value(Value::Null),
-            (Affinity::Blob, None) => Term::BytesOf(text),
-            (Affinity::Blob, Some(value)) => match Affinity::Text.apply(value) {
+            Term::Value(Value::Null) => Term::Value(Value::Null),
+            Term::Value(number) => Term::cast_number(number, target),
+        }
+    }
+
+    fn cast_text(text: Cow<'static, [u8]>, target: Affinity) -> Term {
+        match target {
+            Affinity::Blob => Term::BytesOf(text),
+            Affinity::Text => Term::Value(Value::Text(text)),
+            Affinity::Integer => Term::Value(Value::Integer(integer_prefix(&text))),
+            Affinity::Numeric | Affinity::Real => Term::Value(target.apply(number_prefix(&text))),
+        }
+    }
+
+    fn cast_number(number: Value<'static>, target: Affinity) -> Term {
+        match (target, number) {
+            (Affinity::Blob, number) => match Affinity::Text.apply(number) {
                 Value::Text(text) => Term::BytesOf(text),
                 other => Term::Value(other),
             },
-            (Affinity::Text, None) => Term::Value(Value::Text(text)),
-            (Affinity::Integer, None) => Term::Value(Value::Integer(integer_prefix(&text))),
-            (Affinity::Integer, Some(Value::Real(value))) => {
-                Term::Value(Value::Integer(value as i64))
-            }
-            (target, None) => Term::Value(target.apply(number_prefix(&text))),
-            (target, Some(value)) => Term::Value(target.apply(value)),
+            (Affinity::Integer, Value::Real(real)) => Term::Value(Value::Integer(real as i64)),
+            (target, number) => Term::Value(target.apply(number)),
         }
     }
 
@@ -128,6 +137,7 @@ impl<'t> Expression<'t> {
         token
     }
 
+    /// Evaluates the next term. `bare` is true outside parentheses, where a word stands for text.
     fn term(&mut self, affinity: Affinity, bare: bool, depth: usize) -> Option<Term> {
         if depth > MAX_DEPTH {
             return None;
@@ -137,19 +147,15 @@ impl<'t> Expression<'t> {
             return self.term(affinity, bare, depth + 1);
         }
         if token.is_sign("-") {
-            if let Some(number) = self
-                .tokens
-                .get(self.at)
-                .filter(|token| token.kind == Kind::Number)
+            // The sign belongs to a number that follows it, so that the smallest integer fits.
+            if let Some(number) = self.tokens.get(self.at)
+                && number.kind == Kind::Number
             {
                 self.at += 1;
                 return number_literal(number.text, true, affinity).map(Term::Value);
             }
-            return Some(
-                self.term(affinity, bare, depth + 1)?
-                    .negated()
-                    .apply(affinity),
-            );
+            let operand = self.term(affinity, bare, depth + 1)?;
+            return Some(operand.negated().apply(affinity));
         }
         if token.is_sign("(") {
             let value = self.term(affinity, bare, depth + 1)?;
@@ -174,21 +180,23 @@ impl<'t> Expression<'t> {
     }
 
     /// Returns the index of the first matching token from `from` on, outside nested parentheses.
-    fn outermost(&self, from: usize, is: impl Fn(&Token<'t>) -> bool) -> Option<usize> {
-        let mut open = 0;
-        self.tokens
-            .iter()
-            .enumerate()
-            .skip(from)
-            .find_map(|(index, token)| {
-                if open == 0 && is(token) {
-                    return Some(index);
-                }
-                open += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
-                None
-            })
+    fn outermost(&self, from: usize, is_wanted: impl Fn(&Token<'t>) -> bool) -> Option<usize> {
+        let mut depth = 0_i32;
+        for (index, token) in self.tokens.iter().enumerate().skip(from) {
+            if depth == 0 && is_wanted(token) {
+                return Some(index);
+            }
+            if token.is_sign("(") {
+                depth += 1;
+            } else if token.is_sign(")") {
+                depth -= 1;
+            }
+        }
+        None
     }
 
+    /// Evaluates `(term AS type)` after the word CAST. It reads the type first, because the term
+    /// is evaluated with that type's affinity.
     fn cast(&mut self, affinity: Affinity, depth: usize) -> Option<Term> {
         if !self.next()?.is_sign("(") {
             return None;
@@ -214,11 +222,12 @@ fn number_literal(text: &str, negative: bool, affinity: Affinity) -> Option<Valu
     let text: String = text.chars().filter(|&c| c != '_').collect();
     if let Some(hex) = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
         let value = u64::from_str_radix(hex, 16).ok()? as i64;
-        return Some(affinity.apply(Value::Integer(if negative {
+        let value = if negative {
             value.wrapping_neg()
         } else {
             value
-        })));
+        };
+        return Some(affinity.apply(Value::Integer(value)));
     }
     let text = if negative { format!("-{text}") } else { text };
     if let Ok(value) = text.parse::<i64>() {
@@ -241,7 +250,7 @@ fn blob_literal(text: &str) -> Option<Value<'static>> {
     let pairs = digits.chunks(2).map(|pair| {
         let high = char::from(*pair.first()?).to_digit(16)?;
         let low = char::from(*pair.get(1)?).to_digit(16)?;
-        Some((high << 4 | low) as u8)
+        Some(((high << 4) | low) as u8)
     });
     Some(Value::Blob(Cow::Owned(pairs.collect::<Option<Vec<u8>>>()?)))
 }
@@ -250,11 +259,10 @@ fn blob_literal(text: &str) -> Option<Value<'static>> {
 fn number_prefix(text: &[u8]) -> Value<'static> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim_start_matches(|c: char| c.is_ascii_whitespace());
-    let ends = (1..=text.len())
+    (1..=text.len())
         .rev()
-        .filter(|&end| text.is_char_boundary(end));
-    ends.filter_map(|end| parse_number(&text[..end]))
-        .next()
+        .filter(|&end| text.is_char_boundary(end))
+        .find_map(|end| parse_number(&text[..end]))
         .unwrap_or(Value::Integer(0))
 }
 

@@ -37,13 +37,17 @@ impl<'t> TableText<'t> {
             constraints: Vec::new(),
             options: "",
         };
+
+        // Split at the commas outside nested parentheses.
         let mut depth = 0usize;
         let mut first = open + 1;
         for (at, token) in tokens.iter().enumerate().skip(open + 1) {
             if token.is_sign("(") {
                 depth += 1;
             } else if depth > 0 {
-                depth -= usize::from(token.is_sign(")"));
+                if token.is_sign(")") {
+                    depth -= 1;
+                }
             } else if token.is_sign(",") || token.is_sign(")") {
                 table.add(sql, &tokens[first..at]);
                 first = at + 1;

@@ -67,12 +67,12 @@ pub fn quote_identifier(name: &str) -> String {
 
 /// Returns the quoted names, separated by commas.
 pub fn column_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    Vec::from_iter(
+    let quoted = Vec::from_iter(
         names
             .into_iter()
             .map(|name| quote_identifier(name.as_ref())),
-    )
-    .join(", ")
+    );
+    quoted.join(", ")
 }
 
 /// Returns `text` as an SQL string literal.
@@ -92,8 +92,12 @@ pub(super) fn unquote(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text[1..].chars().peekable();
     while let Some(c) = chars.next() {
-        if c == close && (close == ']' || chars.next_if_eq(&close).is_none()) {
-            break;
+        if c == close {
+            // A doubled quote stands for one. Brackets have no such escape.
+            let is_doubled = close != ']' && chars.next_if_eq(&close).is_some();
+            if !is_doubled {
+                break;
+            }
         }
         out.push(c);
     }
@@ -175,6 +179,7 @@ fn is_word(b: u8) -> bool {
     b.is_ascii_alphanumeric() || b == b'_' || b == b'$' || b >= 0x80
 }
 
+/// Returns the offset after the closing quote. A doubled quote does not close.
 fn end_of_quoted(bytes: &[u8], open: usize, quote: u8) -> Option<usize> {
     let mut at = open + 1;
     loop {

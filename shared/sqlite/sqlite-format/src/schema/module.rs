@@ -1,7 +1,7 @@
 //! Parses the module arguments of CREATE VIRTUAL TABLE.
 
 use super::elements::text;
-use super::lexer::{Kind, Token, tokens};
+use super::lexer::{Token, tokens};
 
 /// The USING clause of a CREATE VIRTUAL TABLE statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,26 +28,31 @@ impl ModuleCall {
     pub fn parse(sql: &str) -> Option<ModuleCall> {
         let tokens = tokens(sql)?;
         let is_virtual = tokens.first()?.is("create") && tokens.get(1)?.is("virtual");
-        let using = tokens
-            .iter()
-            .position(|token| token.is("using"))
-            .filter(|_| is_virtual)?;
+        if !is_virtual {
+            return None;
+        }
+        let using = tokens.iter().position(|token| token.is("using"))?;
         let module = tokens.get(using + 1)?.unquoted().to_ascii_lowercase();
+
+        // Split the list after the module's name at the commas outside nested parentheses.
+        let open = using + 2;
         let mut arguments = Vec::new();
         let mut depth = 0_u32;
-        let mut start = using + 3;
-        for (i, token) in tokens.iter().enumerate().skip(using + 2) {
-            let ends = (depth == 1 && (token.is_sign(",") || token.is_sign(")"))) && i >= start;
-            if ends && (i > start || token.is_sign(",")) {
-                arguments.push(ModuleArgument::new(sql, &tokens[start..i]));
-            }
-            match token.text {
-                "(" if token.kind == Kind::Other => depth += 1,
-                ")" if token.kind == Kind::Other => depth = depth.saturating_sub(1),
-                _ => {}
-            }
-            if ends {
+        let mut start = open + 1;
+        for (i, token) in tokens.iter().enumerate().skip(open) {
+            let is_comma = token.is_sign(",");
+            let ends_argument = depth == 1 && (is_comma || token.is_sign(")")) && i >= start;
+            if ends_argument {
+                // An empty argument counts only before a comma, so that `()` has none.
+                if i > start || is_comma {
+                    arguments.push(ModuleArgument::new(sql, &tokens[start..i]));
+                }
                 start = i + 1;
+            }
+            if token.is_sign("(") {
+                depth += 1;
+            } else if token.is_sign(")") {
+                depth = depth.saturating_sub(1);
             }
         }
         Some(ModuleCall { module, arguments })
@@ -55,11 +60,11 @@ impl ModuleCall {
 
     /// Returns the value of the argument `name = value`. The name is case-insensitive.
     pub fn option(&self, name: &str) -> Option<&str> {
-        let found = self
+        let argument = self
             .arguments
             .iter()
-            .find(|argument| argument.name.eq_ignore_ascii_case(name));
-        found.and_then(|argument| argument.value.as_deref())
+            .find(|argument| argument.name.eq_ignore_ascii_case(name))?;
+        argument.value.as_deref()
     }
 }
 
@@ -70,13 +75,11 @@ impl ModuleArgument {
             .filter(|token| token.can_be_name())
             .map(Token::unquoted)
             .unwrap_or_default();
-        let value = tokens
-            .get(1)
-            .filter(|sign| sign.is_sign("="))
-            .map(|_| match &tokens[2..] {
-                [only] => only.unquoted(),
-                value => text(sql, value).to_owned(),
-            });
+        let value = match tokens {
+            [_, sign, only] if sign.is_sign("=") => Some(only.unquoted()),
+            [_, sign, rest @ ..] if sign.is_sign("=") => Some(text(sql, rest).to_owned()),
+            _ => None,
+        };
         ModuleArgument {
             name,
             value,

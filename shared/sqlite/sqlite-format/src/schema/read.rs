@@ -9,16 +9,27 @@ use super::module::ModuleCall;
 use super::row::{InvalidSchemaRow, SchemaRow};
 use super::table::{Table, TableKind};
 use crate::{
-    Cell, Database, Encoding, FieldSource, FormatError, RecordFields, RowLayout, TreePage,
-    TreeWalk, full_payload,
+    Cell, Database, Encoding, FieldSource, FormatError, RecordFields, RowLayout, TreeWalk,
+    full_payload,
 };
 
 /// The root page of `sqlite_schema`.
 const ROOT: PageNo = PageNo(1);
 
+/// The positions of the columns of `sqlite_schema`.
+mod column {
+    pub(super) const TYPE: usize = 0;
+    pub(super) const NAME: usize = 1;
+    pub(super) const TABLE_NAME: usize = 2;
+    pub(super) const ROOT_PAGE: usize = 3;
+    pub(super) const SQL: usize = 4;
+    pub(super) const COUNT: usize = 5;
+}
+
 /// The modules of virtual tables by the tables' names in lower case.
 pub(super) type Modules = HashMap<String, Module>;
 
+/// The module of a virtual table, which determines its shadow tables.
 pub(super) struct Module {
     name: String,
     /// The FTS table has the `content` option, so a `_content` table is not its shadow table.
@@ -44,6 +55,7 @@ impl Module {
         Some((row.name.to_ascii_lowercase(), module))
     }
 
+    /// Returns true if the virtual table has a shadow table whose name ends with `suffix`.
     fn has_shadow(&self, suffix: &str) -> bool {
         let matches = |name: &&str| match name.strip_suffix("##") {
             Some(stem) => suffix
@@ -133,22 +145,28 @@ impl Schema {
         let mut fields = RecordFields::default();
         let mut names: HashSet<String> = names.into_iter().map(str::to_ascii_lowercase).collect();
         for &rowid in rowids {
-            names.extend(row_at(db, rowid)?.map(|row| row.table_name.to_ascii_lowercase()));
+            if let Some(row) = row_at(db, rowid)? {
+                names.insert(row.table_name.to_ascii_lowercase());
+            }
         }
+
         let mut rows = Vec::new();
         let mut buffer = String::new();
         let mut walk = TreeWalk::new(db, ROOT)?;
         while let Some(cell) = walk.next()? {
             let payload = full_payload(db, &cell)?;
-            let parsed = fields.parse_first(&payload, 4);
+            // Decide from the short columns, which precede the SQL text.
+            let parsed = fields.parse_first(&payload, column::SQL);
             parsed.map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
             let value = |column| layout.value(column, cell.rowid, &payload, &fields);
-            let is_named = names.contains(lower_case(value(2), &mut buffer));
-            let is_virtual = || matches!(value(3), Value::Null | Value::Integer(0));
-            if is_named
-                || ((is_virtual() || lower_case(value(1), &mut buffer).starts_with("sqlite_"))
-                    && lower_case(value(0), &mut buffer) == "table")
-            {
+            let is_named = names.contains(lower_case(value(column::TABLE_NAME), &mut buffer));
+            let mut is_virtual_or_internal_table = || {
+                let has_no_root =
+                    matches!(value(column::ROOT_PAGE), Value::Null | Value::Integer(0));
+                (has_no_root || lower_case(value(column::NAME), &mut buffer).starts_with("sqlite_"))
+                    && lower_case(value(column::TYPE), &mut buffer) == "table"
+            };
+            if is_named || is_virtual_or_internal_table() {
                 rows.push(Arc::new(schema_row(db, &layout, &cell, &mut fields)?));
             }
         }
@@ -171,43 +189,44 @@ impl Schema {
                 Err(row) => invalid.push(row),
             }
         }
+
+        // A table whose definition cannot be parsed is invalid too.
         let modules = modules_of(&rows);
-        let mut tables = Vec::new();
-        rows.retain(|row| {
-            let read = row
-                .is_table()
-                .then(|| table(row, &modules, layout.encoding))
-                .transpose();
-            match read {
-                Ok(read) => tables.extend(read),
-                Err(error) => {
-                    let name = row.name.clone();
-                    let is_table = true;
-                    let root = row.root;
-                    invalid.push(InvalidSchemaRow {
-                        rowid: row.rowid,
-                        name,
-                        is_table,
-                        root,
-                        reason: error.to_string(),
-                    });
-                    return false;
+        let mut schema = Schema::default();
+        for row in rows {
+            if row.is_table() {
+                match table(&row, &modules, layout.encoding) {
+                    Ok(table) => schema.tables.push(table),
+                    Err(error) => {
+                        invalid.push(InvalidSchemaRow {
+                            rowid: row.rowid,
+                            name: row.name.clone(),
+                            is_table: true,
+                            root: row.root,
+                            reason: error.to_string(),
+                        });
+                        continue;
+                    }
                 }
             }
-            true
-        });
-        Ok((Schema { rows, tables }, invalid))
+            schema.rows.push(row);
+        }
+        Ok((schema, invalid))
     }
 
     /// Reuses the `Arc`s of `other` for equal objects, so that the schemas can be compared by
     /// pointer.
     pub fn share(&mut self, other: &Schema) {
-        fn share<T: PartialEq>(list: &mut [Arc<T>], other: &[Arc<T>], number: fn(&T) -> i64) {
-            let others: HashMap<i64, &Arc<T>> =
-                other.iter().map(|one| (number(one), one)).collect();
-            for one in list {
-                if let Some(other) = others.get(&number(one)).filter(|other| other == &&one) {
-                    *one = (*other).clone();
+        fn share<T: PartialEq>(list: &mut [Arc<T>], other: &[Arc<T>], rowid_of: fn(&T) -> i64) {
+            let others: HashMap<i64, &Arc<T>> = other
+                .iter()
+                .map(|object| (rowid_of(object), object))
+                .collect();
+            for object in list {
+                if let Some(&other) = others.get(&rowid_of(object))
+                    && *other == *object
+                {
+                    *object = other.clone();
                 }
             }
         }
@@ -245,11 +264,11 @@ impl Schema {
     /// Returns the root page of the table's primary key index, if it has a separate one.
     pub(crate) fn key_index(&self, table: &Table) -> Option<PageNo> {
         let name = format!("sqlite_autoindex_{}_{}", table.name, table.key_index?);
-        let found = self
+        let row = self
             .rows
             .iter()
-            .find(|row| row.kind == "index" && row.name.eq_ignore_ascii_case(&name));
-        found.map(|row| PageNo(row.root))
+            .find(|row| row.kind == "index" && row.name.eq_ignore_ascii_case(&name))?;
+        Some(PageNo(row.root))
     }
 
     /// Iterates over the root pages of all b-trees except `sqlite_schema`.
@@ -261,6 +280,7 @@ impl Schema {
     }
 }
 
+/// Parses the definition of the table in `row`.
 pub(super) fn table(
     row: &SchemaRow,
     modules: &Modules,
@@ -283,14 +303,17 @@ fn table_kind(name: &str, modules: &Modules) -> TableKind {
     if lower.starts_with("sqlite_") {
         return TableKind::Internal;
     }
-    // The owner's name may hold underscores itself.
-    let owner = lower.match_indices('_').find_map(|(i, _)| {
-        let module = modules.get(&lower[..i])?;
-        module
-            .has_shadow(&lower[i + 1..])
-            .then(|| name[..i].to_string())
-    });
-    owner.map_or(TableKind::Ordinary, |of| TableKind::Shadow { of })
+    // The owner's name may hold underscores itself, so try each one as the separator.
+    for (i, _) in lower.match_indices('_') {
+        if let Some(module) = modules.get(&lower[..i])
+            && module.has_shadow(&lower[i + 1..])
+        {
+            return TableKind::Shadow {
+                of: name[..i].to_string(),
+            };
+        }
+    }
+    TableKind::Ordinary
 }
 
 /// Returns a text value in lower case, using `buffer` to avoid allocation.
@@ -303,7 +326,7 @@ fn lower_case<'b>(value: Value<'_>, buffer: &'b mut String) -> &'b str {
     buffer
 }
 
-/// The columns type, name, tbl_name, rootpage and sql.
+/// Returns the layout of the rows of `sqlite_schema`.
 fn schema_layout(db: &Database<'_>) -> RowLayout {
     let field = |index| FieldSource::Field {
         index,
@@ -312,22 +335,18 @@ fn schema_layout(db: &Database<'_>) -> RowLayout {
     };
     RowLayout {
         encoding: db.header().encoding,
-        sources: (0..5).map(field).collect(),
+        sources: (0..column::COUNT).map(field).collect(),
     }
 }
 
 /// Reads the row of `sqlite_schema` with the given rowid, if it exists.
 pub(super) fn row_at(db: &Database<'_>, rowid: i64) -> Result<Option<SchemaRow>, FormatError> {
-    let found = db.seek(ROOT, rowid)?;
-    let read = |(page, index): (TreePage<'_>, usize)| {
-        schema_row(
-            db,
-            &schema_layout(db),
-            &page.cell(index)?,
-            &mut RecordFields::default(),
-        )
+    let Some((page, index)) = db.seek(ROOT, rowid)? else {
+        return Ok(None);
     };
-    found.map(read).transpose()
+    let cell = page.cell(index)?;
+    let row = schema_row(db, &schema_layout(db), &cell, &mut RecordFields::default())?;
+    Ok(Some(row))
 }
 
 fn schema_row(
@@ -357,14 +376,14 @@ fn read_row(
         Value::Text(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
         _ => None,
     };
-    let root = match layout.value(3, cell.rowid, &payload, fields) {
+    let root = match layout.value(column::ROOT_PAGE, cell.rowid, &payload, fields) {
         Value::Null => Ok(0),
         Value::Integer(root) => u32::try_from(root).map_err(|_| "its root page is out of range"),
         _ => Err("its root page is not a number"),
     };
-    let kind = text(0);
-    let name = text(1);
-    let table_name = text(2);
+    let kind = text(column::TYPE);
+    let name = text(column::NAME);
+    let table_name = text(column::TABLE_NAME);
     let reason = match (&kind, &name, &table_name) {
         (Some(_), Some(_), Some(_)) => root.err(),
         _ => Some("its row of sqlite_schema lacks a type or name"),
@@ -372,27 +391,20 @@ fn read_row(
     let root = root.unwrap_or_default();
     if let Some(reason) = reason {
         let is_table = !["index", "view", "trigger"].contains(&kind.as_deref().unwrap_or_default());
-        let rowid = cell.rowid;
-        let name = name.unwrap_or_default();
-        let reason = reason.to_owned();
         return Ok(Err(InvalidSchemaRow {
-            rowid,
-            name,
+            rowid: cell.rowid,
+            name: name.unwrap_or_default(),
             is_table,
             root,
-            reason,
+            reason: reason.to_owned(),
         }));
     }
-    let named = |text: Option<String>| text.unwrap_or_default();
-    let kind = named(kind);
-    let name = named(name);
-    let table_name = named(table_name);
     Ok(Ok(SchemaRow {
         rowid: cell.rowid,
-        kind,
-        name,
-        table_name,
+        kind: kind.unwrap_or_default(),
+        name: name.unwrap_or_default(),
+        table_name: table_name.unwrap_or_default(),
         root,
-        sql: text(4),
+        sql: text(column::SQL),
     }))
 }

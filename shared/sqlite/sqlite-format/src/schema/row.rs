@@ -34,12 +34,12 @@ impl SchemaRow {
                 .is_none_or(|sql| has_keyword(sql, "unique"))
     }
 
-    /// The module of a virtual table.
+    /// Returns the module name, if the row defines a virtual table.
     pub(super) fn module(&self) -> Option<String> {
-        self.sql
-            .as_deref()
-            .filter(|_| self.is_table())
-            .and_then(virtual_module)
+        if !self.is_table() {
+            return None;
+        }
+        virtual_module(self.sql.as_deref()?)
     }
 }
 

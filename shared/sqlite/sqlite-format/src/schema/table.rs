@@ -101,24 +101,27 @@ impl Table {
         table.columns = definition.columns;
         table.strict = definition.strict;
         table.without_rowid = definition.without_rowid;
-        table.rowid_alias = definition.rowid_alias.filter(|_| !definition.without_rowid);
+        if !definition.without_rowid {
+            table.rowid_alias = definition.rowid_alias;
+        }
         if table.without_rowid && !definition.has_key {
             return Err("WITHOUT ROWID without a primary key".into());
         }
-        let named = |part: KeyPart| {
+
+        // Resolve the key's collations, and find its automatic index.
+        let with_collation = |part: KeyPart| {
             let collation = match part.collation {
                 Collation::Unset => table.columns[part.column].collation.clone(),
                 named => named,
             };
             KeyPart { collation, ..part }
         };
-        let unique = definition
+        let unique: Vec<Vec<KeyPart>> = definition
             .unique
             .into_iter()
-            .map(|parts| parts.into_iter().map(named).collect());
-        let key: Vec<KeyPart> = definition.key.into_iter().map(named).collect();
-        let unique: Vec<Vec<KeyPart>> = unique.collect();
-        table.key = key;
+            .map(|parts| parts.into_iter().map(with_collation).collect())
+            .collect();
+        table.key = definition.key.into_iter().map(with_collation).collect();
         if table.rowid_alias.is_none()
             && !table.without_rowid
             && let Some((index, parts)) = index_of(&table.key, &unique)
@@ -126,6 +129,8 @@ impl Table {
             table.key_index = Some(index);
             table.key = parts.to_vec();
         }
+
+        // Resolve the affinities before the defaults, which depend on them.
         if table.strict {
             for column in &mut table.columns {
                 column.affinity = strict_affinity(column)?;
@@ -138,8 +143,11 @@ impl Table {
                 .and_then(|sql| constant(sql, column.affinity, encoding));
         }
         if table.strict || table.without_rowid {
+            // These tables imply NOT NULL for their key, unless it is the rowid.
             for part in &table.key {
-                table.columns[part.column].not_null |= table.rowid_alias != Some(part.column);
+                if table.rowid_alias != Some(part.column) {
+                    table.columns[part.column].not_null = true;
+                }
             }
         }
         table.lay_out();
@@ -151,15 +159,13 @@ impl Table {
     /// # Errors
     /// See [`Table::from_row`].
     pub fn from_sql(name: &str, sql: &str, encoding: Encoding) -> Result<Table, String> {
-        let kind = "table".into();
-        let sql = Some(sql.into());
         let row = SchemaRow {
             rowid: 0,
-            kind,
+            kind: "table".into(),
             name: name.into(),
             table_name: name.into(),
             root: 0,
-            sql,
+            sql: Some(sql.into()),
         };
         Table::from_row(&row, TableKind::Ordinary, encoding)
     }
