@@ -46,6 +46,9 @@ impl Fitted<'_> {
     }
 }
 
+/// DuckDB stores a DECIMAL of up to this many digits in 64 bits, and a wider one in 128.
+const MAX_NARROW_WIDTH: u8 = 18;
+
 /// A double represents all integers up to this magnitude exactly.
 pub const EXACT_IN_DOUBLE: u64 = 1 << 53;
 
@@ -55,11 +58,11 @@ pub fn is_exact(number: i64) -> bool {
     number.unsigned_abs() <= EXACT_IN_DOUBLE
 }
 
-/// `value` for a column of `column`'s type; `None` if it does not fit. Everything fits VARCHAR:
-/// numbers as SQLite prints them, blobs and invalid text in DuckDB's notation for blobs (`\xHH`),
-/// from which `::BLOB` gives the bytes back.
+/// Converts `value` to the type `column`, or returns `None` if it does not fit. Everything fits
+/// VARCHAR: numbers as SQLite prints them, and blobs and invalid text in DuckDB's notation for
+/// blobs (`\xHH`), from which `::BLOB` gives the bytes back.
 pub fn fit<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> {
-    fit_into(value, column, Kept)
+    fit_into(value, column, ReturnValue)
 }
 
 /// A destination for a converted value.
@@ -71,9 +74,10 @@ pub trait Store<'a> {
     fn store(self, fitted: Fitted<'a>) -> Self::Stored;
 }
 
-struct Kept;
+/// The destination that returns the converted value to the caller.
+struct ReturnValue;
 
-impl<'a> Store<'a> for Kept {
+impl<'a> Store<'a> for ReturnValue {
     type Stored = Fitted<'a>;
 
     fn store(self, fitted: Fitted<'a>) -> Fitted<'a> {
@@ -87,25 +91,25 @@ impl<'a> Store<'a> for Kept {
 pub fn fit_into<'a, S: Store<'a>>(
     value: &'a Value<'_>,
     column: ColumnType,
-    index: S,
+    destination: S,
 ) -> Option<S::Stored> {
     use ColumnType as T;
     let cell = match (column, value) {
-        (_, Value::Null) => return Some(index.store(Fitted::Cell(Cell::Null))),
+        (_, Value::Null) => return Some(destination.store(Fitted::Cell(Cell::Null))),
         (T::BigInt, Value::Integer(number)) => {
-            return Some(index.store(Fitted::Cell(Cell::Integer(*number))));
+            return Some(destination.store(Fitted::Cell(Cell::Integer(*number))));
         }
         (T::Double, Value::Real(number)) => {
-            return Some(index.store(Fitted::Cell(Cell::Double(*number))));
+            return Some(destination.store(Fitted::Cell(Cell::Double(*number))));
         }
         (T::Varchar | T::Untyped, Value::Text(text)) if is_utf8(text) => {
-            return Some(index.store(Fitted::Cell(Cell::Bytes(text))));
+            return Some(destination.store(Fitted::Cell(Cell::Bytes(text))));
         }
         (T::Timestamp, Value::Text(text)) => time::timestamp(std::str::from_utf8(text).ok()?)?,
         (T::Date, Value::Text(text)) => time::date(std::str::from_utf8(text).ok()?)?,
-        _ => return Some(index.store(fit_rare(value, column)?)),
+        _ => return Some(destination.store(fit_rare(value, column)?)),
     };
-    Some(index.store(Fitted::Cell(Cell::Integer(cell))))
+    Some(destination.store(Fitted::Cell(Cell::Integer(cell))))
 }
 
 /// Returns true for valid UTF-8, with a fast path for ASCII.
@@ -149,7 +153,8 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         // Like SQLite's JSON functions, this reads a blob as JSONB if it can, and else as text.
         (T::Json, Value::Blob(bytes)) => match jsonb::to_text(bytes) {
             Some(text) => return Some(Fitted::Made(text)),
-            None => is_json(std::str::from_utf8(bytes).ok()?).then_some(Cell::Bytes(bytes))?,
+            None if is_json(std::str::from_utf8(bytes).ok()?) => Cell::Bytes(bytes),
+            None => return None,
         },
         // JSON has no infinities.
         (T::Json, Value::Real(number)) if number.is_infinite() => return None,
@@ -175,7 +180,7 @@ fn number(value: &Value<'_>) -> Option<f64> {
 /// Returns true if the value is in the canonical form of the type. Distinct canonical values stay
 /// distinct in the mirror.
 pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
-    let shown = |text: fn(i64) -> Option<String>| match fit(value, column)? {
+    let canonical_text = |text: fn(i64) -> Option<String>| match fit(value, column)? {
         Fitted::Cell(Cell::Integer(time)) => text(time).map(String::into_bytes),
         _ => None,
     };
@@ -183,16 +188,18 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
         (_, Value::Null) => true,
         (ColumnType::Varchar | ColumnType::Untyped, Value::Text(text)) => is_utf8(text),
         (ColumnType::Uuid, Value::Text(text)) => !text.iter().any(u8::is_ascii_uppercase),
-        (ColumnType::Date, Value::Text(text)) => shown(time::date_text).as_deref() == Some(text),
+        (ColumnType::Date, Value::Text(text)) => {
+            canonical_text(time::date_text).as_deref() == Some(text)
+        }
         (ColumnType::Timestamp, Value::Text(text)) => {
-            shown(time::timestamp_text).as_deref() == Some(text)
+            canonical_text(time::timestamp_text).as_deref() == Some(text)
         }
         _ => column.is_injective(),
     }
 }
 
-/// The text from which DuckDB casts the value to the column's type; `None` if it is NULL or does
-/// not fit.
+/// Returns the text from which DuckDB casts the value to the column's type, or `None` if the value
+/// is NULL or does not fit.
 pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
     let fitted = fit(value, column)?;
     Some(match (fitted.cell(), value) {
@@ -205,7 +212,7 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
             _ => String::from_utf8_lossy(bytes).into_owned(),
         },
         (Cell::Wide(bits), _) if column == ColumnType::Uuid => format!("{bits:032x}"),
-        // DuckDB ignores the offset when it casts text to TIMESTAMP.
+        // DuckDB ignores the offset when it casts text to TIMESTAMP, so format the time in UTC.
         (Cell::Integer(micros), _) if column.physical() == ColumnType::Timestamp => {
             time::timestamp_text(micros)?
         }
@@ -240,7 +247,7 @@ pub fn show(value: &Value<'_>) -> String {
     }
 }
 
-/// A number as text that reads back as the same number.
+/// Formats a number as text that reads back as the same number.
 fn number_text(value: &Value<'_>) -> Option<String> {
     match value {
         Value::Integer(number) => Some(number.to_string()),
@@ -252,8 +259,8 @@ fn number_text(value: &Value<'_>) -> Option<String> {
     }
 }
 
-/// DuckDB's text form of a blob: ASCII as it is, other bytes and what the notation itself uses as
-/// `\xHH`.
+/// Returns DuckDB's text form of a blob. Printable ASCII stays as it is. Other bytes, backslashes
+/// and quotes become `\xHH`.
 fn blob_text(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
@@ -267,30 +274,35 @@ fn blob_text(bytes: &[u8]) -> String {
     text
 }
 
-/// The number as a DECIMAL(width, scale), if it is within it.
+/// Converts a number to DECIMAL(`width`, `scale`), or returns `None` if it does not fit exactly.
 fn decimal(value: &Value<'_>, width: u8, scale: u8) -> Option<Cell<'static>> {
     let plain = match value {
         Value::Real(number) => plain_unscaled(*number, width, scale).map(i128::from),
         _ => None,
     };
-    let unscaled = plain.or_else(|| Decimal::of(value)?.unscaled(width, scale))?;
-    Some(match width {
-        ..=18 => Cell::Integer(i64::try_from(unscaled).ok()?),
-        _ => Cell::Wide(unscaled),
-    })
+    let unscaled = match plain {
+        Some(unscaled) => unscaled,
+        None => Decimal::of(value)?.unscaled(width, scale)?,
+    };
+    if width <= MAX_NARROW_WIDTH {
+        Some(Cell::Integer(i64::try_from(unscaled).ok()?))
+    } else {
+        Some(Cell::Wide(unscaled))
+    }
 }
 
-/// A UUID in its canonical form of 36 characters, upper or lower case.
+/// Parses a UUID in its canonical form of 36 characters, in upper or lower case.
 fn uuid(text: &[u8]) -> Option<i128> {
     if text.len() != 36 {
         return None;
     }
     let mut bits: u128 = 0;
     for (index, byte) in text.iter().enumerate() {
-        match index {
-            8 | 13 | 18 | 23 if *byte == b'-' => {}
-            8 | 13 | 18 | 23 => return None,
-            _ => bits = bits << 4 | u128::from((*byte as char).to_digit(16)?),
+        let is_dash_position = matches!(index, 8 | 13 | 18 | 23);
+        if !is_dash_position {
+            bits = (bits << 4) | u128::from((*byte as char).to_digit(16)?);
+        } else if *byte != b'-' {
+            return None;
         }
     }
     Some(bits as i128)

@@ -6,7 +6,7 @@ use maniac_base::Value;
 /// The number of significant digits with which SQLite prints a REAL.
 const DISPLAYED_DIGITS: usize = 15;
 /// The number of digits to which a REAL is expanded before it is rounded.
-const WRITTEN: usize = 26;
+const EXPANDED_DIGITS: usize = 26;
 
 /// DuckDB's widest DECIMAL, whose unscaled values are within an `i128`.
 pub const MAX_WIDTH: u8 = 38;
@@ -41,21 +41,23 @@ impl Decimal {
         }
         // This formatting rounds correctly. SQLite's can differ in the last digit when the
         // following digits are 5000.
-        let text = format!("{:.*e}", WRITTEN - 1, number.abs());
+        let text = format!("{:.*e}", EXPANDED_DIGITS - 1, number.abs());
         let (mantissa, exponent) = text.split_once('e')?;
-        let mut written = mantissa
+        let mut expanded = mantissa
             .bytes()
             .filter(u8::is_ascii_digit)
             .map(|digit| u64::from(digit - b'0'));
-        let digits = written
+        let displayed = expanded
             .by_ref()
             .take(DISPLAYED_DIGITS)
             .fold(0, |digits, digit| digits * 10 + digit);
-        let digits = digits + u64::from(written.next()? >= 5);
+        let rounds_up = expanded.next()? >= 5;
+        // The text's exponent is that of the first digit, and a `Decimal` has that of the last.
+        let exponent = exponent.parse::<i32>().ok()? - (DISPLAYED_DIGITS as i32 - 1);
         Some(Decimal::new(
             number < 0.0,
-            digits,
-            exponent.parse::<i32>().ok()? - (DISPLAYED_DIGITS as i32 - 1),
+            displayed + u64::from(rounds_up),
+            exponent,
         ))
     }
 
@@ -78,6 +80,7 @@ impl Decimal {
         }
     }
 
+    /// Returns the number of fractional digits.
     pub fn scale(self) -> u32 {
         u32::try_from(-self.exponent).unwrap_or(0)
     }
@@ -97,8 +100,8 @@ impl Decimal {
         if surplus == 0 {
             return self;
         }
-        // All digits are rounded away.
         let Some(unit) = 10u128.checked_pow(surplus) else {
+            // The unit is larger than any number of digits, so all of them are rounded away.
             return Decimal::new(false, 0, 0);
         };
         let digits = u128::from(self.digits) / unit;
@@ -107,7 +110,7 @@ impl Decimal {
         Decimal::new(self.negative, digits, self.exponent + surplus as i32)
     }
 
-    /// The nearest double.
+    /// Returns the nearest double.
     pub fn to_real(self) -> f64 {
         let sign = if self.negative { "-" } else { "" };
         format!("{sign}{}e{}", self.digits, self.exponent)
@@ -139,18 +142,20 @@ pub(crate) fn plain_unscaled(number: f64, width: u8, scale: u8) -> Option<i64> {
 
 /// Returns true if the number survives a round trip through 15 significant digits.
 pub fn has_short_text(number: f64) -> bool {
-    (0..=6).any(|scale| plain_unscaled(number, MAX_WIDTH, scale).is_some()) || {
-        let digits = |text: &str| {
-            text.bytes()
-                .take_while(|byte| *byte != b'e')
-                .filter(u8::is_ascii_digit)
-                .count()
-        };
-        digits(&format!("{number:e}")) <= DISPLAYED_DIGITS
+    // Most such numbers have few fractional digits, which can be checked without formatting.
+    if (0..=6).any(|scale| plain_unscaled(number, MAX_WIDTH, scale).is_some()) {
+        return true;
     }
+    let shortest = format!("{number:e}");
+    let digits = shortest
+        .bytes()
+        .take_while(|byte| *byte != b'e')
+        .filter(u8::is_ascii_digit)
+        .count();
+    digits <= DISPLAYED_DIGITS
 }
 
-/// An unscaled value as text.
+/// Formats the unscaled value of a DECIMAL with `scale` fractional digits.
 pub fn unscaled_text(unscaled: i128, scale: u8) -> String {
     let sign = if unscaled < 0 { "-" } else { "" };
     let scale = usize::from(scale);

@@ -14,7 +14,12 @@ pub(crate) fn wkb(blob: &[u8]) -> Option<&[u8]> {
     let [b'G', b'P', 0, flags, _, _, _, _, rest @ ..] = blob else {
         return None;
     };
-    let wkb = rest.get(*ENVELOPE_BYTES.get(usize::from(flags >> 1 & 7))?..)?;
+    if flags & NONSTANDARD != 0 {
+        return None;
+    }
+    let envelope_kind = usize::from((flags >> 1) & 0b111);
+    let envelope_bytes = *ENVELOPE_BYTES.get(envelope_kind)?;
+    let wkb = rest.get(envelope_bytes..)?;
     // WKB begins with its byte order and a type of four bytes.
-    (flags & NONSTANDARD == 0 && matches!(wkb, [0 | 1, _, _, _, _, ..])).then_some(wkb)
+    matches!(wkb, [0 | 1, _, _, _, _, ..]).then_some(wkb)
 }

@@ -3,18 +3,27 @@
 
 use serde::de::IgnoredAny;
 
+/// The length of an escape such as `\u00e9`.
+const UNICODE_ESCAPE_LEN: usize = 6;
+
+/// Returns true if the text is JSON that DuckDB accepts.
 pub(crate) fn is_json(text: &str) -> bool {
     serde_json::from_str::<IgnoredAny>(text).is_ok() && !has_lone_surrogate(text)
 }
 
 /// Returns true if the JSON has an unpaired surrogate escape, which DuckDB rejects.
 fn has_lone_surrogate(json: &str) -> bool {
-    let unit = |escape: &str| u16::from_str_radix(escape.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let code_unit =
+        |escape: &str| u16::from_str_radix(escape.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let is_low_surrogate = |escape: &str| matches!(code_unit(escape), Some(0xdc00..0xe000));
     let mut rest = json;
     while let Some(at) = rest.find('\\') {
-        let length = match unit(&rest[at..]) {
-            Some(0xd800..0xdc00) if matches!(unit(&rest[at + 6..]), Some(0xdc00..0xe000)) => 12,
+        let length = match code_unit(&rest[at..]) {
+            Some(0xd800..0xdc00) if is_low_surrogate(&rest[at + UNICODE_ESCAPE_LEN..]) => {
+                2 * UNICODE_ESCAPE_LEN
+            }
             Some(0xd800..0xe000) => return true,
+            // Skip the escaped character too, because it may be a backslash.
             _ => 2,
         };
         rest = &rest[at + length..];

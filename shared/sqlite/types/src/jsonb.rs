@@ -8,6 +8,23 @@ use super::json::is_json;
 /// SQLite's own limit on nesting.
 const MAX_DEPTH: usize = 1000;
 
+/// The type codes of elements, in the low four bits of their first byte.
+const NULL: u8 = 0;
+const TRUE: u8 = 1;
+const FALSE: u8 = 2;
+const INT: u8 = 3;
+const FLOAT: u8 = 5;
+const TEXT: u8 = 7;
+const TEXTJ: u8 = 8;
+const TEXT5: u8 = 9;
+const TEXTRAW: u8 = 10;
+const ARRAY: u8 = 11;
+const OBJECT: u8 = 12;
+
+/// The high four bits of the first byte are the payload's size if they are less than this. From
+/// here on, they announce a big-endian size of 1, 2, 4 or 8 bytes.
+const FIRST_SIZE_CODE: u8 = 12;
+
 /// Returns the text that SQLite's `json()` returns for a JSONB value. Returns `None` if the bytes
 /// are not JSONB, or hold a number or an escape that only JSON5 allows.
 pub(crate) fn to_text(mut jsonb: &[u8]) -> Option<String> {
@@ -19,49 +36,54 @@ pub(crate) fn to_text(mut jsonb: &[u8]) -> Option<String> {
 /// Consumes one element, and returns its type code and payload.
 fn read_element<'a>(input: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let header = *input.split_off_first()?;
-    let size = match header >> 4 {
-        size @ ..12 => u64::from(size),
-        code => input
-            .split_off(..1 << (code - 12))?
+    let size_code = header >> 4;
+    let size = if size_code < FIRST_SIZE_CODE {
+        u64::from(size_code)
+    } else {
+        let size_bytes = input.split_off(..1 << (size_code - FIRST_SIZE_CODE))?;
+        size_bytes
             .iter()
-            .fold(0, |size, byte| size << 8 | u64::from(*byte)),
+            .fold(0, |size, byte| (size << 8) | u64::from(*byte))
     };
-    Some((header & 15, input.split_off(..usize::try_from(size).ok()?)?))
+    let payload = input.split_off(..usize::try_from(size).ok()?)?;
+    Some((header & 0x0f, payload))
 }
 
+/// Consumes one element and appends its text. Returns `None` if the element is invalid.
 fn write_element(input: &mut &[u8], out: &mut String, depth: usize) -> Option<()> {
     let (code, mut payload) = read_element(input)?;
     match code {
-        0..=2 if payload.is_empty() => out.push_str(["null", "true", "false"][usize::from(code)]),
-        // INT and FLOAT
-        3 | 5
+        NULL if payload.is_empty() => out.push_str("null"),
+        TRUE if payload.is_empty() => out.push_str("true"),
+        FALSE if payload.is_empty() => out.push_str("false"),
+        INT | FLOAT
             if !payload.is_empty()
                 && payload.iter().all(|byte| b"0123456789+-.eE".contains(byte)) =>
         {
             out.push_str(str::from_utf8(payload).ok()?);
         }
-        // TEXT, TEXTJ and TEXT5, which are escaped already
-        7..=9 => out.push_str(
-            &Some(format!("\"{}\"", str::from_utf8(payload).ok()?)).filter(|text| is_json(text))?,
-        ),
-        // TEXTRAW
-        10 => out.push_str(&Value::from(str::from_utf8(payload).ok()?).to_string()),
-        // ARRAY and OBJECT
-        11 | 12 if depth < MAX_DEPTH => {
-            let (open, mut separators, close) = if code == 11 {
-                ('[', [',', ','], ']')
-            } else {
-                ('{', [':', ','], '}')
-            };
-            out.push(open);
+        TEXT | TEXTJ | TEXT5 => {
+            // These are escaped already, so they only need quotes and a check.
+            let quoted = format!("\"{}\"", str::from_utf8(payload).ok()?);
+            if !is_json(&quoted) {
+                return None;
+            }
+            out.push_str(&quoted);
+        }
+        TEXTRAW => out.push_str(&Value::from(str::from_utf8(payload).ok()?).to_string()),
+        ARRAY | OBJECT if depth < MAX_DEPTH => {
+            let is_object = code == OBJECT;
+            out.push(if is_object { '{' } else { '[' });
+            // The elements of an object are keys and values in turn.
+            let mut is_key = is_object;
             while !payload.is_empty() {
                 write_element(&mut payload, out, depth + 1)?;
                 if !payload.is_empty() {
-                    out.push(separators[0]);
-                    separators.reverse();
+                    out.push(if is_key { ':' } else { ',' });
                 }
+                is_key = is_object && !is_key;
             }
-            out.push(close);
+            out.push(if is_object { '}' } else { ']' });
         }
         _ => return None,
     }

@@ -32,29 +32,32 @@ pub fn date(text: &str) -> Option<i64> {
     )
 }
 
-/// Days since 1970-01-01 in the proleptic Gregorian calendar, if there is such a day.
+/// Returns the days since 1970-01-01 in the proleptic Gregorian calendar, or `None` if there is no
+/// such day.
 #[inline]
 pub fn days_of_date(year: u32, month: u32, day: u32) -> Option<i64> {
     const BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
     let from_january = usize::try_from(month.checked_sub(1)?).ok()?;
     let before = BEFORE_MONTH[..12].get(from_january)?;
     let after = BEFORE_MONTH[from_january + 1];
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let last = after - before + u32::from(leap && month == 2);
-    if day == 0 || day > last {
+    let is_leap_year =
+        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+    let month_length = after - before + u32::from(is_leap_year && month == 2);
+    if day == 0 || day > month_length {
         return None;
     }
     // The year 0 is a leap year, so that each count of leap years before a year is rounded up.
     let of_years = year * 365 + year.div_ceil(4) - year.div_ceil(100) + year.div_ceil(400);
-    Some(i64::from(of_years + before + u32::from(leap && month > 2) + day) - DAYS_TO_1970)
+    Some(i64::from(of_years + before + u32::from(is_leap_year && month > 2) + day) - DAYS_TO_1970)
 }
 
 /// Formats days since 1970-01-01 as DuckDB does. Returns `None` outside the years 1 to 9999.
 pub fn date_text(days: i64) -> Option<String> {
     let (year, month, day) = civil_from_days(days);
-    (1..=9999)
-        .contains(&year)
-        .then(|| format!("{year:04}-{month:02}-{day:02}"))
+    if !(1..=9999).contains(&year) {
+        return None;
+    }
+    Some(format!("{year:04}-{month:02}-{day:02}"))
 }
 
 /// Formats microseconds since 1970-01-01 as DuckDB does, for the same years as `date_text`.
@@ -82,7 +85,8 @@ pub fn time_text(of_day: i64) -> String {
     text
 }
 
-/// Microseconds since midnight, without an offset. Rails stores a time of day on 2000-01-01.
+/// Parses a time without an offset into microseconds since midnight. It also accepts the date
+/// 2000-01-01, on which Rails stores a time of day.
 pub fn time(text: &str) -> Option<i64> {
     let (micros, rest) = clock(text.strip_prefix("2000-01-01 ").unwrap_or(text))?;
     rest.is_empty().then_some(micros)
@@ -109,15 +113,17 @@ pub fn plain_timestamp(text: &[u8]) -> Option<i64> {
     let middle = numerals(text[8..16].try_into().ok()?, *b"00 00:00")?;
     // The last eight bytes overlap the previous group.
     let end = numerals(text[11..].try_into().ok()?, *b"00:00:00")?;
-    let two = |from: &[u8; 8], at: usize| u32::from(from[at]) * 10 + u32::from(from[at + 1]);
-    let year = two(&start, 0) * 100 + two(&start, 2);
-    let month = two(&start, 5);
-    let days = days_of_date(year, month, two(&middle, 0))?;
-    let hour = two(&end, 0);
-    let minute = two(&end, 3);
-    let second = two(&end, 6);
-    let seconds =
-        (hour <= 23 && minute <= 59 && second <= 59).then(|| (hour * 60 + minute) * 60 + second)?;
+    let two_digits = |from: &[u8; 8], at: usize| u32::from(from[at]) * 10 + u32::from(from[at + 1]);
+    let year = two_digits(&start, 0) * 100 + two_digits(&start, 2);
+    let month = two_digits(&start, 5);
+    let days = days_of_date(year, month, two_digits(&middle, 0))?;
+    let hour = two_digits(&end, 0);
+    let minute = two_digits(&end, 3);
+    let second = two_digits(&end, 6);
+    if hour > 23 || minute > 59 || second > 59 {
+        return None;
+    }
+    let seconds = (hour * 60 + minute) * 60 + second;
     Some(days * MICROS_PER_DAY + i64::from(seconds) * MICROS_PER_SECOND)
 }
 
@@ -128,12 +134,13 @@ fn numerals(text: [u8; 8], form: [u8; 8]) -> Option<[u8; 8]> {
     // The XOR maps digits to 0..=9 and matching separators to 0. The addition sets the top bit of
     // any larger byte.
     let values = u64::from_le_bytes(text) ^ u64::from_le_bytes(form);
-    let room = form.map(|byte| if byte == b'0' { 0x76 } else { 0x7f });
-    let beyond = values | (values & 0x7f7f_7f7f_7f7f_7f7f).wrapping_add(u64::from_le_bytes(room));
+    let carry_addends = form.map(|byte| if byte == b'0' { 0x76 } else { 0x7f });
+    let beyond =
+        values | (values & 0x7f7f_7f7f_7f7f_7f7f).wrapping_add(u64::from_le_bytes(carry_addends));
     (beyond & 0x8080_8080_8080_8080 == 0).then(|| values.to_le_bytes())
 }
 
-/// Microseconds since 1970-01-01 00:00:00 of a number as SQLite's modifier `auto` reads it: a
+/// Converts a number to microseconds since 1970-01-01, as SQLite's modifier `auto` reads it: a
 /// Julian day number up to 5,373,484.5, which is the end of 9999, and seconds since 1970 otherwise.
 /// Only the years 1 to 9999 are times: most Julian day numbers before are small numbers that mean
 /// something else.
@@ -156,7 +163,8 @@ pub fn timestamp_of_number(number: f64) -> Option<i64> {
     } else {
         YEAR_1900..YEAR_2200
     };
-    (days.contains(&day) || [YEAR_1, YEAR_10000 - 1].contains(&day)).then_some(micros)
+    let is_sentinel = day == YEAR_1 || day == YEAR_10000 - 1;
+    (days.contains(&day) || is_sentinel).then_some(micros)
 }
 
 /// Converts seconds since 2001-01-01 UTC to microseconds since 1970. The range includes
@@ -175,7 +183,8 @@ pub(crate) fn date_of_number(number: f64) -> Option<i64> {
     (micros % MICROS_PER_DAY == 0).then_some(micros / MICROS_PER_DAY)
 }
 
-/// `HH:MM[:SS[.fraction]]` at the start of a text, and what follows it.
+/// Parses `HH:MM[:SS[.fraction]]` at the start of a text. Returns the microseconds since midnight,
+/// and the rest of the text.
 fn clock(text: &str) -> Option<(i64, &str)> {
     let bytes = text.as_bytes();
     if bytes.len() < 5 || bytes[2] != b':' || !bytes.is_ascii() {
@@ -191,12 +200,14 @@ fn clock(text: &str) -> Option<(i64, &str)> {
         at = 8;
         if bytes.get(at) == Some(&b'.') {
             let fraction = bytes[9..].iter().take_while(|b| b.is_ascii_digit()).count();
-            let shown = &bytes[9..9 + fraction];
+            let fraction_digits = &bytes[9..9 + fraction];
             if fraction == 0 {
                 return None;
             }
+            // Take six digits, and pad a shorter fraction with zeroes.
             for index in 0..6 {
-                micros = micros * 10 + i64::from(shown.get(index).map_or(0, |digit| digit - b'0'));
+                micros = micros * 10
+                    + i64::from(fraction_digits.get(index).map_or(0, |digit| digit - b'0'));
             }
             at = 9 + fraction;
         }
@@ -210,13 +221,16 @@ fn clock(text: &str) -> Option<(i64, &str)> {
     ))
 }
 
-/// Microseconds that a zone is ahead of UTC.
+/// Returns the microseconds by which a zone is ahead of UTC.
 fn offset(zone: &str) -> Option<i64> {
     // Go's `Time.String` writes `+0200 CEST`, and may add a reading of its monotonic clock.
     if let Some((number, name)) = zone.split_once(' ') {
         let name = name.split_once(" m=").map_or(name, |(name, _)| name);
         let is_go = number.len() == 5 && (1..=6).contains(&name.len()) && !name.contains(' ');
-        return is_go.then(|| offset(&format!("{}:{}", &number[..3], &number[3..])))?;
+        if !is_go {
+            return None;
+        }
+        return offset(&format!("{}:{}", &number[..3], &number[3..]));
     }
     let bytes = zone.as_bytes();
     let sign = match bytes.first() {
@@ -235,19 +249,28 @@ fn offset(zone: &str) -> Option<i64> {
         .then_some(sign * i64::from((hours * 60 + minutes) * 60) * MICROS_PER_SECOND)
 }
 
+/// Parses bytes that must all be decimal digits.
 fn digits(bytes: &[u8]) -> Option<u32> {
-    bytes.iter().try_fold(0, |number, byte| {
-        byte.is_ascii_digit()
-            .then(|| number * 10 + u32::from(byte - b'0'))
-    })
+    let mut number = 0;
+    for byte in bytes {
+        if !byte.is_ascii_digit() {
+            return None;
+        }
+        number = number * 10 + u32::from(byte - b'0');
+    }
+    Some(number)
 }
 
-/// Year, month and day in the proleptic Gregorian calendar. Years are counted from March, so that
-/// the leap day ends one.
+/// Returns the year, month and day of a number of days since 1970-01-01, in the proleptic Gregorian
+/// calendar. The calculation counts years from March, so that a leap day is the last of its year.
 pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
+    /// The days from 0000-03-01 to 1970-01-01.
+    const DAYS_FROM_MARCH_0: i64 = 719_468;
+    /// The calendar repeats after an era of 400 years.
+    const DAYS_PER_ERA: i64 = 146_097;
+    let days = days + DAYS_FROM_MARCH_0;
+    let era = days.div_euclid(DAYS_PER_ERA);
+    let day_of_era = days.rem_euclid(DAYS_PER_ERA);
     let year_of_era =
         (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);

@@ -87,6 +87,7 @@ impl ColumnType {
             "DECIMAL" | "NUMERIC" | "DEC" | "NUMBER" | "NUM" => return Self::decimal(arguments),
             _ => {}
         }
+
         let has = |part: &str| name.contains(part);
         if has("INT") {
             ColumnType::BigInt
@@ -203,14 +204,16 @@ impl FromStr for ColumnType {
             "JSON" => ColumnType::Json,
             "FLOAT[]" => ColumnType::Vector(Element::Float),
             "TINYINT[]" => ColumnType::Vector(Element::TinyInt),
-            _ => match text
-                .strip_prefix("DECIMAL(")
-                .and_then(|rest| rest.strip_suffix(')'))
-                .map(Self::decimal)
-            {
-                Some(decimal @ ColumnType::Decimal { .. }) => decimal,
-                _ => return Err(()),
-            },
+            _ => {
+                let arguments = text
+                    .strip_prefix("DECIMAL(")
+                    .and_then(|rest| rest.strip_suffix(')'))
+                    .ok_or(())?;
+                match Self::decimal(arguments) {
+                    decimal @ ColumnType::Decimal { .. } => decimal,
+                    _ => return Err(()),
+                }
+            }
         })
     }
 }

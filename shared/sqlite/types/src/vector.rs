@@ -13,10 +13,16 @@ impl Element {
     /// Recognizes an upper-case declaration with a dimension: `FLOAT[3]` or `F32_BLOB(3)`.
     pub(crate) fn of_declared(declared: &str) -> Option<Element> {
         let (name, rest) = declared.split_once(['[', '('])?;
-        rest.strip_suffix([']', ')'])?.trim().parse::<u32>().ok()?;
-        match (name.trim(), rest.ends_with(']')) {
-            ("F32_BLOB" | "FLOAT32", _) | ("FLOAT", true) => Some(Element::Float),
-            ("INT8", true) => Some(Element::TinyInt),
+        let dimension = rest.strip_suffix([']', ')'])?;
+        if dimension.trim().parse::<u32>().is_err() {
+            return None;
+        }
+        // `FLOAT(3)` and `INT8(3)` are ordinary SQL types, so those names need brackets.
+        let has_brackets = rest.ends_with(']');
+        match name.trim() {
+            "F32_BLOB" | "FLOAT32" => Some(Element::Float),
+            "FLOAT" if has_brackets => Some(Element::Float),
+            "INT8" if has_brackets => Some(Element::TinyInt),
             _ => None,
         }
     }
@@ -33,15 +39,15 @@ impl Element {
     pub(crate) fn list_text(self, bytes: &[u8]) -> String {
         match self {
             Element::Float => {
-                format!(
-                    "{:?}",
-                    Vec::from_iter(bytes.as_chunks().0.iter().map(|it| f32::from_le_bytes(*it)))
-                )
+                let (chunks, _) = bytes.as_chunks();
+                let elements =
+                    Vec::from_iter(chunks.iter().map(|chunk| f32::from_le_bytes(*chunk)));
+                format!("{elements:?}")
             }
-            Element::TinyInt => format!(
-                "{:?}",
-                Vec::from_iter(bytes.iter().map(|byte| byte.cast_signed()))
-            ),
+            Element::TinyInt => {
+                let elements = Vec::from_iter(bytes.iter().map(|byte| byte.cast_signed()));
+                format!("{elements:?}")
+            }
         }
     }
 }
