@@ -51,9 +51,13 @@ pub(crate) fn scratch_beside(replica: &Path) -> PathBuf {
     replica.with_extension("download.d")
 }
 
+/// Passes to `receive` the span of history that has the requested version, or else the version at
+/// which the available history starts.
 fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), RemoteError> {
     let log = request.log;
     let (oldest, oldest_ms) = request.oldest;
+
+    // Find a bucket whose history leads to this store.
     let bucket = match &request.remote {
         Some(remote) => Some(bucket_in_use(remote)?),
         None => origin::read(&host_disk(), log.path())?.map(|origin| origin.bucket),
@@ -67,32 +71,37 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
     let Some(mut state) = state else {
         return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?);
     };
-    let is_whole = state
+
+    // The span ends at the first checkpoint after the requested version.
+    let has_first_segment = state
         .log()
         .next()
         .is_some_and(|piece| piece.segment == Version(1));
     let checkpoints = &mut state.index.checkpoints;
-    checkpoints.retain(|at| at.version < oldest);
-    let fits = |at: &StoredCheckpoint| match request.wanted {
-        VersionRef::Version(version) => at.version <= *version,
-        VersionRef::Time(ms) => at.time_ms <= *ms,
+    checkpoints.retain(|checkpoint| checkpoint.version < oldest);
+    let is_early_enough = |checkpoint: &StoredCheckpoint| match request.wanted {
+        VersionRef::Version(version) => checkpoint.version <= *version,
+        VersionRef::Time(ms) => checkpoint.time_ms <= *ms,
         VersionRef::Tag(_) => false,
     };
-    let later = checkpoints.split_off(checkpoints.iter().rposition(fits).map_or(0, |n| n + 1));
-    let (end, end_ms) = later
-        .first()
-        .map_or((oldest, oldest_ms), |at| (at.version, at.time_ms));
-    if checkpoints.is_empty() && !is_whole {
+    let last_early = checkpoints.iter().rposition(is_early_enough);
+    let later = checkpoints.split_off(last_early.map_or(0, |index| index + 1));
+    let (end, end_ms) = match later.first() {
+        Some(checkpoint) => (checkpoint.version, checkpoint.time_ms),
+        None => (oldest, oldest_ms),
+    };
+    if checkpoints.is_empty() && !has_first_segment {
         return Ok(receive(Archived::StartsAt(end, end_ms))?);
     }
+
     with_scratch(&bucket, log.path(), &mut |path| {
-        let key = log.keys().map(|keys| keys.choice().find()).transpose();
-        let key = key
-            .map_err(|reason| StoreError::BadKey {
+        let key = match log.keys() {
+            Some(keys) => keys.choice().find().map_err(|reason| StoreError::BadKey {
                 path: log.path().to_owned(),
                 reason,
-            })?
-            .flatten();
+            })?,
+            None => None,
+        };
         download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| {
             should_continue()
         })?;
@@ -100,25 +109,29 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
             restored_disk(bucket.clone(), false),
             path.to_owned(),
             key.as_ref(),
-        );
-        Ok(receive(Archived::Span(Arc::new(span?)))?)
+        )?;
+        Ok(receive(Archived::Span(Arc::new(span)))?)
     })
 }
 
-/// Returns the bucket from which a store was restored. The store must stay usable without it.
+/// Returns the bucket from which a store was restored. The store must stay usable without that
+/// bucket, so a failure to read it is only logged.
 fn reachable_source(store: &Path) -> Option<Arc<Bucket>> {
-    let reach = |bucket: Arc<Bucket>| {
-        BucketState::read(&bucket, &|| {
-            !is_interrupted() && !bucket.is_silent_for(TIMEOUT)
-        })
-        .and(Ok(bucket))
+    let reach = || -> Result<Option<Arc<Bucket>>, RemoteError> {
+        let Some(bucket) = origin::source(store)? else {
+            return Ok(None);
+        };
+        let should_continue = || !is_interrupted() && !bucket.is_silent_for(TIMEOUT);
+        BucketState::read(&bucket, &should_continue)?;
+        Ok(Some(bucket))
     };
-    let reached = origin::source(store).transpose()?.and_then(reach);
-    reached
-        .inspect_err(
-            |error| tracing::error!(%error, "cannot read the history from before the restore"),
-        )
-        .ok()
+    match reach() {
+        Ok(bucket) => bucket,
+        Err(error) => {
+            tracing::error!(%error, "cannot read the history from before the restore");
+            None
+        }
+    }
 }
 
 /// Returns true if the bucket's history leads to the store's oldest checkpoint. Another writer may
@@ -148,10 +161,16 @@ fn with_scratch(
 ) -> Result<(), RemoteError> {
     let disk = bucket.disk();
     let locked = |path: PathBuf| lock(disk, &path).map(|lock| (path, lock));
-    let (path, _lock) = locked(scratch_in(store))
-        .or_else(|_| locked(scratch_beside(&replica_path(bucket, "")?)))?;
+    let (path, _lock) = match locked(scratch_in(store)) {
+        Ok(scratch) => scratch,
+        // The user may be unable to write to the store, so use the directory of cached replicas.
+        Err(_) => locked(scratch_beside(&replica_path(bucket, "")?))?,
+    };
     files::remove_directory(disk, &path)?;
     disk.create_directory_for(&path, process_access().private())
         .map_err(io(&path, "create the directory"))?;
-    run(&path).and(files::remove_directory(disk, &path))
+
+    let outcome = run(&path);
+    let removal = files::remove_directory(disk, &path);
+    outcome.and(removal)
 }

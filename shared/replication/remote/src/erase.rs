@@ -31,14 +31,12 @@ pub fn erase(
     should_continue: ShouldContinue<'_>,
 ) -> Result<(ErasurePlan, Vec<String>), RemoteError> {
     let mut plan = store.eraser(first).plan()?;
-    let bucket = store
-        .upload_state()
-        .remote()?
-        .as_ref()
-        .map(bucket_in_use)
-        .transpose()?;
+    let bucket = match store.upload_state().remote()? {
+        Some(remote) => Some(bucket_in_use(&remote)?),
+        None => None,
+    };
     if !dry_run {
-        // Open snapshots of a partly restored store would lose their pages.
+        // Open snapshots of a partly restored store would lose their pages, so download them first.
         fetch_rest(store.path(), &|_, _| should_continue())?;
         plan = match bucket {
             None => store.eraser(first).erase(should_continue)?,
@@ -46,11 +44,18 @@ pub fn erase(
                 erase_both(store, uploader, first, should_continue)
             })?,
         };
+
+        // Remove the other local copies of the erased history.
         store.upload_state().clear_rebase_directory();
         remove_cache(&scratch_in(store.path()))?;
         // A user who cannot create the cache directory has no replica.
-        if let Some(Ok(replica)) = bucket.as_ref().map(|bucket| replica_path(bucket, "")) {
-            remove_cache(&replica).and(remove_cache(&scratch_beside(&replica)))?;
+        if let Some(bucket) = &bucket
+            && let Ok(replica) = replica_path(bucket, "")
+        {
+            // Try both removals, even if the first one fails.
+            let replica_removal = remove_cache(&replica);
+            let scratch_removal = remove_cache(&scratch_beside(&replica));
+            replica_removal.and(scratch_removal)?;
         }
     }
     let Some(bucket) = bucket else {
@@ -59,6 +64,7 @@ pub fn erase(
     Ok((plan, histories::folders(&bucket, should_continue)?))
 }
 
+/// Erases the store, uploads it as a new generation, and deletes the bucket's old objects.
 fn erase_both(
     store: &Arc<Store>,
     uploader: &mut Uploader,
@@ -73,8 +79,9 @@ fn erase_both(
         .log()
         .publish_up_to(end.version, store.truncations())?;
     uploader.flush(store, Version(0), should_continue)?;
-    // Objects that appear later may belong to another writer.
+    // Objects that appear later may belong to another writer, so list the old ones now.
     let objects = bucket.list(should_continue)?;
+
     // The store becomes the only source of the kept versions, so it must prune none of them. This
     // also invalidates the roots that other processes have cached.
     uploads.set_progress(&UploadProgress {
@@ -82,6 +89,8 @@ fn erase_both(
         ..uploads.progress()?
     })?;
     let plan = store.eraser(first).erase(should_continue)?;
+
+    // Upload what is left, and record how far the new generation reaches.
     uploader.start_generation(store, should_continue)?;
     let state = uploader.read_owned(should_continue)?;
     let LogPosition {
@@ -97,6 +106,8 @@ fn erase_both(
         time_ms,
         ..uploads.progress()?
     })?;
+
+    // Delete the old generation, and the diverged histories that have expired.
     let referenced = state.referenced();
     let old = objects
         .iter()
@@ -104,9 +115,9 @@ fn erase_both(
     for object in old.chain(histories::expired(&objects, plan.time_ms)) {
         bucket.delete(&object.name, should_continue)?;
     }
-    bucket
-        .folder()
-        .map_or(Ok(()), |folder| folder.remove_unfinished())?;
+    if let Some(folder) = bucket.folder() {
+        folder.remove_unfinished()?;
+    }
     Ok(plan)
 }
 

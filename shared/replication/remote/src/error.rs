@@ -303,11 +303,10 @@ pub(crate) fn is_unsupported(error: &object_store::Error) -> bool {
 /// Returns the cause of a failed request and its remedy, without passwords, signatures and tokens.
 pub(crate) fn reason(error: &object_store::Error) -> String {
     let mut text = error.to_string();
-    let cause =
+    let root_cause =
         std::iter::successors(std::error::Error::source(error), |error| error.source()).last();
-    if let Some(cause) = cause
-        .map(ToString::to_string)
-        .filter(|cause| !text.contains(cause))
+    if let Some(cause) = root_cause.map(ToString::to_string)
+        && !text.contains(&cause)
     {
         text = format!("{text}: {cause}");
     }
@@ -330,33 +329,31 @@ pub(crate) fn public_url(url: &str) -> String {
 
 fn without_secrets(text: &str) -> String {
     // Only `Code` and `Message` are kept: other elements echo tokens and signed headers.
-    let (words, answer) = text.split_at(
-        text.find("<?xml")
-            .or(text.find("<Error"))
-            .unwrap_or(text.len()),
-    );
+    let xml_start = text.find("<?xml").or(text.find("<Error"));
+    let (words, xml) = text.split_at(xml_start.unwrap_or(text.len()));
     let element = |name: &str| {
-        Some(
-            answer
-                .split_once(&format!("<{name}>"))?
-                .1
-                .split_once('<')?
-                .0,
-        )
+        let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+        let (content, _) = rest.split_once('<')?;
+        Some(content)
     };
-    let said = [element("Code"), element("Message")]
+    let server_message = [element("Code"), element("Message")]
         .into_iter()
         .flatten()
         .collect::<Vec<_>>()
         .join(": ");
-    let word = |word: &str| match word.contains("://") {
-        true => public_url(word),
-        false => word.split('?').next().unwrap_or_default().to_owned(),
+
+    // A query string may hold a signature, so drop it from every word.
+    let redact = |word: &str| {
+        if word.contains("://") {
+            public_url(word)
+        } else {
+            word.split('?').next().unwrap_or_default().to_owned()
+        }
     };
     words
         .split_whitespace()
-        .chain(said.split_whitespace())
-        .map(word)
+        .chain(server_message.split_whitespace())
+        .map(redact)
         .collect::<Vec<_>>()
         .join(" ")
 }

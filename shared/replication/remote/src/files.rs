@@ -54,17 +54,15 @@ pub(crate) fn read_text(disk: &dyn Disk, path: &Path) -> std::io::Result<String>
 
 /// Overwrites a file in place, without fsync.
 pub(crate) fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
-    disk.open(path, Open::Replace)
-        .and_then(|file| file.write_all_at(bytes, 0))
-        .map_err(io(path, "write"))
+    let file = disk.open(path, Open::Replace).map_err(io(path, "write"))?;
+    file.write_all_at(bytes, 0).map_err(io(path, "write"))
 }
 
 /// Overwrites a file in place, and syncs its contents.
 pub(crate) fn write_synced(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), RemoteError> {
     let file = disk.open(path, Open::Replace).map_err(io(path, "write"))?;
-    file.write_all_at(bytes, 0)
-        .and_then(|()| file.sync_all())
-        .map_err(io(path, "write"))
+    file.write_all_at(bytes, 0).map_err(io(path, "write"))?;
+    file.sync_all().map_err(io(path, "write"))
 }
 
 pub(crate) fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {

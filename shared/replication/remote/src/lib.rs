@@ -8,6 +8,35 @@
 //! The objects hold the bytes of the store's files, compressed where that pays, so an encrypted
 //! store stays encrypted. Only the root and the lease are ever modified. Store files are accessed
 //! through [`maniac_disk::Disk`], which lets tests simulate crashes.
+//!
+//! # Where to start
+//! - [`connect`] gives a store a bucket and starts its uploads, and [`resume`] continues them
+//!   after the store is opened again. [`wait`] blocks until a version is in the bucket.
+//! - [`restore()`] creates a store from a bucket, and [`replica()`] opens a read-only copy that
+//!   follows the bucket.
+//! - [`Lease`] makes one instance of a service the owner of a prefix.
+//! - [`Bucket`] is the blocking client for object storage that all of these use.
+//!
+//! The formats of the log, the packs and the manifests belong to `maniac-log` and `maniac-store`.
+//! This crate copies their bytes, and never opens a database. The design is described in
+//! docs/design/buckets.md.
+//!
+//! # Example
+//! A directory can serve as a bucket:
+//!
+//! ```
+//! use maniac_remote::{Bucket, folder_url, has_backup};
+//!
+//! let directory = tempfile::tempdir()?;
+//! let bucket = Bucket::open(&folder_url(directory.path()), "")?;
+//! let never_cancel = || true;
+//! assert!(!has_backup(&bucket, &never_cancel)?);
+//!
+//! bucket.put("greeting", b"hello".to_vec(), &never_cancel)?;
+//! let bytes = bucket.get_range("greeting", 1..4, &never_cancel)?;
+//! assert_eq!(&bytes[..], b"ell");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![warn(missing_docs)]
 

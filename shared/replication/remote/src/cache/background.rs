@@ -23,14 +23,15 @@ pub(crate) fn fetch_in_background(
     disk: &Arc<dyn Disk>,
     store: &Arc<Store>,
 ) -> Result<(), RemoteError> {
-    let wanted = origin::read(disk, store.path())?
+    let fetches_in_background = origin::read(disk, store.path())?
         .is_some_and(|origin| origin.bucket.fetch_mode() == FetchMode::Background);
-    if !wanted || !store.is_writable() {
+    if !fetches_in_background || !store.is_writable() {
         return Ok(());
     }
     let Some(lock) = TaskLock::take(&**disk, store.path(), Task::Fetch)? else {
         return Ok(());
     };
+
     let path = store.path().to_owned();
     let store = Arc::downgrade(store);
     let thread_disk = disk.clone();
@@ -52,7 +53,7 @@ pub(crate) fn fetch_in_background(
             }
         }
     };
-    // Without the thread, pages are still fetched on demand.
+    // Without the thread, pages are still fetched on demand, so a failure is only logged.
     if let Err(error) = disk.spawn("maniac-fetch", Box::new(run)) {
         tracing::warn!(%error, "cannot start the download thread");
     }

@@ -87,14 +87,14 @@ struct PartialDisk {
 /// Retries an operation on a pack's sparse file if the complete pack was not found.
 fn or_part<T>(
     path: &Path,
-    done: io::Result<T>,
+    outcome: io::Result<T>,
     with_part: impl Fn(&Path) -> io::Result<T>,
 ) -> io::Result<T> {
-    match done {
+    match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound && is_pack(path) => {
             with_part(&data_path(path))
         }
-        done => done,
+        outcome => outcome,
     }
 }
 
@@ -111,12 +111,12 @@ impl PartialDisk {
 
 impl Disk for PartialDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn File>> {
-        let partly = |_: &Path| match Reader::open(path, self.backing.clone()) {
+        let open_partial = |_: &Path| match Reader::open(path, self.backing.clone()) {
             // The download has completed in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.local().open(path, how),
             reader => Ok(Box::new(PartialFile(Arc::new(reader?))) as _),
         };
-        or_part(path, self.local().open(path, how), partly)
+        or_part(path, self.local().open(path, how), open_partial)
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
@@ -130,7 +130,8 @@ impl Disk for PartialDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
-        let whole = |name: OsString| match Path::new(&name).extension() {
+        // List a partial pack under the name of the complete one, and hide its block table.
+        let visible_name = |name: OsString| match Path::new(&name).extension() {
             Some(extension) if extension == "blocks" => None,
             Some(extension) if extension == "part" => {
                 Path::new(&name).file_stem().map(OsString::from)
@@ -141,7 +142,7 @@ impl Disk for PartialDisk {
             .local()
             .list(directory)?
             .into_iter()
-            .filter_map(whole)
+            .filter_map(visible_name)
             .collect();
         Ok(names.into_iter().collect())
     }
@@ -197,7 +198,8 @@ impl Disk for PartialDisk {
     }
 
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
-        // A store that cannot open its lock file falls back to read-only mode.
+        // A store that cannot open its lock file falls back to read-only mode, so refusing the
+        // locks makes it read-only.
         if self.writable {
             self.local().locks(path)
         } else {

@@ -16,6 +16,8 @@ use crate::files::{self, checksum_of};
 use crate::format::{Encoding, StoredCheckpoint, StoredPack, StoredPiece};
 
 const REQUEST_BYTES: u64 = 8 << 20;
+/// The size of the checksum at the end of a manifest.
+const MANIFEST_CHECKSUM_BYTES: usize = 8;
 
 /// An object, and the part of a local file that has its content.
 pub(crate) struct ObjectFile {
@@ -58,7 +60,7 @@ pub(crate) fn prepare_missing(
             }
             files::remove(disk, &path)?;
         }
-        // An existing partial pack was checked when it was created.
+        // An existing partial pack was checked when it was created, so only a new one is checked.
         let is_begun = PartialPack::open(disk, &path).is_ok_and(|begun| begun.is_of(pack));
         if !is_begun {
             object.check_length(bucket, should_continue)?;
@@ -88,7 +90,8 @@ pub(crate) fn download(
     for expected in &missing {
         expected.check_length(bucket, &|| progress(0, 0))?;
     }
-    // The many pieces of a segment share one file descriptor.
+
+    // Open each file once, so that the many pieces of a segment share one file descriptor.
     for of_file in missing.chunk_by(|one, other| one.path == other.path) {
         let path = &of_file[0].path;
         let file: Arc<dyn File> = disk
@@ -101,25 +104,24 @@ pub(crate) fn download(
                 .flat_map(|expected| expected.parts(0..expected.length, file.clone())),
         );
     }
-    for pack in packs.iter().filter(|_| !fetches_all) {
-        for blocks in pack.ends() {
-            parts.extend(cache::missing_parts(pack, blocks)?);
+    let packs_to_complete = if fetches_all {
+        packs
+    } else {
+        for pack in packs {
+            for blocks in pack.ends() {
+                parts.extend(cache::missing_parts(pack, blocks)?);
+            }
+        }
+        &[]
+    };
+    cache::complete(bucket, "the restore", parts, packs_to_complete, progress)?;
+
+    for expected in &missing {
+        if !expected.is_downloaded(disk) {
+            return Err(bucket.corrupt(&expected.object, "it does not match its checksum"));
         }
     }
-    cache::complete(
-        bucket,
-        "the restore",
-        parts,
-        if fetches_all { packs } else { &[] },
-        progress,
-    )?;
-    match missing
-        .iter()
-        .find(|expected| !expected.is_downloaded(disk))
-    {
-        None => Ok(()),
-        Some(expected) => Err(bucket.corrupt(&expected.object, "it does not match its checksum")),
-    }
+    Ok(())
 }
 
 /// Writes a downloaded object into a file, beginning at offset `start`.
@@ -172,7 +174,7 @@ impl ObjectFile {
         let StoredCheckpoint {
             length, checksum, ..
         } = *checkpoint;
-        let checked = length.saturating_sub(8);
+        let checked = length.saturating_sub(MANIFEST_CHECKSUM_BYTES as u64);
         ObjectFile {
             object: checkpoint.name(),
             path,
@@ -231,8 +233,8 @@ impl ObjectFile {
             return false;
         };
         let read = |at: u64, bytes: &mut [u8]| file.read_exact_at(bytes, self.at + at);
-        // A crash may have lost only the checksum at the end of a manifest.
-        let mut trailer = [0; 8];
+        // A crash may have lost only the checksum at the end of a manifest, so compare that too.
+        let mut trailer = [0; MANIFEST_CHECKSUM_BYTES];
         let has_trailer = self.checked == self.length
             || (read(self.checked, &mut trailer).is_ok() && trailer == self.checksum.to_le_bytes());
         has_trailer && checksum_of(self.checked, read).is_ok_and(|sum| sum == self.checksum)

@@ -4,6 +4,7 @@
 //! eviction by its checksum, and fetch the block again.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use maniac_base::checksum;
@@ -17,10 +18,21 @@ const DEFAULT_CACHE_MB: u64 = 10_000;
 
 /// Returns the cache limit per bucket, which `MANIAC_CACHE_MB` can override.
 pub(crate) fn cache_limit_bytes() -> u64 {
-    let given = std::env::var("MANIAC_CACHE_MB")
+    let configured_mb = std::env::var("MANIAC_CACHE_MB")
         .ok()
         .and_then(|text| text.trim().parse().ok());
-    given.unwrap_or(DEFAULT_CACHE_MB).saturating_mul(1_000_000)
+    configured_mb
+        .unwrap_or(DEFAULT_CACHE_MB)
+        .saturating_mul(1_000_000)
+}
+
+/// Adjacent blocks of a pack, of which at least one is cached.
+struct CachedRun {
+    /// A random number. Runs are evicted in its order.
+    rank: u64,
+    pack_index: usize,
+    blocks: Range<u64>,
+    cached_blocks: usize,
 }
 
 /// Evicts about an eighth of the cached blocks if they exceed `max_bytes`, and returns true if any
@@ -41,9 +53,11 @@ pub(crate) fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> i
     if used <= max_bytes {
         return Ok(false);
     }
+
+    // Rank the runs at random. Every reader needs the ends of a pack, so they are left out.
     let seed = disk.random()?;
     let mut runs = Vec::new();
-    for (n, pack) in packs.iter().enumerate() {
+    for (pack_index, pack) in packs.iter().enumerate() {
         let [first, last] = pack.ends();
         for start in (first.end..last.start).step_by(RUN_BLOCKS as usize) {
             let run = start..(start + RUN_BLOCKS).min(last.start);
@@ -53,26 +67,26 @@ pub(crate) fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> i
                 .filter(|sum| **sum != 0)
                 .count();
             if cached > 0 {
-                let rank = checksum(
-                    &[
-                        seed.to_le_bytes(),
-                        (u128::from(start) << 32 | n as u128).to_le_bytes(),
-                    ]
-                    .concat(),
-                );
-                runs.push((rank, n, run, cached));
+                let position = (u128::from(start) << 32) | pack_index as u128;
+                runs.push(CachedRun {
+                    rank: checksum(&[seed.to_le_bytes(), position.to_le_bytes()].concat()),
+                    pack_index,
+                    blocks: run,
+                    cached_blocks: cached,
+                });
             }
         }
     }
-    runs.sort_unstable_by_key(|(rank, ..)| *rank);
-    let all: usize = runs.iter().map(|(.., cached)| cached).sum();
+    runs.sort_unstable_by_key(|run| run.rank);
+
+    let all_cached: usize = runs.iter().map(|run| run.cached_blocks).sum();
     let mut evicted = 0;
-    for (_, n, run, cached) in runs {
-        if evicted > all / 8 {
+    for run in runs {
+        if evicted > all_cached / 8 {
             break;
         }
-        packs[n].evict(run)?;
-        evicted += cached;
+        packs[run.pack_index].evict(run.blocks)?;
+        evicted += run.cached_blocks;
     }
     tracing::debug!(blocks = evicted, "evicted cached blocks");
     Ok(evicted > 0)

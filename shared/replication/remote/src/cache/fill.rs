@@ -30,14 +30,28 @@ pub(crate) fn missing_parts(
     pack: &Arc<PartialPack>,
     blocks: Range<u64>,
 ) -> Result<Vec<Part>, RemoteError> {
-    Ok(pack.parts(
-        &pack.missing(blocks).map_err(io(pack.path(), "read"))?,
-        REQUEST_BLOCKS,
-    ))
+    let missing = pack.missing(blocks).map_err(io(pack.path(), "read"))?;
+    Ok(pack.parts(&missing, REQUEST_BLOCKS))
 }
 
-/// Downloads `parts` and all missing blocks of `packs`, and finishes the packs. Returns the number of
-/// bytes downloaded.
+/// Requests that are sent together, and the packs that are complete afterwards.
+#[derive(Default)]
+struct DownloadBatch {
+    parts: Vec<Part>,
+    packs: Vec<Arc<PartialPack>>,
+}
+
+impl DownloadBatch {
+    fn bytes(&self) -> u64 {
+        self.parts
+            .iter()
+            .map(|part| part.range.end - part.range.start)
+            .sum()
+    }
+}
+
+/// Downloads `parts` and all missing blocks of `packs`, and finishes the packs. Returns the number
+/// of bytes downloaded.
 pub(crate) fn complete(
     bucket: &Bucket,
     what: &'static str,
@@ -45,33 +59,30 @@ pub(crate) fn complete(
     packs: &[Arc<PartialPack>],
     progress: Progress<'_>,
 ) -> Result<u64, RemoteError> {
-    let bytes = |parts: &[Part]| {
-        parts
-            .iter()
-            .map(|part| part.range.end - part.range.start)
-            .sum::<u64>()
-    };
     let mut batches = Vec::new();
-    let mut batch = (parts, Vec::new());
+    let mut batch = DownloadBatch {
+        parts,
+        packs: Vec::new(),
+    };
     for pack in packs {
-        if bytes(&batch.0) >= BATCH_BYTES {
+        if batch.bytes() >= BATCH_BYTES {
             batches.push(std::mem::take(&mut batch));
         }
-        batch.0.extend(missing_parts(pack, 0..pack.blocks())?);
-        batch.1.push(pack.clone());
+        batch.parts.extend(missing_parts(pack, 0..pack.blocks())?);
+        batch.packs.push(pack.clone());
     }
     batches.push(batch);
+
     let arrived = Arc::new(AtomicU64::new(0));
-    let total = batches.iter().map(|(parts, _)| bytes(parts)).sum();
-    for (parts, packs) in batches {
-        fetch(bucket, what, parts, &arrived, &|| {
-            progress(arrived.load(Relaxed), total)
-        })?;
+    let total = batches.iter().map(DownloadBatch::bytes).sum();
+    let should_continue = || progress(arrived.load(Relaxed), total);
+    for DownloadBatch { parts, packs } in batches {
+        fetch(bucket, what, parts, &arrived, &should_continue)?;
         for pack in packs {
-            if !pack
+            let is_intact = pack
                 .finish(bucket.disk())
-                .map_err(io(pack.path(), "complete"))?
-            {
+                .map_err(io(pack.path(), "complete"))?;
+            if !is_intact {
                 return Err(bucket.corrupt(&pack.object(), "it does not match its checksum"));
             }
         }
@@ -107,16 +118,17 @@ pub(crate) fn fetch_missing(
         return Ok(0);
     };
     let disk = &**disk;
-    let open = |path: &PathBuf| match PartialPack::open(disk, path) {
-        // Another process has completed or removed it.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        pack => Some(pack.map(Arc::new).map_err(io(path, "open"))),
-    };
-    let packs = partial_packs(disk, store)?
-        .iter()
-        .filter_map(open)
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut packs = Vec::new();
+    for path in partial_packs(disk, store)? {
+        match PartialPack::open(disk, &path) {
+            // Another process has completed or removed it.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => (),
+            pack => packs.push(Arc::new(pack.map_err(io(&path, "open"))?)),
+        }
+    }
     let total = complete(&bucket, FETCHING, Vec::new(), &packs, progress)?;
+
+    // Without `ORIGIN` no page can be fetched, so make the packs durable before removing it.
     if partial_packs(disk, store)?.is_empty() {
         let dir = store.join("chunks");
         let path = store.join(ORIGIN);

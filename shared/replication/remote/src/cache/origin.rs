@@ -12,7 +12,7 @@ use maniac_store::ORIGIN;
 use parking_lot::Mutex;
 
 use crate::client::bucket::Bucket;
-use crate::error::{RemoteError, io as failed};
+use crate::error::{RemoteError, io as io_error};
 use crate::files;
 
 const RESTORED: &str = "RESTORED";
@@ -29,10 +29,12 @@ fn key(bucket: &Bucket) -> (String, String) {
     (bucket.url().to_owned(), bucket.public_options().to_owned())
 }
 
+/// Lets the stores of this process that come from `bucket` use its connection and credentials.
 pub(crate) fn remember(bucket: &Arc<Bucket>) {
     BUCKETS.lock().insert(key(bucket), bucket.clone());
-    GIVEN_OPTIONS
-        .update(|given| drop(given.insert(key(bucket), bucket.given_options().to_owned())));
+    GIVEN_OPTIONS.update(|options| {
+        options.insert(key(bucket), bucket.given_options().to_owned());
+    });
 }
 
 /// The contents of `ORIGIN`.
@@ -80,19 +82,22 @@ pub fn restored_from(store: &Path) -> Option<String> {
 fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, RemoteError> {
     let text = match files::read_text(&**disk, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(failed(path, "read"))?,
+        text => text.map_err(io_error(path, "read"))?,
     };
     let line = |name: &str| {
         text.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
             .unwrap_or("")
     };
-    let wanted = (line("url").to_owned(), line("options").to_owned());
-    let cached = BUCKETS.lock().get(&wanted).cloned();
+    let bucket_key = (line("url").to_owned(), line("options").to_owned());
+    let cached = BUCKETS.lock().get(&bucket_key).cloned();
     let bucket = match cached {
         Some(cached) => cached,
         None => {
-            let options = GIVEN_OPTIONS.get().remove(&wanted).unwrap_or(wanted.1);
+            // Prefer the options of the restore, which include its credentials.
+            let given_options = GIVEN_OPTIONS.get().remove(&bucket_key);
+            let (_, public_options) = bucket_key;
+            let options = given_options.unwrap_or(public_options);
             let bucket = Arc::new(Bucket::open_on(disk.clone(), line("url"), &options)?);
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }

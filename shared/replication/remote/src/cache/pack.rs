@@ -22,6 +22,8 @@ pub(crate) const BLOCK: u64 = 64 << 10;
 const MAGIC: [u8; 4] = *b"MPRT";
 /// The size of the table's header: magic, format, pack length, pack checksum and header checksum.
 pub(crate) const HEADER: usize = 32;
+/// The size of one block's checksum in the table.
+const SUM_BYTES: usize = 8;
 /// Estimates the size of a pack's chunk index, which has 16 bytes per 64 well-compressed pages.
 const PACK_BYTES_PER_INDEX_BYTE: u64 = 4096;
 
@@ -58,16 +60,16 @@ pub(crate) fn is_pack(path: &Path) -> bool {
 
 /// Returns the final paths of the partial packs in a directory.
 pub(crate) fn partial_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
+    let mut packs = Vec::new();
     for name in disk.list(directory)? {
         let path = directory.join(name);
         let pack = path.with_extension("");
         if is_pack(&pack) && data_path(&pack) == path {
-            found.push(pack);
+            packs.push(pack);
         }
     }
-    found.sort_unstable();
-    Ok(found)
+    packs.sort_unstable();
+    Ok(packs)
 }
 
 impl PartialPack {
@@ -77,9 +79,10 @@ impl PartialPack {
         path: &Path,
         pack: StoredPack,
     ) -> io::Result<PartialPack> {
-        match PartialPack::open(disk, path) {
-            Ok(found) if found.is_of(&pack) => return Ok(found),
-            _ => (),
+        if let Ok(existing) = PartialPack::open(disk, path)
+            && existing.is_of(&pack)
+        {
+            return Ok(existing);
         }
         disk.open(&data_path(path), Open::Replace)?
             .set_length(pack.length)?;
@@ -107,14 +110,16 @@ impl PartialPack {
             Ok(()) => decode(&header, number_of(path).unwrap_or(0)),
             Err(_) => None,
         };
-        let pack = pack.filter(|pack| data.stat().is_ok_and(|data| data.length == pack.length));
-        let corrupt = || {
-            io::Error::other(format!(
-                "{} is corrupt: restore the store again, or remove it if it is a cached replica",
-                path.display()
-            ))
+        let pack = match pack {
+            Some(pack) if data.stat().is_ok_and(|stat| stat.length == pack.length) => pack,
+            _ => {
+                return Err(io::Error::other(format!(
+                    "{} is corrupt: restore the store again, or remove it if it is a cached replica",
+                    path.display()
+                )));
+            }
         };
-        let pack = pack.ok_or_else(corrupt)?;
+
         let words = pack.length.div_ceil(BLOCK).div_ceil(64);
         let verified = (0..words).map(|_| AtomicU64::new(0)).collect();
         let seek_table = SeekTable::of(pack.encoding, pack.length);
@@ -162,8 +167,8 @@ impl PartialPack {
     /// Returns the blocks that every reader needs: the header, and the estimated chunk index at the
     /// end.
     pub(crate) fn ends(&self) -> [Range<u64>; 2] {
-        let names = self.pack.length / PACK_BYTES_PER_INDEX_BYTE + BLOCK;
-        let last = self.blocks_of(self.pack.length.saturating_sub(names)..self.pack.length);
+        let index_bytes = self.pack.length / PACK_BYTES_PER_INDEX_BYTE + BLOCK;
+        let last = self.blocks_of(self.pack.length.saturating_sub(index_bytes)..self.pack.length);
         [0..1, last.start.max(1)..last.end]
     }
 
@@ -172,7 +177,8 @@ impl PartialPack {
     }
 
     pub(crate) fn is_verified(&self, block: u64) -> bool {
-        self.verified[block as usize / 64].load(Relaxed) >> (block % 64) & 1 == 1
+        let word = self.verified[block as usize / 64].load(Relaxed);
+        (word >> (block % 64)) & 1 == 1
     }
 
     fn mark_verified(&self, block: u64) {
@@ -188,18 +194,17 @@ impl PartialPack {
 
     /// Frees the disk space of blocks. Concurrent readers may see zeroes.
     pub(crate) fn evict(&self, blocks: Range<u64>) -> io::Result<()> {
-        let sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
-        self.table
-            .write_all_at(&sums, HEADER as u64 + 8 * blocks.start)?;
+        let sums = vec![0; SUM_BYTES * (blocks.end - blocks.start) as usize];
+        self.table.write_all_at(&sums, sum_offset(blocks.start))?;
         self.data.punch_hole(self.bytes_of(blocks))
     }
 
     /// Reads the checksums of blocks from the table. A missing block has 0.
     pub(crate) fn sums(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
-        let mut sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
-        let start = HEADER as u64 + 8 * blocks.start;
+        let mut sums = vec![0; SUM_BYTES * (blocks.end - blocks.start) as usize];
+        let start = sum_offset(blocks.start);
         let mut filled = 0;
-        // The table ends after the highest block that was ever downloaded.
+        // The table ends after the highest block that was ever downloaded, so a read may be short.
         while filled < sums.len() {
             match self
                 .table
@@ -210,7 +215,7 @@ impl PartialPack {
             }
         }
         Ok(sums
-            .chunks_exact(8)
+            .chunks_exact(SUM_BYTES)
             .map(|sum| u64::from_le_bytes(sum.try_into().expect("eight bytes")))
             .collect())
     }
@@ -265,15 +270,14 @@ impl PartialPack {
     /// Verifies, syncs and renames a fully downloaded pack. If its checksum is wrong, this marks
     /// all blocks as missing and returns false.
     pub(crate) fn finish(&self, disk: &dyn Disk) -> io::Result<bool> {
-        if checksum_of(self.pack.length, |at, bytes| {
-            self.data.read_exact_at(bytes, at)
-        })? != self.pack.checksum
-        {
+        let read = |at: u64, bytes: &mut [u8]| self.data.read_exact_at(bytes, at);
+        if checksum_of(self.pack.length, read)? != self.pack.checksum {
             self.table.set_length(HEADER as u64)?;
             return Ok(false);
         }
         self.data.sync_all()?;
-        // Another process may have completed the pack, or a checkpoint may have removed it.
+        // Another process may have completed the pack, or a checkpoint may have removed it, so a
+        // missing file is not an error.
         ignore_missing(disk.rename(&data_path(&self.path), &self.path))?;
         ignore_missing(disk.remove(&table_path(&self.path)))?;
         Ok(true)
@@ -289,12 +293,17 @@ impl Target for PartialPack {
             .chunks(BLOCK as usize)
             .flat_map(|block| sum_of(block).to_le_bytes())
             .collect();
-        self.table.write_all_at(&sums, HEADER as u64 + 8 * first)?;
-        for block in first..first + sums.len() as u64 / 8 {
+        self.table.write_all_at(&sums, sum_offset(first))?;
+        for block in first..first + (sums.len() / SUM_BYTES) as u64 {
             self.mark_verified(block);
         }
         Ok(())
     }
+}
+
+/// Returns the offset of a block's checksum in the table.
+fn sum_offset(block: u64) -> u64 {
+    HEADER as u64 + SUM_BYTES as u64 * block
 }
 
 /// Returns the checksum of a block. It is never 0, which marks a missing block.
@@ -309,14 +318,17 @@ fn format_of(encoding: Encoding) -> u32 {
 
 fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
     let mut fields = Fields(strip_checksum(header)?);
-    let is_supported = fields.bytes(4)? == MAGIC;
+    let has_magic = fields.bytes(MAGIC.len())? == MAGIC;
     let format = fields.u32()?;
     let encoding = [Encoding::Plain, Encoding::Zstd]
         .into_iter()
         .find(|encoding| format_of(*encoding) == format)?;
     let length = fields.u64()?;
     let sum = fields.u64()?;
-    (is_supported && length > 0).then_some(StoredPack {
+    if !has_magic || length == 0 {
+        return None;
+    }
+    Some(StoredPack {
         number,
         length,
         checksum: sum,

@@ -32,7 +32,7 @@ pub(crate) static IS_INTERRUPTED: OnceLock<fn() -> bool> = OnceLock::new();
 
 /// Returns true if the calling thread's query was cancelled.
 pub(crate) fn is_interrupted() -> bool {
-    IS_INTERRUPTED.get().is_some_and(|asked| asked())
+    IS_INTERRUPTED.get().is_some_and(|check| check())
 }
 
 /// The bucket that supplies the missing blocks of a store.
@@ -78,6 +78,7 @@ impl Reader {
         if blocks.clone().all(|block| self.pack.is_verified(block)) {
             return Ok(());
         }
+
         let start = Instant::now();
         let Backing {
             bucket,
@@ -87,7 +88,7 @@ impl Reader {
         let is_interrupted = || stopped.load(Relaxed) || is_interrupted();
         let is_silent = || start.elapsed() >= TIMEOUT && !bucket.has_received_within(TIMEOUT);
         let should_continue = || !is_silent() && !is_interrupted();
-        let failed = |error: RemoteError| match error.kind() {
+        let to_io_error = |error: RemoteError| match error.kind() {
             Kind::Interrupted if is_silent() => io::Error::other(format!(
                 "{} has not answered for {} seconds",
                 bucket.url(),
@@ -95,13 +96,16 @@ impl Reader {
             )),
             _ => io::Error::other(error),
         };
-        let _guard = lock(&self.fetching, READING, &should_continue).map_err(failed)?;
+
+        let _guard = lock(&self.fetching, READING, &should_continue).map_err(to_io_error)?;
         let mut missing = self.pack.missing(blocks.clone())?;
         if missing.is_empty() {
             return Ok(());
         }
+
+        // Make space first. That may evict blocks of this range, so look for missing ones again.
         if let (Some(max_bytes), Some(chunks)) = (*max_bytes, self.pack.path().parent())
-            // The store may have been removed under a reader.
+// The store may have been removed under a reader, and then there is nothing to evict.
             && bucket.disk().stat(chunks).is_ok()
             && evict_if_full(bucket.disk(), chunks, max_bytes)?
         {
@@ -112,6 +116,7 @@ impl Reader {
         let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else {
             return Ok(());
         };
+
         for prefetch_range in [self.prefetch_range(first), self.prefetch_range(last)] {
             missing.extend(self.pack.missing(prefetch_range)?);
         }
@@ -124,7 +129,7 @@ impl Reader {
             &Arc::default(),
             &should_continue,
         )
-        .map_err(failed)
+        .map_err(to_io_error)
     }
 
     /// Returns the blocks to fetch with a missing block. The window doubles as long as an adjacent
@@ -139,11 +144,11 @@ impl Reader {
         let end = self.pack.blocks();
         loop {
             let start = block / size * size;
-            let beside = [
+            let neighbours = [
                 start.saturating_sub(size)..start,
                 (start + size).min(end)..(start + 2 * size).min(end),
             ];
-            let grows = beside
+            let grows = neighbours
                 .into_iter()
                 .any(|blocks| !blocks.is_empty() && self.pack.are_listed(blocks));
             if size == largest || !grows {
@@ -167,7 +172,7 @@ impl File for PartialFile {
             if self.0.backing.max_bytes.is_none() || self.0.pack.are_listed(blocks.clone()) {
                 return Ok(());
             }
-            // A block was evicted during the read.
+            // A block was evicted during the read, so fetch it and read again.
             self.0.pack.clear_verified();
         }
     }

@@ -52,8 +52,14 @@ pub struct Bucket {
     disk: Arc<dyn Disk>,
     requests: AtomicU64,
     sent: AtomicU64,
-    /// The completed and the total content bytes of the current upload or verification.
-    transfer: Mutex<(u64, u64)>,
+    transfer: Mutex<Transfer>,
+}
+
+/// The progress of the current upload or verification, in bytes of content.
+#[derive(Clone, Copy, Default)]
+struct Transfer {
+    done: u64,
+    total: u64,
 }
 
 /// Polled during a wait. Returning false cancels the operation.
@@ -94,15 +100,14 @@ impl Bucket {
     }
 
     fn new(disk: Arc<dyn Disk>, url: String, location: RemoteLocation) -> Bucket {
-        let (requests, sent, transfer) = Default::default();
         Bucket {
             location,
             parent: None,
             disk,
             url,
-            requests,
-            sent,
-            transfer,
+            requests: AtomicU64::default(),
+            sent: AtomicU64::default(),
+            transfer: Mutex::default(),
         }
     }
 
@@ -162,7 +167,10 @@ impl Bucket {
         self.location.has_single_writer
     }
 
-    /// Fails with `BadOptions` if the option `single_writer` rules out a `feature` with several writers.
+    /// Checks that the bucket can be used for a `feature` with several writers.
+    ///
+    /// # Errors
+    /// `BadOptions` if the option `single_writer` has turned conditional writes off.
     pub fn require_conditions(&self, feature: &str) -> Result<(), RemoteError> {
         if !self.has_single_writer() {
             return Ok(());
@@ -190,16 +198,20 @@ impl Bucket {
     }
 
     pub(crate) fn begin_transfer(&self, total_bytes: u64) {
-        *self.transfer.lock() = (0, total_bytes);
+        *self.transfer.lock() = Transfer {
+            done: 0,
+            total: total_bytes,
+        };
     }
 
     pub(crate) fn advance_transfer(&self, bytes: u64) {
-        self.transfer.lock().0 += bytes;
+        self.transfer.lock().done += bytes;
     }
 
     /// Returns the completed and the total bytes of a transfer that is unfinished.
     pub(crate) fn transfer(&self) -> Option<(u64, u64)> {
-        Some(*self.transfer.lock()).filter(|(done, total)| done < total)
+        let Transfer { done, total } = *self.transfer.lock();
+        (done < total).then_some((done, total))
     }
 
     pub(crate) fn path(&self, name: &str) -> Path {
@@ -235,7 +247,7 @@ impl Bucket {
         }
     }
 
-    fn failed(&self, action: &str, name: &str, error: &Error) -> RemoteError {
+    fn request_error(&self, action: &str, name: &str, error: &Error) -> RemoteError {
         let kind = match error {
             Error::NotFound { .. } if !lacks_bucket(error) => Kind::NotFound,
             _ if is_unsupported(error) => Kind::Input,
@@ -279,6 +291,9 @@ impl Bucket {
     }
 
     /// Returns an object and its version, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// `Storage` if the request fails or the bucket does not exist. `Interrupted` if cancelled.
     pub fn get(
         &self,
         name: &str,
@@ -299,27 +314,31 @@ impl Bucket {
         let path = self.path(name);
         let e_tag = seen.0.as_ref().and_then(|version| version.e_tag.clone());
         let read = async move {
-            let found = storage
+            let response = storage
                 .get_opts(&path, GetOptions::new().with_if_none_match(e_tag))
                 .await?;
             let version = UpdateVersion {
-                e_tag: found.meta.e_tag.clone(),
-                version: found.meta.version.clone(),
+                e_tag: response.meta.e_tag.clone(),
+                version: response.meta.version.clone(),
             };
-            Ok((found.bytes().await?, ObjectVersion(Some(version))))
+            Ok((response.bytes().await?, ObjectVersion(Some(version))))
         };
         match self.wait(READING, read, should_continue)? {
-            Ok(found) => Ok(Some(found)),
-            Err(error) if lacks_bucket(&error) => Err(self.failed("reading", name, &error)),
+            Ok(object) => Ok(Some(object)),
+            Err(error) if lacks_bucket(&error) => Err(self.request_error("reading", name, &error)),
             Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty {
                 url: self.url().to_owned(),
             }),
             Err(Error::NotFound { .. } | Error::NotModified { .. }) => Ok(None),
-            Err(error) => Err(self.failed("reading", name, &error)),
+            Err(error) => Err(self.request_error("reading", name, &error)),
         }
     }
 
-    /// Reads a range of an object, and fails with the kind `NotFound` if it does not exist.
+    /// Reads a range of an object.
+    ///
+    /// # Errors
+    /// `Storage` if the request fails, with the kind `NotFound` if the object does not exist.
+    /// `Interrupted` if cancelled.
     pub fn get_range(
         &self,
         name: &str,
@@ -333,7 +352,7 @@ impl Bucket {
             async move { storage.get_range(&path, range).await },
             should_continue,
         )?;
-        read.map_err(|error| self.failed("reading a range of", name, &error))
+        read.map_err(|error| self.request_error("reading a range of", name, &error))
     }
 
     /// Returns true if a request is in flight, and none has made progress for `timeout`.
@@ -347,34 +366,42 @@ impl Bucket {
     }
 
     /// Fetches objects concurrently, and returns them in order. A missing object is `None`.
+    ///
+    /// # Errors
+    /// `Storage` if any request fails. `Interrupted` if cancelled.
     pub fn get_all(
         &self,
         names: Vec<String>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Vec<Option<Bytes>>, RemoteError> {
-        let Some(more) = names.len().checked_sub(1) else {
+        if names.is_empty() {
             return Ok(Vec::new());
-        };
-        self.requests.fetch_add(more as u64, Relaxed);
+        }
+        // `wait` counts one of the requests.
+        self.requests.fetch_add(names.len() as u64 - 1, Relaxed);
         let objects: Vec<_> = names
             .into_iter()
             .map(|name| (self.storage(), self.path(&name), name))
             .collect();
-        let one = |(storage, path, name): (Arc<dyn ObjectStore>, Path, String)| async move {
+        let get_one = |(storage, path, name): (Arc<dyn ObjectStore>, Path, String)| async move {
             match async { storage.get(&path).await?.bytes().await }.await {
                 Err(Error::NotFound { .. }) => Ok(None),
-                found => found.map(Some).map_err(|error| (name, error)),
+                Err(error) => Err((name, error)),
+                Ok(bytes) => Ok(Some(bytes)),
             }
         };
-        let requests: Vec<_> = objects.into_iter().map(one).collect();
+        let requests: Vec<_> = objects.into_iter().map(get_one).collect();
         let all = stream::iter(requests)
             .buffered(2 * CONCURRENT_PARTS)
             .try_collect();
         self.wait(READING, all, should_continue)?
-            .map_err(|(name, error)| self.failed("reading", &name, &error))
+            .map_err(|(name, error)| self.request_error("reading", &name, &error))
     }
 
     /// Writes an object unconditionally, which is idempotent for content-addressed names.
+    ///
+    /// # Errors
+    /// `Storage` if the request fails. `Interrupted` if cancelled. The write may still take effect.
     pub fn put(
         &self,
         name: &str,
@@ -385,10 +412,10 @@ impl Bucket {
         let path = self.path(name);
         self.sent.fetch_add(bytes.len() as u64, Relaxed);
         let write = async move { storage.put(&path, PutPayload::from(bytes)).await };
-        let written = self.write(name, write, should_continue)?;
-        written
-            .map(drop)
-            .map_err(|error| self.failed("writing", name, &error))
+        match self.write(name, write, should_continue)? {
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.request_error("writing", name, &error)),
+        }
     }
 
     /// Returns true if an object exists, and its size fits `length` bytes of content.
@@ -412,7 +439,7 @@ impl Bucket {
         };
         match self.wait(READING, is_whole, should_continue)? {
             Err(Error::NotFound { .. }) => Ok(false),
-            is_whole => is_whole.map_err(|error| self.failed("reading", name, &error)),
+            is_whole => is_whole.map_err(|error| self.request_error("reading", name, &error)),
         }
     }
 
@@ -424,15 +451,11 @@ impl Bucket {
     ) -> Result<i64, RemoteError> {
         let storage = self.storage();
         let path = self.path(name);
-        let found = self.wait(
-            READING,
-            async move { storage.head(&path).await },
-            should_continue,
-        )?;
-        Ok(found
-            .map_err(|error| self.failed("reading", name, &error))?
-            .last_modified
-            .timestamp_millis())
+        let head = async move { storage.head(&path).await };
+        match self.wait(READING, head, should_continue)? {
+            Ok(meta) => Ok(meta.last_modified.timestamp_millis()),
+            Err(error) => Err(self.request_error("reading", name, &error)),
+        }
     }
 
     /// Makes the server copy objects from the parent prefix, if there is one. Missing objects are
@@ -459,15 +482,16 @@ impl Bucket {
                 }
             }
         };
-        // In a folder, `write` prepares the directory of each object.
-        for names in names.chunks(if self.folder().is_some() {
+        // In a folder, `write` prepares the directory of one object, so copy them one at a time.
+        let batch_size = if self.folder().is_some() {
             1
         } else {
             CONCURRENT_COPIES
-        }) {
+        };
+        for names in names.chunks(batch_size) {
             let all = futures_util::future::try_join_all(names.iter().map(copy));
             self.write(&names[0], all, should_continue)?
-                .map_err(|error| self.failed("copying", "objects", &error))?;
+                .map_err(|error| self.request_error("copying", "objects", &error))?;
         }
         Ok(())
     }
@@ -479,17 +503,23 @@ impl Bucket {
         content: Content<'_>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        // An interrupted upload or another node may have written the object.
+        // An interrupted upload or another node may have written the object, so look for it first.
         let exists = || {
             self.copy_from_parent(&[name.to_owned()], should_continue)?;
             self.has_whole(name, content.length, content.encoding, should_continue)
         };
-        match (content.length >= MIN_BYTES_FOR_HEAD).then(exists) {
-            Some(Ok(true)) => self.advance_transfer(content.length),
-            Some(Err(error @ RemoteError::Interrupted { .. })) => return Err(error),
-            _ => self.overwrite_file(name, content, should_continue)?,
+        if content.length >= MIN_BYTES_FOR_HEAD {
+            match exists() {
+                Ok(true) => {
+                    self.advance_transfer(content.length);
+                    return Ok(());
+                }
+                Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
+                // The check only saves an upload, so its failure does not prevent one.
+                Ok(false) | Err(_) => (),
+            }
         }
-        Ok(())
+        self.overwrite_file(name, content, should_continue)
     }
 
     /// Like `put_file`, but replaces an existing object. At most `CONCURRENT_PARTS` parts are in
@@ -523,6 +553,8 @@ impl Bucket {
                 Err(RemoteError::Interrupted { what: WRITING })
             }
         })?;
+
+        // An object that fits into one part needs no multipart upload.
         if upload.is_none() {
             return self.put(name, part, should_continue);
         }
@@ -536,9 +568,10 @@ impl Bucket {
                 .finish()
                 .await
         };
-        self.write(name, finish, should_continue)?
-            .map(drop)
-            .map_err(|error| self.failed("writing", name, &error))
+        match self.write(name, finish, should_continue)? {
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.request_error("writing", name, &error)),
+        }
     }
 
     /// Starts to send a part, and waits until another one may follow. The first part begins the
@@ -550,7 +583,7 @@ impl Bucket {
         part: Vec<u8>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<MultipartUpload, RemoteError> {
-        let failed = |error: Error| self.failed("writing", name, &error);
+        let write_error = |error: Error| self.request_error("writing", name, &error);
         let storage = self.storage();
         let path = self.path(name);
         let part_bytes = part.len();
@@ -566,7 +599,9 @@ impl Bucket {
         };
         let mut upload = match upload {
             Some(upload) => upload,
-            None => self.write(name, begin, should_continue)?.map_err(failed)?,
+            None => self
+                .write(name, begin, should_continue)?
+                .map_err(write_error)?,
         };
         self.sent.fetch_add(part_bytes as u64, Relaxed);
         let send = async move {
@@ -574,7 +609,8 @@ impl Bucket {
             upload.parts().wait_for_capacity(CONCURRENT_PARTS).await?;
             Ok(upload)
         };
-        self.wait(WRITING, send, should_continue)?.map_err(failed)
+        self.wait(WRITING, send, should_continue)?
+            .map_err(write_error)
     }
 
     /// Returns the directory of a `file://` bucket.
@@ -593,6 +629,9 @@ impl Bucket {
 
     /// Replaces an object if it still has the version `seen` (compare-and-swap). Returns the new
     /// version, or `None` if the condition failed. With `single_writer`, that is not atomic.
+    ///
+    /// # Errors
+    /// `Storage` if the request fails. `Interrupted` if cancelled. The write may still take effect.
     pub fn swap(
         &self,
         name: &str,
@@ -624,11 +663,14 @@ impl Bucket {
         match self.write(name, write, should_continue)? {
             Ok(put) => Ok(Some(ObjectVersion(Some(put.into())))),
             Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(None),
-            Err(error) => Err(self.failed("writing", name, &error)),
+            Err(error) => Err(self.request_error("writing", name, &error)),
         }
     }
 
     /// Lists all objects under the prefix.
+    ///
+    /// # Errors
+    /// `Storage` if a request fails. `Interrupted` if cancelled.
     pub fn list(
         &self,
         should_continue: ShouldContinue<'_>,
@@ -637,6 +679,9 @@ impl Bucket {
     }
 
     /// Lists the objects whose names sort after `name`, or all objects without one.
+    ///
+    /// # Errors
+    /// `Storage` if a request fails. `Interrupted` if cancelled.
     pub fn list_after(
         &self,
         name: Option<&str>,
@@ -653,7 +698,7 @@ impl Bucket {
             objects.try_collect::<Vec<_>>().await
         };
         let listed = self.wait("listing object storage", list, should_continue)?;
-        let listed = listed.map_err(|error| self.failed("listing", "", &error))?;
+        let listed = listed.map_err(|error| self.request_error("listing", "", &error))?;
         let named = listed.into_iter().filter_map(|object| {
             let name: Path = object
                 .location
@@ -670,6 +715,9 @@ impl Bucket {
     }
 
     /// Deletes an object if it exists.
+    ///
+    /// # Errors
+    /// `Storage` if the request fails. `Interrupted` if cancelled.
     pub fn delete(
         &self,
         name: &str,
@@ -677,24 +725,23 @@ impl Bucket {
     ) -> Result<(), RemoteError> {
         let storage = self.storage();
         let path = self.path(name);
-        match self.wait(
-            "removing from object storage",
-            async move { storage.delete(&path).await },
-            should_continue,
-        )? {
+        let delete = async move { storage.delete(&path).await };
+        match self.wait("removing from object storage", delete, should_continue)? {
             Ok(()) | Err(Error::NotFound { .. }) => {
                 // In a folder, each segment and each history has a directory. Removing it fails
-                // unless it is empty.
+                // unless it is empty, so try each time and ignore the error.
                 if let Some(folder) = self.folder() {
                     let nested = name
                         .rmatch_indices('/')
                         .map(|(end, _)| &name[..end])
                         .filter(|path| path.contains('/'));
-                    nested.for_each(|path| drop(std::fs::remove_dir(folder.0.join(path))));
+                    for directory in nested {
+                        drop(std::fs::remove_dir(folder.0.join(directory)));
+                    }
                 }
                 Ok(())
             }
-            Err(error) => Err(self.failed("removing", name, &error)),
+            Err(error) => Err(self.request_error("removing", name, &error)),
         }
     }
 }
@@ -713,11 +760,9 @@ impl MultipartUpload {
 
 impl Drop for MultipartUpload {
     fn drop(&mut self) {
-        drop(
-            self.parts
-                .take()
-                .map(|parts| self.runtime.spawn(parts.abort())),
-        );
+        if let Some(parts) = self.parts.take() {
+            self.runtime.spawn(parts.abort());
+        }
     }
 }
 
@@ -743,7 +788,7 @@ async fn compare_and_put(
 ) -> object_store::Result<object_store::PutResult> {
     match (storage.head(path).await, mode) {
         (Err(Error::NotFound { .. }), PutMode::Create) => storage.put(path, payload).await,
-        (Ok(found), PutMode::Update(expected)) if found.e_tag == expected.e_tag => {
+        (Ok(current), PutMode::Update(expected)) if current.e_tag == expected.e_tag => {
             storage.put(path, payload).await
         }
         (Ok(_) | Err(Error::NotFound { .. }), _) => Err(Error::Precondition {
@@ -769,8 +814,8 @@ async fn swap_file(
     // Blocking is acceptable here, since the lock is held for only one write.
     let _lock = lock_whole_file(&folder.join("lock")).map_err(io)?;
     if let PutMode::Update(expected) = &mode {
-        let found = storage.head(path).await?;
-        if found.e_tag != expected.e_tag {
+        let current = storage.head(path).await?;
+        if current.e_tag != expected.e_tag {
             let path = path.to_string();
             let source = "another writer has replaced it".into();
             return Err(Error::Precondition { path, source });

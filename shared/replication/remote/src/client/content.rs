@@ -37,8 +37,8 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Chooses compression if it pays. The choice depends only on the bytes, so that a resumed upload
-    /// looks for the same name.
+    /// Chooses compression if it pays. The choice depends only on the bytes, so that a resumed
+    /// upload looks for the same name.
     pub(crate) fn compressible(length: u64, read: ReadAt<'a>) -> Result<Content<'a>, RemoteError> {
         let plain = Content::plain(length, read);
         let mut sampled = 0;
@@ -49,14 +49,12 @@ impl<'a> Content<'a> {
             sampled += sample.len();
             compressed += compress(&sample).len();
         }
-        Ok(if compressed < sampled - sampled / MIN_SAVING {
-            Content {
-                encoding: Encoding::Zstd,
-                ..plain
-            }
+        let encoding = if compressed < sampled - sampled / MIN_SAVING {
+            Encoding::Zstd
         } else {
-            plain
-        })
+            Encoding::Plain
+        };
+        Ok(Content { encoding, ..plain })
     }
 
     /// Passes the object to `write` in pieces, each with the number of content bytes that it holds.
@@ -67,9 +65,13 @@ impl<'a> Content<'a> {
         let mut sizes = Vec::new();
         for at in (0..self.length).step_by(FRAME_BYTES as usize) {
             let bytes = self.frame_at(at)?;
-            let frame = (self.encoding == Encoding::Zstd).then(|| compress(&bytes));
-            write(frame.as_ref().unwrap_or(&bytes), bytes.len())?;
-            sizes.extend(frame.map(|frame| frame.len() as u32));
+            if self.encoding == Encoding::Zstd {
+                let frame = compress(&bytes);
+                write(&frame, bytes.len())?;
+                sizes.push(frame.len() as u32);
+            } else {
+                write(&bytes, bytes.len())?;
+            }
         }
         if sizes.is_empty() {
             Ok(())

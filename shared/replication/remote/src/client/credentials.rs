@@ -37,16 +37,18 @@ struct Profile {
 impl Profile {
     fn find() -> Profile {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let home = || variable("HOME").map(PathBuf::from);
         let file = |name: &str, default: &str| {
-            let path = variable(name)
-                .map(PathBuf::from)
-                .or_else(|| Some(home()?.join(".aws").join(default)))?;
+            let path = match variable(name) {
+                Some(path) => PathBuf::from(path),
+                None => PathBuf::from(variable("HOME")?).join(".aws").join(default),
+            };
             read_user_file(&path).ok()
         };
         let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
         let config = file("AWS_CONFIG_FILE", "config").unwrap_or_default();
         let secrets = file("AWS_SHARED_CREDENTIALS_FILE", "credentials").unwrap_or_default();
+
+        // A setting in a later section overrides the same one in an earlier section.
         let sections = [
             section(&config, &format!("profile {name}")),
             section(&config, &name),
@@ -77,7 +79,9 @@ impl Profile {
         }
         for name in names {
             let key: AmazonS3ConfigKey = name.parse().expect("the storage knows these names");
-            if let (None, Some(value)) = (builder.get_config_value(&key), self.settings.get(name)) {
+            if builder.get_config_value(&key).is_none()
+                && let Some(value) = self.settings.get(name)
+            {
                 builder = builder.with_config(key, value);
             }
         }
@@ -105,10 +109,12 @@ impl Profile {
                 command: command.into(),
             });
         }
-        let line = self
-            .settings
-            .get("credential_process")
-            .filter(|_| !has("aws_access_key_id"))?;
+
+        // Static keys take precedence over a credential process.
+        if has("aws_access_key_id") {
+            return None;
+        }
+        let line = self.settings.get("credential_process")?;
         let title = format!("the credential_process of profile \"{}\"", self.name);
         Some(Program {
             title,
@@ -122,7 +128,7 @@ fn section(text: &str, name: &str) -> Vec<(String, String)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let mut inside = false;
     let mut last_indent = usize::MAX;
-    let mut found = Vec::new();
+    let mut settings = Vec::new();
     for line in text
         .lines()
         .filter(|line| !line.trim_start().starts_with(['#', ';']))
@@ -139,10 +145,10 @@ fn section(text: &str, name: &str) -> Vec<(String, String)> {
             && let Some((key, value)) = line.split_once('=')
         {
             last_indent = indent(line);
-            found.push((key.trim().to_lowercase(), value.trim().to_owned()));
+            settings.push((key.trim().to_lowercase(), value.trim().to_owned()));
         }
     }
-    found
+    settings
 }
 
 /// A credential process. Its arguments and output may be secret, so messages use only `title`.
@@ -160,13 +166,14 @@ impl Program {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        let failed = |error: std::io::Error| format!("can't be run: {error}");
-        let mut child = command.spawn().map_err(failed)?;
+        let cannot_run = |error: std::io::Error| format!("can't be run: {error}");
+        let mut child = command.spawn().map_err(cannot_run)?;
         let began = Os.monotonic_ns();
         // The output fits into the pipe's buffer, so the process can exit before it is read.
-        while child.try_wait().map_err(failed)?.is_none() {
+        while child.try_wait().map_err(cannot_run)?.is_none() {
             if Duration::from_nanos(Os.monotonic_ns() - began) > timeout {
-                child.kill().and_then(|()| child.wait()).map_err(failed)?;
+                child.kill().map_err(cannot_run)?;
+                child.wait().map_err(cannot_run)?;
                 return Err(format!(
                     "has not answered within {} seconds",
                     timeout.as_secs()
@@ -174,7 +181,8 @@ impl Program {
             }
             Os.sleep(POLL_INTERVAL);
         }
-        let output = child.wait_with_output().map_err(failed)?;
+
+        let output = child.wait_with_output().map_err(cannot_run)?;
         if !output.status.success() {
             return Err(format!(
                 "has failed ({}): run it yourself to see why",
@@ -196,7 +204,8 @@ struct Keys {
 impl Keys {
     fn read(json: &[u8], now_ms: i64) -> Option<Keys> {
         let json: Value = serde_json::from_slice(json).ok()?;
-        // `object_store` panics if a credential is not a valid HTTP header value.
+        // `object_store` panics if a credential is not a valid HTTP header value, so treat such a
+        // credential as missing.
         let is_plain = |text: &&str| text.chars().all(|char| char.is_ascii_graphic());
         let text = |name: &str| json[name].as_str().filter(is_plain).map(str::to_owned);
         let key_id = text("AccessKeyId")?;
@@ -244,8 +253,11 @@ impl RenewingProvider {
             Ok(keys) => Ok(cached.insert(keys).credential.clone()),
             Err(error) => {
                 tracing::warn!(program = %program.title, %error, "cannot renew the credentials");
-                let valid = cached.as_ref().filter(|keys| Os.now_ms() < keys.expire_ms);
-                valid.map(|keys| keys.credential.clone()).ok_or(error)
+                match cached.as_ref() {
+                    // Keep using the old credentials until they expire.
+                    Some(keys) if Os.now_ms() < keys.expire_ms => Ok(keys.credential.clone()),
+                    _ => Err(error),
+                }
             }
         };
         tokio::task::spawn_blocking(renew)

@@ -55,35 +55,34 @@ pub(crate) fn fetch(
     arrived: &Arc<AtomicU64>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    let named = parts
+    let parts_with_paths = parts
         .into_iter()
         .map(|part| (bucket.path(&part.object), part))
         .collect::<Vec<_>>();
     let storage = bucket.storage();
     let arrived = arrived.clone();
     let all = async move {
-        let one = |(path, part): (Path, Part)| {
+        let download_part = |(path, part): (Path, Part)| {
             let storage = storage.clone();
             let arrived = arrived.clone();
             async move {
                 let rest = part.range.clone();
-                let result = Download {
+                let download = Download {
                     storage: &*storage,
                     path,
                     rest,
                     part: &part,
                     arrived: &arrived,
-                }
-                .run()
-                .await;
+                };
+                let result = download.run().await;
                 if let (Err(_), Some(table)) = (&result, &part.table) {
                     table.invalidate().await;
                 }
                 result.map_err(|(kind, reason)| (part.object, kind, reason))
             }
         };
-        stream::iter(named)
-            .map(one)
+        stream::iter(parts_with_paths)
+            .map(download_part)
             .buffer_unordered(CONCURRENT_REQUESTS)
             .try_collect::<()>()
             .await
@@ -117,7 +116,7 @@ enum Failure {
 
 impl Download<'_> {
     async fn run(mut self) -> Result<(), (Kind, String)> {
-        let mut tried = 1;
+        let mut attempts = 1;
         loop {
             let start = self.rest.start;
             match self.request().await {
@@ -129,29 +128,29 @@ impl Download<'_> {
                     return Err((Kind::NotFound, "the object does not exist".into()));
                 }
                 Err(Failure::Remote(_)) if self.rest.is_empty() => return Ok(()),
-                // An attempt that made progress does not count.
+                // An attempt that made progress does not count towards `MAX_ATTEMPTS`.
                 Err(Failure::Remote(_)) if self.rest.start > start => continue,
-                Err(Failure::Remote(error)) if tried == MAX_ATTEMPTS || !is_refusal(&error) => {
-                    // A range past the end gives a generic error, so check for a truncated object.
-                    return Err(
-                        match tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path))
-                            .await
-                        {
-                            Ok(Ok(meta))
-                                if self.part.table.is_none() && meta.size < self.rest.end =>
-                            {
-                                (Kind::Corrupt, SHORTER.into())
-                            }
-                            _ => (Kind::Unavailable, reason(&error)),
-                        },
-                    );
+                Err(Failure::Remote(error)) if attempts == MAX_ATTEMPTS || !is_refusal(&error) => {
+                    return Err(self.explain(&error).await);
                 }
                 Err(Failure::Remote(error)) => {
                     tracing::debug!(object = %self.path, error = %reason(&error), "download refused; retrying");
-                    tokio::time::sleep(BACKOFF.delay_after(tried)).await;
+                    tokio::time::sleep(BACKOFF.delay_after(attempts)).await;
                 }
             }
-            tried += 1;
+            attempts += 1;
+        }
+    }
+
+    /// Returns the kind and the reason of a request's final failure. A range past the end gives a
+    /// generic error, so this checks for a truncated object.
+    async fn explain(&self, error: &Error) -> (Kind, String) {
+        let head = tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path)).await;
+        match head {
+            Ok(Ok(meta)) if self.part.table.is_none() && meta.size < self.rest.end => {
+                (Kind::Corrupt, SHORTER.into())
+            }
+            _ => (Kind::Unavailable, reason(error)),
         }
     }
 
@@ -176,11 +175,12 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Like `request`, for a compressed object. Only a request for some of the frames needs the table.
+    /// Like `request`, for a compressed object. Only a request for some of the frames needs the
+    /// table.
     async fn request_frames(&mut self, table: &SeekTable) -> Result<(), Failure> {
-        let range = if self.rest.start < FRAME_BYTES
-            && self.rest.end.next_multiple_of(FRAME_BYTES) >= table.length
-        {
+        let needs_all_frames = self.rest.start < FRAME_BYTES
+            && self.rest.end.next_multiple_of(FRAME_BYTES) >= table.length;
+        let range = if needs_all_frames {
             None
         } else {
             let range = table
@@ -189,6 +189,7 @@ impl Download<'_> {
                 .map_err(Failure::Remote)?;
             Some(range.ok_or(Failure::Corrupt("its seek table is corrupt"))?)
         };
+
         let mut body = self.get(range).await?;
         let mut buffer = Vec::new();
         while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
@@ -196,16 +197,21 @@ impl Download<'_> {
                 continue;
             }
             buffer.extend_from_slice(&bytes);
-            while let Some(length) = frame_length(&buffer).filter(|_| !self.rest.is_empty()) {
+            while !self.rest.is_empty()
+                && let Some(length) = frame_length(&buffer)
+            {
                 let start = self.rest.start / FRAME_BYTES * FRAME_BYTES;
                 let end = table.length.min(start + FRAME_BYTES);
-                let content = decompress(&buffer[..length])
-                    .filter(|content| content.len() as u64 == end - start);
-                let wanted =
+                let content = match decompress(&buffer[..length]) {
+                    Some(content) if content.len() as u64 == end - start => content,
+                    _ => return Err(Failure::Corrupt(MISMATCH)),
+                };
+                let requested =
                     (self.rest.start - start) as usize..(self.rest.end.min(end) - start) as usize;
-                self.deliver(&content.ok_or(Failure::Corrupt(MISMATCH))?[wanted])?;
+                self.deliver(&content[requested])?;
                 buffer.drain(..length);
             }
+            // No valid frame is this long, so stop instead of buffering the rest of the object.
             if !self.rest.is_empty() && buffer.len() as u64 > 2 * FRAME_BYTES {
                 return Err(Failure::Corrupt(MISMATCH));
             }
@@ -226,15 +232,17 @@ impl Download<'_> {
             .map_err(Failure::Remote)?;
         let file = match answer.payload {
             GetResultPayload::Stream(body) => return Ok(body),
-            // The library would read a file as a whole, or in pieces of a few KiB.
+            // The library would read a file as a whole, or in pieces of a few KiB, so it is read
+            // below in pieces of `PIECE` bytes.
             GetResultPayload::File(file, _) => Arc::new(file),
         };
         let end = answer.range.end;
         let read = move |at: u64| {
             let file = file.clone();
             let mut bytes = vec![0; (end - at).min(PIECE) as usize];
-            let read = tokio::task::spawn_blocking(move || {
-                file.read_exact_at(&mut bytes, at).map(|()| bytes.into())
+            let read = tokio::task::spawn_blocking(move || -> io::Result<Bytes> {
+                file.read_exact_at(&mut bytes, at)?;
+                Ok(bytes.into())
             });
             async {
                 read.await?.map_err(|source| Error::Generic {
@@ -264,6 +272,7 @@ impl Download<'_> {
     }
 }
 
+/// Returns true if the server has denied a request, which may succeed with renewed credentials.
 fn is_refusal(error: &Error) -> bool {
     match error {
         Error::PermissionDenied { .. }

@@ -43,12 +43,12 @@ impl Folder<'_> {
         let is_new = Os.stat(self.0).is_err();
         create_durably(parent)?;
         Os.create_directory_for(self.0, access)
-            .map_err(failed(self.0, "creating the folder"))?;
+            .map_err(folder_error(self.0, "creating the folder"))?;
         if is_new {
-            Os.sync_directory(parent).map_err(failed(parent, "fsync"))
-        } else {
-            Ok(())
+            Os.sync_directory(parent)
+                .map_err(folder_error(parent, "fsync"))?;
         }
+        Ok(())
     }
 
     /// Closes the folder to the users who cannot read the store in the directory `store`.
@@ -58,12 +58,12 @@ impl Folder<'_> {
     pub fn restrict_to(self, store: &Path) -> Result<(), RemoteError> {
         let access = self.access_from(store)?;
         create_durably(self.0)?;
-        if !is_exposed(self.0, access).map_err(failed(self.0, "reading the mode"))? {
+        if !is_exposed(self.0, access).map_err(folder_error(self.0, "reading the mode"))? {
             return Ok(());
         }
         let is_ours =
             |name: &str| NAMES.contains(&name.split_once('#').map_or(name, |(name, _)| name));
-        let names = Os.list(self.0).map_err(failed(self.0, "listing"))?;
+        let names = Os.list(self.0).map_err(folder_error(self.0, "listing"))?;
         let restricted = match names
             .iter()
             .find(|name| !name.to_str().is_some_and(is_ours))
@@ -75,7 +75,7 @@ impl Folder<'_> {
             ))),
             None => restrict(self.0, access),
         };
-        restricted.map_err(failed(self.0, "restricting the folder"))
+        restricted.map_err(folder_error(self.0, "restricting the folder"))
     }
 
     /// Runs `write`, which creates an object. If this process is root, the object and its
@@ -86,11 +86,13 @@ impl Folder<'_> {
         write: impl FnOnce() -> Result<T, RemoteError>,
     ) -> Result<T, RemoteError> {
         let path = self.0.join(name);
-        path.parent().map_or(Ok(()), create_durably)?;
+        if let Some(parent) = path.parent() {
+            create_durably(parent)?;
+        }
         let written = write();
-        inherit_owner(&path)
-            .map_err(failed(&path, "changing the owner"))
-            .and(written)
+        // A failed write may still have taken effect, so change the owner in either case.
+        inherit_owner(&path).map_err(folder_error(&path, "changing the owner"))?;
+        written
     }
 
     /// Removes the files of killed uploads, which a listing omits. The caller holds the upload
@@ -99,14 +101,17 @@ impl Folder<'_> {
         let mut folders = vec![String::new()];
         while let Some(folder) = folders.pop() {
             let directory = self.0.join(&folder);
-            for name in Os.list(&directory).map_err(failed(&directory, "listing"))? {
+            for name in Os
+                .list(&directory)
+                .map_err(folder_error(&directory, "listing"))?
+            {
                 let path = directory.join(&name);
                 let name = format!("{folder}{}", name.display());
                 if name
                     .split_once('#')
                     .is_some_and(|(name, _)| name == ROOT_NAME || is_collectable(name))
                 {
-                    Os.remove(&path).map_err(failed(&path, "deleting"))?;
+                    Os.remove(&path).map_err(folder_error(&path, "deleting"))?;
                 } else if (folder == "log/" || name == "log" || name == "chunks")
                     && Os.stat(&path).is_ok_and(|stat| stat.is_directory)
                 {
@@ -118,21 +123,24 @@ impl Folder<'_> {
     }
 
     fn access_from(self, store: &Path) -> Result<Access, RemoteError> {
-        access_for_copy(store, self.0).map_err(failed(store, "reading the mode"))
+        access_for_copy(store, self.0).map_err(folder_error(store, "reading the mode"))
     }
 }
 
-fn failed(path: &Path, action: &str) -> impl FnOnce(std::io::Error) -> RemoteError {
+fn folder_error(path: &Path, action: &str) -> impl FnOnce(std::io::Error) -> RemoteError {
     move |error| RemoteError::storage(&folder_url(path), action, Kind::Unavailable, error)
 }
 
 /// Creates a directory and its missing ancestors.
 fn create_durably(path: &Path) -> Result<(), RemoteError> {
-    let Some(parent) = path.parent().filter(|_| Os.stat(path).is_err()) else {
+    if Os.stat(path).is_ok() {
+        return Ok(());
+    }
+    let Some(parent) = path.parent() else {
         return Ok(());
     };
     create_durably(parent)?;
-    Os.create_directories(path)
-        .and_then(|()| Os.sync_directory(parent))
-        .map_err(failed(path, "creating the folder"))
+    let creation_error = || folder_error(path, "creating the folder");
+    Os.create_directories(path).map_err(creation_error())?;
+    Os.sync_directory(parent).map_err(creation_error())
 }

@@ -12,7 +12,7 @@ use crate::error::RemoteError;
 use crate::format::{Archive, DecodeError, Index, own_checksum};
 
 /// An archive is written once this many unarchived pieces precede the newest checkpoint.
-const ARCHIVE: usize = 4096;
+const ARCHIVE_PIECES: usize = 4096;
 
 fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
     let decoded = bytes
@@ -28,14 +28,8 @@ impl Index {
         name: &str,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(u128, Index), RemoteError> {
-        decode(
-            bucket,
-            name,
-            bucket
-                .get(name, should_continue)?
-                .as_ref()
-                .map(|(bytes, _)| &bytes[..]),
-        )
+        let object = bucket.get(name, should_continue)?;
+        decode(bucket, name, object.as_ref().map(|(bytes, _)| &bytes[..]))
     }
 
     /// Prepends the contents of the archives. Those that the index `before` has are not fetched
@@ -47,12 +41,15 @@ impl Index {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let cached = |archive: &Archive| before?.archive(archive);
-        let new = self
+        let uncached_names = self
             .archives
             .iter()
             .filter(|archive| cached(archive).is_none())
             .map(Archive::name);
-        let mut fetched = bucket.get_all(new.collect(), should_continue)?.into_iter();
+        let mut fetched = bucket
+            .get_all(uncached_names.collect(), should_continue)?
+            .into_iter();
+
         let mut checkpoints = Vec::new();
         let mut pieces = Vec::new();
         for archive in &self.archives {
@@ -60,16 +57,16 @@ impl Index {
                 Some(contents) => contents,
                 None => decode(bucket, &archive.name(), fetched.next().flatten().as_deref())?.1,
             };
-            let short = || {
+            let too_short = || {
                 bucket.corrupt(
                     &archive.name(),
                     "it has fewer entries than the index records",
                 )
             };
             checkpoints.extend_from_slice(
-                last(&contents.checkpoints, archive.checkpoints).ok_or_else(short)?,
+                last(&contents.checkpoints, archive.checkpoints).ok_or_else(too_short)?,
             );
-            pieces.extend_from_slice(last(&contents.pieces, archive.pieces).ok_or_else(short)?);
+            pieces.extend_from_slice(last(&contents.pieces, archive.pieces).ok_or_else(too_short)?);
         }
         self.checkpoints.splice(..0, checkpoints);
         self.pieces.splice(..0, pieces);
@@ -81,16 +78,15 @@ impl Index {
         let mut checkpoints = &self.checkpoints[..];
         let mut pieces = &self.pieces[..];
         for archive in &self.archives {
-            let contents = (
-                checkpoints.split_off(..archive.checkpoints)?,
-                pieces.split_off(..archive.pieces)?,
-            );
+            let its_checkpoints = checkpoints.split_off(..archive.checkpoints)?;
+            let its_pieces = pieces.split_off(..archive.pieces)?;
             if archive.checksum == wanted.checksum {
-                let has_all =
-                    archive.checkpoints >= wanted.checkpoints && archive.pieces >= wanted.pieces;
-                return has_all.then(|| Index {
-                    checkpoints: contents.0.to_vec(),
-                    pieces: contents.1.to_vec(),
+                if archive.checkpoints < wanted.checkpoints || archive.pieces < wanted.pieces {
+                    return None;
+                }
+                return Some(Index {
+                    checkpoints: its_checkpoints.to_vec(),
+                    pieces: its_pieces.to_vec(),
                     ..Index::default()
                 });
             }
@@ -109,18 +105,19 @@ impl Index {
         let Some((newest, older)) = self.checkpoints.split_last() else {
             return Ok(());
         };
-        let (checkpoints, pieces) = self.archived();
+        let (archived_checkpoints, archived_pieces) = self.archived();
         let end = self
             .pieces
             .partition_point(|stored| stored.piece.segment < newest.segment);
-        let Some(pieces) = self
-            .pieces
-            .get(pieces..end)
-            .filter(|pieces| pieces.len() >= ARCHIVE)
-        else {
+        let pieces = self.pieces.get(archived_pieces..end).unwrap_or_default();
+        if pieces.len() < ARCHIVE_PIECES {
             return Ok(());
-        };
-        let checkpoints = older.get(checkpoints..).unwrap_or_default().to_vec();
+        }
+
+        let checkpoints = older
+            .get(archived_checkpoints..)
+            .unwrap_or_default()
+            .to_vec();
         let old = Index {
             checkpoints,
             pieces: pieces.to_vec(),
@@ -141,14 +138,13 @@ impl Index {
     /// archives that become empty.
     pub(crate) fn expire(&mut self, mut checkpoints: usize, mut pieces: usize) -> Vec<Archive> {
         for archive in &mut self.archives {
-            for (has, expired) in [
-                (&mut archive.checkpoints, &mut checkpoints),
-                (&mut archive.pieces, &mut pieces),
-            ] {
-                let contents = (*has).min(*expired);
-                *has = *has - contents;
-                *expired = *expired - contents;
-            }
+            let expired_checkpoints = archive.checkpoints.min(checkpoints);
+            archive.checkpoints -= expired_checkpoints;
+            checkpoints -= expired_checkpoints;
+
+            let expired_pieces = archive.pieces.min(pieces);
+            archive.pieces -= expired_pieces;
+            pieces -= expired_pieces;
         }
         self.archives
             .extract_if(.., |archive| archive.checkpoints + archive.pieces == 0)
@@ -156,6 +152,7 @@ impl Index {
     }
 }
 
+/// Returns the last `count` elements, or `None` if there are fewer.
 fn last<T>(all: &[T], count: usize) -> Option<&[T]> {
     all.get(all.len().checked_sub(count)?..)
 }

@@ -55,7 +55,8 @@ pub(crate) struct RemoteLocation {
     /// The time without a renewal after which another instance may take the lease.
     pub lease_timeout: Duration,
     pub fetch_mode: FetchMode,
-    /// True if the operator has declared that only one instance writes, so writes have no conditions.
+    /// True if the operator has declared that only one instance writes, so writes have no
+    /// conditions.
     pub has_single_writer: bool,
     /// The options as JSON, without secrets, so that they may be stored.
     pub public_options: String,
@@ -108,7 +109,7 @@ fn parse_with(
     json: &str,
     activity: Arc<Activity>,
 ) -> Result<RemoteLocation, RemoteError> {
-    let bad = |reason: &str| RemoteError::BadUrl {
+    let bad_url = |reason: &str| RemoteError::BadUrl {
         url: public_url(text),
         reason: reason.to_owned(),
     };
@@ -116,24 +117,25 @@ fn parse_with(
         url: public_url(text),
         reason,
     };
-    let mut options = object(json).map_err(bad_options)?;
+
+    // Take out Maniac's own options. The remaining ones configure the storage client.
+    let mut options = parse_json_options(json).map_err(bad_options)?;
     take_flag(&mut options, INTEGRITY_CHECK).map_err(bad_options)?;
     let public: Map<String, Value> = options
         .iter()
         .filter(|(name, value)| !is_secret(name, value))
         .map(|(name, value)| (name.clone(), Value::String(value.clone())))
         .collect();
-    let interval = options
-        .remove("upload_interval")
-        .map_or(Ok(DEFAULT_INTERVAL), |text| interval(&text));
-    let interval = interval.map_err(bad_options)?;
-    let lease_timeout =
-        options
-            .remove("lease_timeout")
-            .map_or(Ok(DEFAULT_LEASE_TIMEOUT), |text| {
-                duration::parse_option("lease_timeout", &text, Duration::from_secs(1))
-                    .map_err(bad_options)
-            })?;
+    let interval = match options.remove("upload_interval") {
+        Some(text) => duration::parse_option("upload_interval", &text, Duration::from_millis(1))
+            .map_err(bad_options)?,
+        None => DEFAULT_INTERVAL,
+    };
+    let lease_timeout = match options.remove("lease_timeout") {
+        Some(text) => duration::parse_option("lease_timeout", &text, Duration::from_secs(1))
+            .map_err(bad_options)?,
+        None => DEFAULT_LEASE_TIMEOUT,
+    };
     let has_single_writer = take_flag(&mut options, "single_writer").map_err(bad_options)?;
     let fetch_mode = match options.remove("fetch").as_deref() {
         None | Some("now") => FetchMode::Now,
@@ -146,17 +148,20 @@ fn parse_with(
         }
     };
 
+    // Check the URL. It appears in messages and in files, so it must not contain secrets.
     let url: Url = text
         .parse()
-        .map_err(|_| bad("it is not a URL such as s3://bucket/prefix"))?;
+        .map_err(|_| bad_url("it is not a URL such as s3://bucket/prefix"))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
-        return Err(bad(
+        return Err(bad_url(
             "the URL must not contain a user, a password or a query string: give credentials and options in \
              environment variables, or in the JSON options argument of maniac_remote or maniac_restore",
         ));
     }
-    let unknown_scheme = || bad("its scheme is not known: use s3, gs, az or file");
+    let unknown_scheme = || bad_url("its scheme is not known: use s3, gs, az or file");
     let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| unknown_scheme())?;
+
+    // Build the client for the URL's scheme.
     install_tls_provider();
     let mut folder = None;
     let mut server = String::new();
@@ -167,6 +172,7 @@ fn parse_with(
     let connector = Connector(activity.clone());
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         ObjectStoreScheme::AmazonS3 => {
+            // Unlike in `object_store`, the option `endpoint` overrides AWS_ENDPOINT_URL_S3.
             let with = |builder: AmazonS3Builder, key, value: &str| match key {
                 AmazonS3ConfigKey::Endpoint => {
                     builder.with_config(AmazonS3ConfigKey::S3Endpoint, value)
@@ -177,22 +183,21 @@ fn parse_with(
                 .with_url(text)
                 .with_retry(retry)
                 .with_http_connector(connector);
-            // Unlike in `object_store`, the option `endpoint` overrides AWS_ENDPOINT_URL_S3.
-            let builder = with_profile(with_one_endpoint(
-                configured(builder, &options, with).map_err(bad_options)?,
-            ));
+            let builder = configured(builder, &options, with).map_err(bad_options)?;
+            let builder = with_profile(with_one_endpoint(builder));
             check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
             server.extend(endpoint.clone());
-            // S3 requires checksums with Object Lock, but not all compatible servers support them.
+            // S3 requires checksums with Object Lock, but not all compatible servers support them,
+            // so send them only to AWS itself.
             let builder = if endpoint.is_none() {
                 builder.with_checksum_algorithm(Checksum::SHA256)
             } else {
                 builder
             };
-            let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
+            let is_plain_http = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
             builder
-                .with_allow_http(plain)
+                .with_allow_http(is_plain_http)
                 .build()
                 .map(|built| Arc::new(built) as _)
         }
@@ -230,20 +235,21 @@ fn parse_with(
         ObjectStoreScheme::Local => {
             reject_options(&options).map_err(bad_options)?;
             folder = Some(url.to_file_path().map_err(|()| {
-                bad("it has no path on this machine: write file:///absolute/path")
+                bad_url("it has no path on this machine: write file:///absolute/path")
             })?);
             Ok(Arc::new(LocalFileSystem::new().with_fsync(true)))
         }
         #[cfg(test)]
         ObjectStoreScheme::Memory => Ok(MEMORY.lock().entry(text.to_owned()).or_default().clone()),
         ObjectStoreScheme::Http => {
-            return Err(bad(
+            return Err(bad_url(
                 "a web server doesn't support conditional writes: use object storage",
             ));
         }
         _ => return Err(unknown_scheme()),
     };
-    let storage = Mutex::new(built.map_err(|error| bad(&reason(&error)))?);
+
+    let storage = Mutex::new(built.map_err(|error| bad_url(&reason(&error)))?);
     let client = Arc::new(Client {
         storage,
         url: text.to_owned(),
@@ -279,10 +285,10 @@ pub fn folder_url(path: &std::path::Path) -> String {
 
 /// Copies the endpoint for S3 to the general one, over which it takes precedence.
 fn with_one_endpoint(builder: AmazonS3Builder) -> AmazonS3Builder {
-    builder
-        .get_config_value(&AmazonS3ConfigKey::S3Endpoint)
-        .into_iter()
-        .fold(builder, AmazonS3Builder::with_endpoint)
+    match builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint) {
+        Some(endpoint) => builder.with_endpoint(endpoint),
+        None => builder,
+    }
 }
 
 /// Rejects settings that would make `object_store` panic when it signs a request.
@@ -321,20 +327,24 @@ fn is_secret(name: &str, value: &str) -> bool {
 const INTEGRITY_CHECK: &str = "integrity_check";
 
 fn take_flag(options: &mut BTreeMap<String, String>, name: &str) -> Result<bool, String> {
-    options.remove(name).map_or(Ok(false), |value| {
-        value
-            .parse()
-            .map_err(|_| format!("{name} must be true or false, not \"{value}\""))
-    })
+    let Some(value) = options.remove(name) else {
+        return Ok(false);
+    };
+    value
+        .parse()
+        .map_err(|_| format!("{name} must be true or false, not \"{value}\""))
 }
 
 /// Returns true if the JSON options ask the host to run an integrity check after a restore.
 pub fn asks_for_integrity_check(options: &str) -> bool {
-    object(options).and_then(|mut options| take_flag(&mut options, INTEGRITY_CHECK)) == Ok(true)
+    let Ok(mut options) = parse_json_options(options) else {
+        return false;
+    };
+    take_flag(&mut options, INTEGRITY_CHECK) == Ok(true)
 }
 
 /// Parses the JSON options into a map.
-fn object(text: &str) -> Result<BTreeMap<String, String>, String> {
+fn parse_json_options(text: &str) -> Result<BTreeMap<String, String>, String> {
     if text.trim().is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -351,30 +361,31 @@ fn object(text: &str) -> Result<BTreeMap<String, String>, String> {
     values.into_iter().map(option).collect()
 }
 
+/// Applies each option to a client's builder by calling `with`. Fails on an unknown name.
 fn configured<B, K: FromStr>(
-    builder: B,
+    mut builder: B,
     options: &BTreeMap<String, String>,
     with: impl Fn(B, K, &str) -> B,
 ) -> Result<B, String> {
-    options.iter().try_fold(builder, |builder, (name, value)| {
-        let key = name.to_lowercase().parse().map_err(|_| unknown(name))?;
-        Ok(with(builder, key, value))
-    })
+    for (name, value) in options {
+        let key = name
+            .to_lowercase()
+            .parse()
+            .map_err(|_| unknown_option(name))?;
+        builder = with(builder, key, value);
+    }
+    Ok(builder)
 }
 
 fn reject_options(options: &BTreeMap<String, String>) -> Result<(), String> {
-    options
-        .keys()
-        .next()
-        .map_or(Ok(()), |name| Err(unknown(name)))
+    match options.keys().next() {
+        Some(name) => Err(unknown_option(name)),
+        None => Ok(()),
+    }
 }
 
-fn unknown(name: &str) -> String {
+fn unknown_option(name: &str) -> String {
     format!("\"{name}\" is not an option of this storage type")
-}
-
-fn interval(text: &str) -> Result<Duration, String> {
-    duration::parse_option("upload_interval", text, Duration::from_millis(1))
 }
 
 #[cfg(test)]

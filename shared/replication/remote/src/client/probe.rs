@@ -22,7 +22,7 @@ pub fn probe(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<String>, RemoteError> {
-    // In a folder, Maniac implements the conditions itself.
+    // In a folder, Maniac implements the conditions itself, so there is nothing to test.
     if bucket.folder().is_some() {
         return Ok(Vec::new());
     }
@@ -32,16 +32,20 @@ pub fn probe(
     );
     bucket.put(&name, b"first".to_vec(), should_continue)?;
     let checked = check_requests(bucket, &name, should_continue);
-    // The credentials need not allow deletes.
-    let undeleted = bucket.delete(&name, should_continue).err();
-    // Google Cloud Storage numbers the generations of an object even if it keeps only one.
-    let is_versioned = checked?.has_id() && !bucket.url().starts_with("gs:");
-    let warnings = undeleted
-        .map(|error| format!("expired history will stay in the bucket: {error}"))
-        .into_iter();
-    Ok(warnings
-        .chain(is_versioned.then(|| VERSIONED.to_owned()))
-        .collect())
+    let deletion = bucket.delete(&name, should_continue);
+    let first_version = checked?;
+
+    let mut warnings = Vec::new();
+    // The credentials need not allow deletes, so a failed one is only a warning.
+    if let Err(error) = deletion {
+        warnings.push(format!("expired history will stay in the bucket: {error}"));
+    }
+    // Google Cloud Storage numbers the generations of an object even if it keeps only one, so an id
+    // is no sign of versioning there.
+    if first_version.has_id() && !bucket.url().starts_with("gs:") {
+        warnings.push(VERSIONED.to_owned());
+    }
+    Ok(warnings)
 }
 
 /// Returns the first version of the object.
@@ -55,8 +59,8 @@ fn check_requests(
         reason: format!("the server {defect}. {remedy}"),
     };
     let read = || {
-        let found = bucket.get(name, should_continue)?;
-        found.ok_or_else(|| defect("does not return an object that was just written", UPGRADE))
+        let object = bucket.get(name, should_continue)?;
+        object.ok_or_else(|| defect("does not return an object that was just written", UPGRADE))
     };
     let remedy = if bucket.has_single_writer() {
         UPGRADE
@@ -71,29 +75,32 @@ fn check_requests(
             swapped => swapped.map(|version| version.is_some()),
         };
     let (_, first) = read()?;
+
     // If a response is lost, the retry fails its condition although the write has succeeded.
-    // A server may also reject a condition once, when it is under load.
+    // A server may also reject a condition once, when it is under load. So try twice, and then
+    // look at the content.
     if !swaps(&first)? && !swaps(&first)? && read()?.0 != b"second"[..] {
         return Err(defect("rejects a write whose condition holds", remedy));
-    } else if swaps(&first)? {
-        return Err(defect(
-            if bucket.has_single_writer() {
-                "has no usable ETags"
-            } else {
-                "ignores If-Match"
-            },
-            remedy,
-        ));
-    } else if swaps(&ObjectVersion::ABSENT)? {
+    }
+
+    // The object has been replaced, so both conditions must fail now.
+    if swaps(&first)? {
+        let problem = if bucket.has_single_writer() {
+            "has no usable ETags"
+        } else {
+            "ignores If-Match"
+        };
+        return Err(defect(problem, remedy));
+    }
+    if swaps(&ObjectVersion::ABSENT)? {
         return Err(defect("ignores If-None-Match", remedy));
-    } else if bucket.get_range(name, 1..4, should_continue)? != b"eco"[..] {
+    }
+
+    if bucket.get_range(name, 1..4, should_continue)? != b"eco"[..] {
         return Err(defect("returns wrong bytes for a range", UPGRADE));
-    } else if !bucket
-        .below(FOLDER)
-        .list(should_continue)?
-        .iter()
-        .any(|object| name.ends_with(&object.name))
-    {
+    }
+    let listing = bucket.below(FOLDER).list(should_continue)?;
+    if !listing.iter().any(|object| name.ends_with(&object.name)) {
         return Err(defect(
             "does not list an object that was just written",
             UPGRADE,

@@ -19,7 +19,7 @@ static RUNTIME: ProcessLocal<Mutex<Option<Arc<Runtime>>>> = ProcessLocal::new(Mu
 
 /// Selects `ring` for TLS. This must be called before the first client is built.
 pub(crate) fn install_tls_provider() {
-    // This fails only if a provider is already installed.
+    // This fails only if a provider is already installed, so the error is ignored.
     #[expect(
         deprecated,
         reason = "the provider with post-quantum key exchange would add a second C library"
@@ -52,9 +52,9 @@ fn runtime() -> std::io::Result<Arc<Runtime>> {
     if let Some(runtime) = &*running {
         return Ok(runtime.clone());
     }
-    Ok(running
-        .insert(Arc::new(new_runtime("maniac-remote", THREADS)?))
-        .clone())
+    let runtime = Arc::new(new_runtime("maniac-remote", THREADS)?);
+    *running = Some(runtime.clone());
+    Ok(runtime)
 }
 
 /// Blocks on a future, which is safe even on a thread of the host's own runtime. If the wait is
@@ -70,7 +70,7 @@ pub(crate) fn sync_await<T: Send + 'static>(
     });
     loop {
         match receive.recv_timeout(POLL_INTERVAL) {
-            Ok(done) => return Ok(Some(done)),
+            Ok(output) => return Ok(Some(output)),
             Err(RecvTimeoutError::Timeout) if should_continue() => (),
             Err(RecvTimeoutError::Timeout) => {
                 task.abort();

@@ -28,48 +28,53 @@ pub(crate) fn salvage(
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<Salvaged>, RemoteError> {
     let mut objects = bucket.list(should_continue)?;
+    // Sort the newest object first.
     objects.sort_unstable_by(|one, other| {
         (other.written_ms, &other.name).cmp(&(one.written_ms, &one.name))
     });
     let root = intact_root(bucket, should_continue)?;
     let (store, index) = newest_index(bucket, &objects, root.as_ref(), should_continue)?;
     // After a key rotation the store was uploaded again, so an older index does not fit the root.
+    // Ignore the root in that case.
     let root = root.filter(|root| index.key.is_empty() || index.key == root.key);
-    let key = root
-        .as_ref()
-        .map_or_else(|| index.key.clone(), |root| root.key.clone());
+    let key = match &root {
+        Some(root) => root.key.clone(),
+        None => index.key.clone(),
+    };
     let mut state = BucketState {
         root: Root::first(store, 0, key),
         index,
         seen: ObjectVersion::ABSENT,
     };
-    let (published, tail) = root.as_ref().map_or((&[][..], None), |root| {
-        (&root.pieces[..], root.tail.as_ref())
-    });
+
+    // Extend the index's log, piece by piece.
+    let (published, tail) = match &root {
+        Some(root) => (&root.pieces[..], root.tail.as_ref()),
+        None => (&[][..], None),
+    };
     loop {
         let positions = next_positions(&state);
         let follows = |piece: &LogPiece| positions.contains(&(piece.segment, piece.start));
         // The root's pieces take precedence: a fenced writer may have left others at these offsets.
-        let next = match (
-            published.iter().find(|stored| follows(&stored.piece)),
-            tail.filter(|(piece, _)| follows(piece)),
-        ) {
-            (Some(next), _) => Some(*next),
-            (None, None) => next_piece(bucket, &objects, &state, should_continue)?,
-            (None, tail) => {
-                state.root.tail = tail.cloned();
-                None
-            }
-        };
-        // Versions after the root's end were never acknowledged.
-        let Some(next) = next.filter(|next| {
-            root.as_ref()
-                .is_none_or(|root| next.piece.last <= root.end.version)
-        }) else {
+        let next = if let Some(next) = published.iter().find(|stored| follows(&stored.piece)) {
+            *next
+        } else if let Some(tail) = tail.filter(|(piece, _)| follows(piece)) {
+            state.root.tail = Some(tail.clone());
+            break;
+        } else if let Some(next) = next_piece(bucket, &objects, &state, should_continue)? {
+            next
+        } else {
             break;
         };
+        // Versions after the root's end were never acknowledged, so leave them out.
+        if let Some(root) = &root
+            && next.piece.last > root.end.version
+        {
+            break;
+        }
         state.root.pieces.push(next);
     }
+
     let Some(last) = state.log().last() else {
         return Ok(None);
     };
@@ -91,13 +96,12 @@ fn newest_index(
     root: Option<&Root>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(u128, Index), RemoteError> {
-    let named = root.and_then(|root| root.index).map(index_name);
-    for name in named.iter().chain(
-        objects
-            .iter()
-            .map(|object| &object.name)
-            .filter(|name| is_index(name)),
-    ) {
+    let named_by_root = root.and_then(|root| root.index).map(index_name);
+    let listed = objects
+        .iter()
+        .map(|object| &object.name)
+        .filter(|name| is_index(name));
+    for name in named_by_root.iter().chain(listed) {
         match Index::fetch(bucket, name, should_continue) {
             Ok((store, index)) if root.is_none_or(|root| root.store == store) => {
                 return Ok((store, with_archives(bucket, index, should_continue)?));
@@ -106,7 +110,7 @@ fn newest_index(
             Err(error) => return Err(error),
         }
     }
-    Ok(Default::default())
+    Ok((0, Index::default()))
 }
 
 /// Loads an index's archives. A lost archive is dropped together with all older ones.
@@ -115,7 +119,7 @@ fn with_archives(
     mut index: Index,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Index, RemoteError> {
-    let all = index.archives.len();
+    let archive_count = index.archives.len();
     while let Err(error) = index.add_archives(bucket, None, should_continue) {
         let lost = index
             .archives
@@ -124,13 +128,13 @@ fn with_archives(
             .ok_or(error)?;
         index.archives.drain(..=lost);
     }
-    if index.archives.len() < all {
-        // Archives end at segment boundaries.
-        let begins = index
+    if index.archives.len() < archive_count {
+        // Archives end at segment boundaries, so a checkpoint is usable if its segment is left.
+        let first_segment = index
             .pieces
             .first()
             .map_or(Version(0), |stored| stored.piece.segment);
-        index.checkpoints.retain(|at| at.segment >= begins);
+        index.checkpoints.retain(|at| at.segment >= first_segment);
     }
     Ok(index)
 }
@@ -138,17 +142,29 @@ fn with_archives(
 /// Returns the segments and offsets at which the log can continue.
 fn next_positions(state: &BucketState) -> Vec<(Version, u64)> {
     match state.end_of_pieces() {
-        None => vec![(
-            state
-                .index
-                .checkpoints
-                .first()
-                .map_or(Version(1), |at| at.segment),
-            0,
-        )],
+        None => {
+            let oldest = state.index.checkpoints.first();
+            vec![(
+                oldest.map_or(Version(1), |checkpoint| checkpoint.segment),
+                0,
+            )]
+        }
         Some(end) if end.offset == HEADER => vec![(end.segment, end.offset)],
         Some(end) => vec![(end.segment, end.offset), (end.version.next(), 0)],
     }
+}
+
+/// Returns the content and the encoding of a log object, if it matches the checksum in its name.
+fn intact_content(name: &str, object: Bytes) -> Option<(Bytes, Encoding)> {
+    let (content, encoding) = if name.ends_with(Encoding::Zstd.suffix()) {
+        let content = decompress_object(&object, MAX_PIECE_BYTES)?;
+        (Bytes::from(content), Encoding::Zstd)
+    } else {
+        (object, Encoding::Plain)
+    };
+    let expected_suffix = format!("-{:016x}{}", checksum(&content), encoding.suffix());
+    name.ends_with(&expected_suffix)
+        .then_some((content, encoding))
 }
 
 /// Finds the object that continues the log. Returns `None` if there is none, or if the candidates
@@ -167,35 +183,28 @@ fn next_piece(
             .filter(|name| name.starts_with(&prefix))
             .cloned()
             .collect();
-        let intact = |(bytes, name): (Option<Bytes>, &String)| {
-            let (bytes, encoding) = if name.ends_with(Encoding::Zstd.suffix()) {
-                (
-                    decompress_object(&bytes?, MAX_PIECE_BYTES)?.into(),
-                    Encoding::Zstd,
-                )
-            } else {
-                (bytes?, Encoding::Plain)
-            };
-            name.ends_with(&format!("-{:016x}{}", checksum(&bytes), encoding.suffix()))
-                .then_some((bytes, encoding))
-        };
-        let (found, encodings): (Vec<Bytes>, Vec<Encoding>) = bucket
+        let (candidates, encodings): (Vec<Bytes>, Vec<Encoding>) = bucket
             .get_all(names.clone(), should_continue)?
             .into_iter()
             .zip(&names)
-            .filter_map(intact)
+            .filter_map(|(object, name)| intact_content(name, object?))
             .unzip();
+
         // A compressed segment supersedes its pieces, some of which may have been deleted.
-        if let Some((footer, file)) = found
-            .iter()
-            .filter(|_| start == 0)
-            .find_map(|file| Some((footer_of(file)?, file)))
+        if start == 0
+            && let Some((footer, file)) = candidates
+                .iter()
+                .find_map(|file| Some((footer_of(file)?, file)))
         {
-            let agree = found.iter().all(|other| is_same_segment(file, other));
-            return Ok(agree.then(|| StoredPiece::compressed(segment, &footer, file)));
+            if !candidates.iter().all(|other| is_same_segment(file, other)) {
+                return Ok(None);
+            }
+            return Ok(Some(StoredPiece::compressed(segment, &footer, file)));
         }
-        // An interrupted upload or a merge may have left a prefix of a piece.
-        let Some((longest, encoding)) = found
+
+        // An interrupted upload or a merge may have left a prefix of a piece, so take the longest
+        // candidate, provided that all others are prefixes of it.
+        let Some((longest, encoding)) = candidates
             .iter()
             .zip(encodings)
             .max_by_key(|(bytes, _)| bytes.len())
@@ -203,26 +212,28 @@ fn next_piece(
             continue;
         };
         let last = match longest.get(HEADER.saturating_sub(start) as usize..) {
+            // The piece has no entry, so it ends with the version before its segment.
             Some([]) => Some((Version(segment.0.saturating_sub(1)), 0)),
-            entries => entries
-                .and_then(last_entry)
-                .map(|last| (last.version, last.time_ms)),
+            Some(entries) => last_entry(entries).map(|last| (last.version, last.time_ms)),
+            None => None,
         };
-        return Ok(last
-            .filter(|_| found.iter().all(|bytes| longest.starts_with(bytes)))
-            .map(|(last, time_ms)| {
-                let piece = LogPiece {
-                    segment,
-                    start,
-                    end: start + longest.len() as u64,
-                    last,
-                    time_ms,
-                };
-                StoredPiece {
-                    encoding,
-                    ..StoredPiece::uncompressed(piece, checksum(longest))
-                }
-            }));
+        let Some((last, time_ms)) = last else {
+            return Ok(None);
+        };
+        if !candidates.iter().all(|bytes| longest.starts_with(bytes)) {
+            return Ok(None);
+        }
+        let piece = LogPiece {
+            segment,
+            start,
+            end: start + longest.len() as u64,
+            last,
+            time_ms,
+        };
+        return Ok(Some(StoredPiece {
+            encoding,
+            ..StoredPiece::uncompressed(piece, checksum(longest))
+        }));
     }
     Ok(None)
 }

@@ -20,12 +20,13 @@ pub(crate) struct SeekTable {
 impl SeekTable {
     /// Returns `None` for a plain object.
     pub(crate) fn of(encoding: Encoding, length: u64) -> Option<Arc<SeekTable>> {
-        (encoding == Encoding::Zstd).then(|| {
-            Arc::new(SeekTable {
+        match encoding {
+            Encoding::Plain => None,
+            Encoding::Zstd => Some(Arc::new(SeekTable {
                 length,
                 offsets: Mutex::default(),
-            })
-        })
+            })),
+        }
     }
 
     /// Returns the range of the object that holds a range of its content, or `None` if the table is
@@ -38,16 +39,13 @@ impl SeekTable {
     ) -> Result<Option<Range<u64>>> {
         let mut offsets = self.offsets.lock().await;
         if offsets.is_none() {
-            // Azure has no ranges that count from the end.
+            // Azure has no ranges that count from the end, so ask for the object's size first.
             let end = storage.head(path).await?.size;
             let Some(start) = end.checked_sub(table_bytes(self.length)) else {
                 return Ok(None);
             };
-            *offsets = decode_table(
-                &storage.get_range(path, start..end).await?,
-                start,
-                self.length,
-            );
+            let table = storage.get_range(path, start..end).await?;
+            *offsets = decode_table(&table, start, self.length);
         }
         let first = content.start / FRAME_BYTES;
         let end = content.end.div_ceil(FRAME_BYTES);

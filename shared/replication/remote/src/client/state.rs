@@ -58,40 +58,43 @@ impl BucketState {
                 return Ok(None);
             };
             let root = Root::decode(&bytes).map_err(|why| bucket.unreadable(ROOT_NAME, why))?;
-            if let Some(before) = before.filter(|before| before.root.index == root.index) {
+
+            // Fetch the index only if it has changed.
+            if let Some(before) = before
+                && before.root.index == root.index
+            {
                 return Ok(Some(BucketState {
                     root,
                     index: before.index.clone(),
                     seen,
                 }));
             }
-            let Some(named) = root.index else {
+            let Some(index_id) = root.index else {
                 return Ok(Some(BucketState {
                     root,
                     index: Index::default(),
                     seen,
                 }));
             };
-            let name = index_name(named);
-            let fetched =
-                Index::fetch(bucket, &name, should_continue).and_then(|(store, mut index)| {
-                    index.add_archives(
-                        bucket,
-                        before.map(|before| &before.index),
-                        should_continue,
-                    )?;
-                    Ok((store, index))
-                });
-            match fetched {
+            let name = index_name(index_id);
+            let fetch_index = || -> Result<(u128, Index), RemoteError> {
+                let (store, mut index) = Index::fetch(bucket, &name, should_continue)?;
+                let cached = before.map(|before| &before.index);
+                index.add_archives(bucket, cached, should_continue)?;
+                Ok((store, index))
+            };
+            match fetch_index() {
                 Ok((store, index)) if store == root.store => {
                     return Ok(Some(BucketState { root, index, seen }));
                 }
                 Ok(_) => return Err(bucket.corrupt(&name, "it belongs to another store")),
-                // Retry if the index was replaced and deleted after the root was read.
-                Err(RemoteError::Corrupt { .. })
-                    if intact_root(bucket, should_continue)?
-                        .and_then(|now| now.index)
-                        .is_some_and(|now| now != named) => {}
+                Err(error @ RemoteError::Corrupt { .. }) => {
+                    // Retry if the index was replaced and deleted after the root was read.
+                    let current = intact_root(bucket, should_continue)?.and_then(|root| root.index);
+                    if current.is_none_or(|current| current == index_id) {
+                        return Err(error);
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -120,26 +123,26 @@ impl BucketState {
 
     /// Returns true if the bucket has no version, or only a few changes of settings.
     pub(crate) fn is_unused(&self) -> bool {
-        let whole = self
+        let whole_log = self
             .root
             .tail
             .as_ref()
             .filter(|(tail, _)| (tail.segment, tail.start) == (Version(1), 0));
-        let Some(mut entries) = whole.and_then(|(_, bytes)| bytes.get(HEADER as usize..)) else {
+        let Some(mut entries) = whole_log.and_then(|(_, bytes)| bytes.get(HEADER as usize..))
+        else {
             return self.root.end.version == Version(0);
         };
         while !entries.is_empty() {
-            match last_entry(entries) {
-                Some(last)
-                    if matches!(
-                        last.kind,
-                        Some(EntryKind::Retention | EntryKind::SizeLimits)
-                    ) =>
-                {
-                    entries = &entries[..entries.len() - last.length as usize];
-                }
-                _ => return false,
+            let Some(last) = last_entry(entries) else {
+                return false;
+            };
+            if !matches!(
+                last.kind,
+                Some(EntryKind::Retention | EntryKind::SizeLimits)
+            ) {
+                return false;
             }
+            entries = &entries[..entries.len() - last.length as usize];
         }
         true
     }
@@ -174,15 +177,19 @@ impl BucketState {
     /// the store has pruned that position.
     pub(crate) fn is_continued_by(&self, store: &Store) -> Result<Option<bool>, RemoteError> {
         let end = self.root.end;
-        if end.version == Version(0) || end.version > store.refresh()? {
-            return Ok(Some(end.version == Version(0)));
+        if end.version == Version(0) {
+            return Ok(Some(true));
         }
+        if end.version > store.refresh()? {
+            return Ok(Some(false));
+        }
+
         let mut last = [0; 8];
-        match store.replication_source().read_log(
-            end.segment,
-            end.offset.saturating_sub(8),
-            &mut last,
-        ) {
+        let offset = end.offset.saturating_sub(last.len() as u64);
+        match store
+            .replication_source()
+            .read_log(end.segment, offset, &mut last)
+        {
             Ok(()) => Ok(Some(last == self.root.last)),
             Err(StoreError::Log(LogError::Io { source, .. }))
                 if matches!(
@@ -190,7 +197,9 @@ impl BucketState {
                     ErrorKind::NotFound | ErrorKind::UnexpectedEof
                 ) =>
             {
-                Ok((store.replication_source().log_start()? < end.version).then_some(false))
+                // The store lacks these bytes. Unless it has pruned them, its log is different.
+                let is_pruned = store.replication_source().log_start()? >= end.version;
+                Ok(if is_pruned { None } else { Some(false) })
             }
             Err(error) => Err(error.into()),
         }
@@ -206,7 +215,7 @@ impl BucketState {
         if self.root.end.version == Version(0) {
             return Ok(Some((self.root.end, 0)));
         }
-        // If the log has no entry, only the checkpoint has the commit time.
+        // If the log has no entry, only the checkpoint has the commit time, so prefer that.
         let at_end = self
             .index
             .checkpoints
@@ -216,13 +225,13 @@ impl BucketState {
         Ok(store
             .replication_source()
             .end_of(self.root.end.version)?
-            .filter(|(_, own_ms)| *own_ms == time_ms))
+            .filter(|(_, local_ms)| *local_ms == time_ms))
     }
 
     /// Returns true if the store has a different commit time for the bucket's newest version. This
     /// detects diverged histories that end with the same bytes.
     pub(crate) fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
-        // A piece without an entry has no reliable time.
+        // A piece without an entry has no reliable time, so use the last one that has an entry.
         let Some(newest) = self
             .log()
             .filter(|piece| piece.last >= piece.segment)
@@ -233,7 +242,7 @@ impl BucketState {
         Ok(store
             .replication_source()
             .end_of(newest.last)?
-            .is_some_and(|(_, own_ms)| own_ms != newest.time_ms))
+            .is_some_and(|(_, local_ms)| local_ms != newest.time_ms))
     }
 
     /// Identifies the store, writer and key. Within a generation, a file name determines the bytes.
@@ -255,9 +264,12 @@ impl BucketState {
             .iter()
             .flat_map(|checkpoint| &checkpoint.packs)
             .map(StoredPack::name);
-        let named = checkpoints.iter().map(StoredCheckpoint::name).chain(packs);
-        let named = named.chain(self.index.archives.iter().map(Archive::name));
-        named
+        let archives = self.index.archives.iter().map(Archive::name);
+        checkpoints
+            .iter()
+            .map(StoredCheckpoint::name)
+            .chain(packs)
+            .chain(archives)
             .chain(self.pieces().map(StoredPiece::name))
             .chain(self.root.index.map(index_name))
             .collect()
@@ -273,13 +285,13 @@ impl BucketState {
         self.index.key.clone_from(&self.root.key);
         self.index
             .archive_old(bucket, self.root.store, should_continue)?;
-        self.index.garbage.extend(
-            self.root
-                .index
-                .take()
-                .map(|index| (STILL_REFERENCED, index_name(index))),
-        );
-        // An expired object may have been uploaded again.
+
+        if let Some(previous) = self.root.index.take() {
+            self.index
+                .garbage
+                .push((STILL_REFERENCED, index_name(previous)));
+        }
+        // An expired object may have been uploaded again, and then it is no longer garbage.
         let referenced = self.referenced();
         self.index
             .garbage
@@ -288,10 +300,11 @@ impl BucketState {
         for (since_ms, _) in self.index.garbage.iter_mut() {
             *since_ms = now_ms.min(*since_ms);
         }
+
         let bytes = self.index.encode(self.root.store);
-        let named = (self.root.number + 1, own_checksum(&bytes));
-        bucket.put(&index_name(named), bytes, should_continue)?;
-        self.root.index = Some(named);
+        let index_id = (self.root.number + 1, own_checksum(&bytes));
+        bucket.put(&index_name(index_id), bytes, should_continue)?;
+        self.root.index = Some(index_id);
         Ok(())
     }
 
@@ -305,13 +318,13 @@ impl BucketState {
                 .iter()
                 .map(|(since_ms, name)| (*since_ms, name.as_str()))
         };
-        let spare = garbage()
+        let previous_index = garbage()
             .map(|(_, name)| name)
             .filter(|name| is_index(name))
             .max();
         garbage()
             .filter(|(since, name)| {
-                *since <= since_ms && !is_diverged_history(name) && Some(*name) != spare
+                *since <= since_ms && !is_diverged_history(name) && Some(*name) != previous_index
             })
             .map(|(_, name)| name)
             .collect()
@@ -320,17 +333,17 @@ impl BucketState {
     /// Returns the pieces of the oldest segment after `after`, unless the log ends in that segment.
     /// Archived pieces are ignored, because archives are immutable.
     pub(crate) fn closed_segment_after(&self, after: Version) -> Vec<StoredPiece> {
-        let unarchived = &self.index.pieces[self.index.archived().1..];
-        let later =
-            &unarchived[unarchived.partition_point(|stored| stored.piece.segment <= after)..];
-        let mut later = later
+        let (_, archived_pieces) = self.index.archived();
+        let unarchived = &self.index.pieces[archived_pieces..];
+        let first_later = unarchived.partition_point(|stored| stored.piece.segment <= after);
+        let later_in_root = self
+            .root
+            .pieces
             .iter()
-            .chain(
-                self.root
-                    .pieces
-                    .iter()
-                    .filter(|stored| stored.piece.segment > after),
-            )
+            .filter(|stored| stored.piece.segment > after);
+        let mut later = unarchived[first_later..]
+            .iter()
+            .chain(later_in_root)
             .peekable();
         let Some(segment) = later.peek().map(|first| first.piece.segment) else {
             return Vec::new();
@@ -341,8 +354,8 @@ impl BucketState {
             .collect()
     }
 
-    /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write the
-    /// index.
+    /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write
+    /// the index.
     pub(crate) fn replace_pieces(&mut self, whole: StoredPiece) {
         let pieces = &mut self.index.pieces;
         let LogPiece {
@@ -352,64 +365,66 @@ impl BucketState {
             ..
         } = whole.piece;
         pieces.append(&mut self.root.pieces);
-        let [start, end] = [start, end].map(|offset| {
+        let index_of = |offset: u64| {
             pieces.partition_point(|stored| {
                 (stored.piece.segment, stored.piece.start) < (segment, offset)
             })
-        });
-        self.index.garbage.extend(
-            pieces
-                .splice(start..end, [whole])
-                .map(|old| (STILL_REFERENCED, old.name())),
-        );
+        };
+        let covered = index_of(start)..index_of(end);
+        let replaced = pieces.splice(covered, [whole]);
+        self.index
+            .garbage
+            .extend(replaced.map(|old| (STILL_REFERENCED, old.name())));
     }
 
     /// Turns the matching checkpoints and pieces into garbage, along with the packs and archives
     /// that only they use. The predicates must match a prefix of each list.
     pub(crate) fn drop_where(
         &mut self,
-        checkpoint: impl Fn(&StoredCheckpoint) -> bool,
-        piece: impl Fn(&StoredPiece) -> bool,
+        drops_checkpoint: impl Fn(&StoredCheckpoint) -> bool,
+        drops_piece: impl Fn(&StoredPiece) -> bool,
     ) {
-        let checkpoints = self.index.checkpoints.iter();
-        let pieces = self.index.pieces.iter();
-        let checkpoints = checkpoints.filter(|at| checkpoint(at)).count();
-        let pieces = pieces.filter(|at| piece(at)).count();
-        let mut gone: Vec<String> = self
+        // Drop the archives that have no other entries.
+        let checkpoint_count = self
             .index
-            .expire(checkpoints, pieces)
+            .checkpoints
             .iter()
-            .map(Archive::name)
-            .collect();
-        let (old, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.index.checkpoints)
+            .filter(|checkpoint| drops_checkpoint(checkpoint))
+            .count();
+        let piece_count = self
+            .index
+            .pieces
+            .iter()
+            .filter(|stored| drops_piece(stored))
+            .count();
+        let emptied_archives = self.index.expire(checkpoint_count, piece_count);
+        let mut garbage: Vec<String> = emptied_archives.iter().map(Archive::name).collect();
+
+        // Drop the checkpoints, and the packs that no remaining checkpoint uses.
+        let (dropped, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.index.checkpoints)
             .into_iter()
-            .partition(&checkpoint);
-        for at in old {
-            gone.push(at.name());
-            let is_needed = |pack: &StoredPack| {
-                kept.iter()
-                    .any(|kept| kept.packs.iter().any(|its| its.name() == pack.name()))
-            };
-            gone.extend(
-                at.packs
-                    .iter()
-                    .filter(|pack| !is_needed(pack))
-                    .map(StoredPack::name),
-            );
+            .partition(&drops_checkpoint);
+        for checkpoint in dropped {
+            garbage.push(checkpoint.name());
+            for pack in &checkpoint.packs {
+                let mut kept_packs = kept.iter().flat_map(|kept| &kept.packs);
+                if !kept_packs.any(|kept_pack| kept_pack.name() == pack.name()) {
+                    garbage.push(pack.name());
+                }
+            }
         }
         self.index.checkpoints = kept;
+
         for pieces in [&mut self.index.pieces, &mut self.root.pieces] {
-            gone.extend(
-                pieces
-                    .extract_if(.., |stored| piece(stored))
-                    .map(|stored| stored.name()),
-            );
+            let dropped = pieces.extract_if(.., |stored| drops_piece(stored));
+            garbage.extend(dropped.map(|stored| stored.name()));
         }
-        gone.sort_unstable();
-        gone.dedup();
+
+        garbage.sort_unstable();
+        garbage.dedup();
         self.index
             .garbage
-            .extend(gone.into_iter().map(|name| (STILL_REFERENCED, name)));
+            .extend(garbage.into_iter().map(|name| (STILL_REFERENCED, name)));
     }
 }
 

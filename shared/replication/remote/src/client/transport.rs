@@ -79,7 +79,8 @@ impl Activity {
             .is_some_and(|last| last.elapsed() < period)
     }
 
-    /// Returns true if the credentials should be read again, because the server has rejected a request.
+    /// Returns true if the credentials should be read again, because the server has rejected a
+    /// request.
     pub(crate) fn take_rejection(&self) -> bool {
         let mut state = self.0.lock();
         let is_due = state.is_rejected
@@ -122,20 +123,27 @@ pub(crate) struct Connector(pub Arc<Activity>);
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let timeout = options.get_config_value(&ClientConfigKey::Timeout);
-        let timeout = timeout.map_or(Ok(Duration::MAX), |text| humantime::parse_duration(&text));
-        let timeout = timeout.map_err(|error| object_store::Error::Generic {
-            store: "timeout",
-            source: error.into(),
-        })?;
-        let options = ca_bundle()?.into_iter().fold(
-            options.clone().with_timeout_disabled(),
-            ClientOptions::with_root_certificate,
-        );
-        // A system without certificates can still use an http:// endpoint.
+        let timeout = match options.get_config_value(&ClientConfigKey::Timeout) {
+            Some(text) => {
+                humantime::parse_duration(&text).map_err(|error| object_store::Error::Generic {
+                    store: "timeout",
+                    source: error.into(),
+                })?
+            }
+            None => Duration::MAX,
+        };
+
+        let certificates = ca_bundle()?;
+        let mut options = options.clone().with_timeout_disabled();
+        for certificate in certificates {
+            options = options.with_root_certificate(certificate);
+        }
         let connect = |options: &ClientOptions| ReqwestConnector::default().connect(options);
-        let inner =
-            connect(&options).or_else(|_| connect(&options.with_no_system_certificates(true)))?;
+        let inner = match connect(&options) {
+            Ok(inner) => inner,
+            // A system without certificates can still use an http:// endpoint, so try without them.
+            Err(_) => connect(&options.with_no_system_certificates(true))?,
+        };
         Ok(HttpClient::new(Client {
             inner,
             timeout,
@@ -188,41 +196,47 @@ impl HttpService for Client {
         } else {
             self.timeout
         };
+
         let _request = self.activity.start(bytes);
-        let first_byte = timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
+        let first_byte_timeout =
+            timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
         let is_range = request.headers().contains_key("range");
-        let mut response = within(first_byte, self.inner.execute(request))
+        let mut response = within(first_byte_timeout, self.inner.execute(request))
             .await?
             .map_err(retry_if_closed)?;
-        // See findings/rclone-answers-a-range-with-200.sh. `object_store` checks the range itself.
+
+        // rclone answers a range with 200 (findings/rclone-answers-a-range-with-200.sh), so correct
+        // the status. `object_store` checks the range itself.
         if is_range
             && response.status() == StatusCode::OK
             && response.headers().contains_key("content-range")
         {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
-        // `object_store` would retry this status like any other server error.
+        // `object_store` would retry this status like any other server error, so fail right away.
         if response.status() == StatusCode::NOT_IMPLEMENTED {
             return Err(HttpError::new_boxed(
                 HttpErrorKind::Unknown,
                 NOT_IMPLEMENTED.into(),
             ));
         }
-        // S3 answers an expired token with 400.
+        // S3 answers an expired token with 400, so that counts as a rejection too.
         self.activity.0.lock().is_rejected |= [400, 401, 403].contains(&response.status().as_u16());
-        // A server that keeps answering with errors makes no progress.
+
+        // A server that keeps answering with errors makes no progress, so only a successful
+        // response and its body count as activity.
         let activity = response
             .status()
             .is_success()
             .then(|| self.activity.clone());
-        for activity in activity.iter() {
+        if let Some(activity) = &activity {
             activity.record_progress();
         }
         Ok(response.map(|body| {
             let frames =
                 stream::try_unfold((body, activity), move |(mut body, activity)| async move {
                     let frame = within(timeout, body.frame()).await?.transpose()?;
-                    for activity in activity.iter() {
+                    if let Some(activity) = &activity {
                         activity.record_progress();
                     }
                     Ok(frame.map(|frame| (frame, (body, activity))))

@@ -9,6 +9,8 @@ use super::objects::{Encoding, StoredPiece};
 
 /// The only format that this build reads and writes. Lower numbers precede Maniac 0.1.0.
 pub(crate) const FORMAT: u32 = 4;
+/// The size of the magic and the format number, with which an object begins.
+const HEADER_BYTES: usize = 8;
 
 /// Returns the checksum at the end of a root, index or manifest, which identifies the object. A CRC
 /// over all bytes, including this one, would be the same for every object.
@@ -30,10 +32,10 @@ pub(crate) const TRUNCATED: DecodeError = DecodeError::Corrupt("it is truncated"
 /// Checks the magic, format and checksum. Returns the body.
 pub(crate) fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeError> {
     let mut fields = Fields(bytes);
-    if fields.bytes(4) != Some(&magic) {
+    if fields.bytes(magic.len()) != Some(&magic) {
         return Err(DecodeError::Corrupt("its magic number is wrong"));
     }
-    // The format comes before the checksum: a newer one may keep its checksum elsewhere.
+    // A newer format may keep its checksum elsewhere, so check for one before the checksum.
     let format = fields.u32().ok_or(TRUNCATED)?;
     if format > FORMAT {
         return Err(DecodeError::OtherFormat(format, FORMAT));
@@ -43,7 +45,7 @@ pub(crate) fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, DecodeErr
     if format < FORMAT {
         return Err(DecodeError::OtherFormat(format, FORMAT));
     }
-    Ok(Fields(body.get(8..).ok_or(TRUNCATED)?))
+    Ok(Fields(body.get(HEADER_BYTES..).ok_or(TRUNCATED)?))
 }
 
 pub(crate) fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
@@ -53,7 +55,8 @@ pub(crate) fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
         .find(|encoding| *encoding as u8 == byte)
 }
 
-const PIECE: usize = 40;
+/// A lower bound on the size of an encoded `StoredPiece`: its `LogPiece` and its checksum.
+const MIN_STORED_PIECE_BYTES: usize = 48;
 
 pub(crate) fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
     out.put_u64_le(piece.segment.0);
@@ -89,18 +92,26 @@ pub(crate) fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
 }
 
 pub(crate) fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
-    let stored = |fields: &mut Fields<'_>| {
-        let piece = piece(fields)?;
-        let checksum = fields.u64()?;
-        let compressed_bytes = Some(fields.u64()?).filter(|bytes| *bytes > 0);
-        let stored = StoredPiece {
-            piece,
-            checksum,
-            compressed_bytes,
-            encoding: encoding(fields)?,
-        };
-        (compressed_bytes.is_none() || piece.start == 0).then_some(stored)
+    let count = fields.count(MIN_STORED_PIECE_BYTES)?;
+    (0..count).map(|_| stored_piece(fields)).collect()
+}
+
+fn stored_piece(fields: &mut Fields<'_>) -> Option<StoredPiece> {
+    let piece = piece(fields)?;
+    let checksum = fields.u64()?;
+    let compressed_bytes = match fields.u64()? {
+        0 => None,
+        bytes => Some(bytes),
     };
-    let count = fields.count(PIECE + 8)?;
-    (0..count).map(|_| stored(fields)).collect()
+    let encoding = encoding(fields)?;
+    // Only a whole segment is compressed, so any other range is invalid.
+    if compressed_bytes.is_some() && piece.start != 0 {
+        return None;
+    }
+    Some(StoredPiece {
+        piece,
+        checksum,
+        compressed_bytes,
+        encoding,
+    })
 }

@@ -9,6 +9,12 @@ use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredPiece};
 
 const INDEX: [u8; 4] = *b"MIDX";
 
+// Lower bounds on the sizes of encoded entries. A count is checked against them before it is used.
+const MIN_CHECKPOINT_BYTES: usize = 44;
+const MIN_PACK_BYTES: usize = 28;
+const MIN_GARBAGE_BYTES: usize = 12;
+const ARCHIVE_BYTES: usize = 16;
+
 /// The part of a bucket's metadata that changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
@@ -34,19 +40,20 @@ impl Index {
 
     /// Encodes the index without its archived entries.
     pub(crate) fn encode(&self, store: u128) -> Vec<u8> {
-        let (checkpoints, pieces) = self.archived();
+        let (archived_checkpoints, archived_pieces) = self.archived();
         let mut out = INDEX.to_vec();
         out.put_u32_le(FORMAT);
         out.put_u128(store);
-        out.put_u32_le((self.checkpoints.len() - checkpoints) as u32);
-        for at in &self.checkpoints[checkpoints..] {
-            out.put_u64_le(at.version.0);
-            out.put_u64_le(at.time_ms as u64);
-            out.put_u64_le(at.segment.0);
-            out.put_u64_le(at.length);
-            out.put_u64_le(at.checksum);
-            out.put_u32_le(at.packs.len() as u32);
-            for pack in &at.packs {
+
+        out.put_u32_le((self.checkpoints.len() - archived_checkpoints) as u32);
+        for checkpoint in &self.checkpoints[archived_checkpoints..] {
+            out.put_u64_le(checkpoint.version.0);
+            out.put_u64_le(checkpoint.time_ms as u64);
+            out.put_u64_le(checkpoint.segment.0);
+            out.put_u64_le(checkpoint.length);
+            out.put_u64_le(checkpoint.checksum);
+            out.put_u32_le(checkpoint.packs.len() as u32);
+            for pack in &checkpoint.packs {
                 out.put_u32_le(pack.number);
                 out.put_u64_le(pack.length);
                 out.put_u64_le(pack.checksum);
@@ -54,15 +61,19 @@ impl Index {
                 out.push(pack.encoding as u8);
             }
         }
-        put_pieces(&mut out, &self.pieces[pieces..]);
+
+        put_pieces(&mut out, &self.pieces[archived_pieces..]);
+
         out.put_u32_le(self.garbage.len() as u32);
         for (since_ms, name) in &self.garbage {
             out.put_u64_le(*since_ms as u64);
             out.put_u32_le(name.len() as u32);
             out.extend_from_slice(name.as_bytes());
         }
+
         out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
+
         out.put_u32_le(self.archives.len() as u32);
         for archive in &self.archives {
             out.put_u64_le(archive.checksum);
@@ -75,70 +86,70 @@ impl Index {
     /// Decodes the store id and the index, without its archived entries.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(u128, Index), DecodeError> {
         let mut fields = open(bytes, INDEX)?;
-        fields
-            .id()
-            .and_then(|store| Some((store, Index::read(&mut fields)?)))
-            .ok_or(TRUNCATED)
+        let store = fields.id().ok_or(TRUNCATED)?;
+        let index = Index::read(&mut fields).ok_or(TRUNCATED)?;
+        Ok((store, index))
     }
 
     fn read(fields: &mut Fields<'_>) -> Option<Index> {
-        let count = fields.count(44)?;
-        let checkpoints = (0..count).map(|_| {
-            let version = Version(fields.u64()?);
-            let time_ms = fields.u64()? as i64;
-            let segment = Version(fields.u64()?);
-            let length = fields.u64()?;
-            let checksum = fields.u64()?;
-            let count = fields.count(28)?;
-            let packs = (0..count).map(|_| {
-                let number = fields.u32()?;
-                let length = fields.u64()?;
-                let checksum = fields.u64()?;
-                let mark = fields.u64()?;
-                Some(StoredPack {
-                    number,
-                    length,
-                    checksum,
-                    mark,
-                    encoding: encoding(fields)?,
-                })
-            });
-            let packs = packs.collect::<Option<Vec<_>>>()?;
-            Some(StoredCheckpoint {
-                version,
-                time_ms,
-                segment,
-                length,
-                checksum,
-                packs,
-            })
-        });
-        let checkpoints = checkpoints.collect::<Option<Vec<_>>>()?;
+        let checkpoints = read_list(fields, MIN_CHECKPOINT_BYTES, read_checkpoint)?;
         let pieces = pieces(fields)?;
-        let count = fields.count(12)?;
-        let garbage = (0..count).map(|_| {
-            let since_ms = fields.u64()? as i64;
-            let length = fields.u32()?;
-            let name = String::from_utf8(fields.bytes(length as usize)?.to_vec()).ok()?;
-            Some((since_ms, name))
-        });
-        let garbage = garbage.collect::<Option<Vec<_>>>()?;
-        let length = fields.count(1)?;
-        let key = fields.bytes(length)?.to_vec();
-        let count = fields.count(16)?;
-        let archives = (0..count).map(|_| {
-            Some(Archive {
-                checksum: fields.u64()?,
-                checkpoints: fields.u32()? as usize,
-                pieces: fields.u32()? as usize,
-            })
-        });
+        let garbage = read_list(fields, MIN_GARBAGE_BYTES, read_garbage)?;
+        let key_length = fields.count(1)?;
+        let key = fields.bytes(key_length)?.to_vec();
+        let archives = read_list(fields, ARCHIVE_BYTES, read_archive)?;
         Some(Index {
             key,
-            archives: archives.collect::<Option<Vec<_>>>()?,
+            archives,
             checkpoints,
             pieces,
             garbage,
         })
     }
+}
+
+/// Reads a count, and then that many entries of at least `min_bytes` each.
+fn read_list<T>(
+    fields: &mut Fields<'_>,
+    min_bytes: usize,
+    read_entry: fn(&mut Fields<'_>) -> Option<T>,
+) -> Option<Vec<T>> {
+    let count = fields.count(min_bytes)?;
+    (0..count).map(|_| read_entry(fields)).collect()
+}
+
+fn read_checkpoint(fields: &mut Fields<'_>) -> Option<StoredCheckpoint> {
+    Some(StoredCheckpoint {
+        version: Version(fields.u64()?),
+        time_ms: fields.u64()? as i64,
+        segment: Version(fields.u64()?),
+        length: fields.u64()?,
+        checksum: fields.u64()?,
+        packs: read_list(fields, MIN_PACK_BYTES, read_pack)?,
+    })
+}
+
+fn read_pack(fields: &mut Fields<'_>) -> Option<StoredPack> {
+    Some(StoredPack {
+        number: fields.u32()?,
+        length: fields.u64()?,
+        checksum: fields.u64()?,
+        mark: fields.u64()?,
+        encoding: encoding(fields)?,
+    })
+}
+
+fn read_garbage(fields: &mut Fields<'_>) -> Option<(i64, String)> {
+    let since_ms = fields.u64()? as i64;
+    let length = fields.u32()?;
+    let name = String::from_utf8(fields.bytes(length as usize)?.to_vec()).ok()?;
+    Some((since_ms, name))
+}
+
+fn read_archive(fields: &mut Fields<'_>) -> Option<Archive> {
+    Some(Archive {
+        checksum: fields.u64()?,
+        checkpoints: fields.u32()? as usize,
+        pieces: fields.u32()? as usize,
+    })
 }

@@ -169,15 +169,16 @@ const OBJECT_PATTERNS: [&str; 8] = [
     "archive/################",
 ];
 
+/// Returns true if the name is that of an object which garbage collection may delete.
 pub(crate) fn is_collectable(name: &str) -> bool {
-    let fits = |(form, byte): (u8, u8)| {
-        if form == b'#' {
+    let fits = |(pattern, byte): (u8, u8)| {
+        if pattern == b'#' {
             byte.is_ascii_hexdigit()
         } else {
-            form == byte
+            pattern == byte
         }
     };
     OBJECT_PATTERNS
         .iter()
-        .any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
+        .any(|pattern| pattern.len() == name.len() && pattern.bytes().zip(name.bytes()).all(fits))
 }

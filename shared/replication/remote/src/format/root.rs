@@ -75,9 +75,10 @@ impl Root {
 
     /// Replaces the tail, and counts its upload.
     pub(crate) fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
-        self.tail_sent = tail.as_ref().map_or(0, |(piece, bytes)| {
-            self.sent_of(piece) + compress(bytes).len() as u32
-        });
+        self.tail_sent = match &tail {
+            Some((piece, bytes)) => self.sent_of(piece) + compress(bytes).len() as u32,
+            None => 0,
+        };
         self.tail = tail;
     }
 
@@ -133,21 +134,23 @@ impl Root {
         };
         let time_ms = fields.u64()? as i64;
         let last = fields.bytes(8)?.try_into().ok()?;
-        let index = Some((fields.u64()?, fields.u64()?)).filter(|index| *index != (0, 0));
-        let length = fields.count(1)?;
-        let key = fields.bytes(length)?.to_vec();
+        let index = match (fields.u64()?, fields.u64()?) {
+            (0, 0) => None,
+            number_and_checksum => Some(number_and_checksum),
+        };
+        let key_length = fields.count(1)?;
+        let key = fields.bytes(key_length)?.to_vec();
         let pieces = pieces(fields)?;
         let tail_sent = fields.u32()?;
         let tail = match fields.count(1)? {
             0 => None,
             length => {
                 let piece = piece(fields)?;
-                let stored = fields.bytes(length)?;
-                Some((
-                    piece,
-                    decompress(stored)
-                        .filter(|bytes| piece.end - piece.start == bytes.len() as u64)?,
-                ))
+                let bytes = decompress(fields.bytes(length)?)?;
+                if piece.end - piece.start != bytes.len() as u64 {
+                    return None;
+                }
+                Some((piece, bytes))
             }
         };
         Some(Root {

@@ -64,9 +64,11 @@ impl Freshness {
             if is_fresh(self.polled_ms) || !replica.is_in_place() {
                 break;
             }
-            let is_late =
-                (waited >= TIMEOUT).then(|| format!("no poll has succeeded in {TIMEOUT:?}"));
-            if let Some(reason) = replica_failure(replica).or(is_late) {
+            let reason = match replica_failure(replica) {
+                None if waited >= TIMEOUT => Some(format!("no poll has succeeded in {TIMEOUT:?}")),
+                failure => failure,
+            };
+            if let Some(reason) = reason {
                 return Err(RemoteError::storage(
                     url,
                     "refreshing the cache",
@@ -99,6 +101,7 @@ pub(crate) fn record_failure(disk: &dyn Disk, store: &Path, error: Option<&Remot
     let recorded = match error {
         None => files::remove(disk, &failure_path(store)),
         Some(error) => {
+            // Log only the first of a series of failures.
             if disk.stat(&failure_path(store)).is_err() {
                 tracing::error!(%error, "a replica no longer follows its bucket; retrying");
             }

@@ -25,19 +25,21 @@ impl RestorePlan<'_> {
     }
 }
 
+/// Plans the restore of the version `at`, or else of the newest one. Fails with `OutOfRange` if the
+/// bucket does not cover it.
 pub(crate) fn plan_restore<'a>(
     url: &str,
     state: &'a BucketState,
     at: Option<&VersionRef>,
 ) -> Result<RestorePlan<'a>, RemoteError> {
     let end = state.root.end;
-    let first = state.index.checkpoints.first();
+    let oldest_checkpoint = state.index.checkpoints.first();
     let tail = state.root.tail.as_ref().map(|(piece, _)| *piece);
-    let begins = state.log().next().map_or(Version(1), |piece| piece.segment);
+    let first_segment = state.log().next().map_or(Version(1), |piece| piece.segment);
     let out_of_range = |asked: String| RemoteError::OutOfRange {
         url: url.to_owned(),
         asked,
-        oldest: first.map_or(begins, |checkpoint| checkpoint.version),
+        oldest: oldest_checkpoint.map_or(first_segment, |checkpoint| checkpoint.version),
         newest: end.version,
     };
     let (limit, time_ms, asked) = match at {
@@ -49,17 +51,19 @@ pub(crate) fn plan_restore<'a>(
         Some(VersionRef::Time(ms)) => (search_limit(state, *ms), *ms, time_text(*ms)),
         Some(VersionRef::Tag(_)) => unreachable!("a tag stands for a version"),
     };
+
     // A checkpoint is usable only if the bucket has the segment that follows it.
-    let fits = |at: &&StoredCheckpoint| {
+    let is_usable = |at: &&StoredCheckpoint| {
         at.version <= limit && at.time_ms <= time_ms && at.segment <= end.segment
     };
-    let checkpoint = state.index.checkpoints.iter().rfind(fits);
+    let checkpoint = state.index.checkpoints.iter().rfind(is_usable);
     let from = match checkpoint {
         Some(checkpoint) => checkpoint.segment,
-        None if begins == Version(1) => begins,
+        None if first_segment == Version(1) => first_segment,
         None => return Err(out_of_range(asked)),
     };
-    // A piece is needed if its first entry is.
+
+    // A piece is needed if its first entry is, that is, unless the log before it reaches the limit.
     let mut pieces = Vec::new();
     let mut reached = from;
     for stored in state.pieces().filter(|stored| stored.piece.segment >= from) {
@@ -115,17 +119,14 @@ fn search_limit(state: &BucketState, time_ms: i64) -> Version {
         .log()
         .filter(|piece| piece.last >= piece.segment)
         .collect();
-    let first = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
-    let mut search = TimeSearch::new(
-        time_ms,
-        (
-            Version(0),
-            first.map_or(time_ms, |first| pieces[first].time_ms),
-        ),
-    );
-    let last = pieces[first.unwrap_or(0)..].iter().find(|piece| {
+    let last_before = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
+    let start_ms = last_before.map_or(time_ms, |index| pieces[index].time_ms);
+    let mut search = TimeSearch::new(time_ms, (Version(0), start_ms));
+    for piece in &pieces[last_before.unwrap_or(0)..] {
         search.visit(piece.last, piece.time_ms);
-        search.is_complete()
-    });
-    last.map_or(state.root.end.version, |piece| piece.last)
+        if search.is_complete() {
+            return piece.last;
+        }
+    }
+    state.root.end.version
 }

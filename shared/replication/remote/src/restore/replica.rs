@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the thread checks whether the replica is still open.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of checkpoints kept. A process that is opening the store may still use the older one.
-const CHECKPOINTS: usize = 2;
+const KEPT_CHECKPOINTS: usize = 2;
 
 /// The buckets that this process follows, by their URLs.
 static FOLLOWED: ProcessLocal<Mutex<BTreeMap<String, Weak<Store>>>> =
@@ -65,15 +65,21 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         return Err(RemoteError::Refused { reason });
     }
     let cache_dir = settings.last().map_or("", |(_, path)| path);
+
+    // Find and lock the replica's directory. Another thread may open or close the replica during
+    // the wait for the lock, so look it up again afterwards.
     FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
     let followed = || {
-        let state = FOLLOWED.lock().get(location).and_then(Weak::upgrade);
-        state.filter(|store| store.is_in_place())
+        let store = FOLLOWED.lock().get(location).and_then(Weak::upgrade);
+        store.filter(|store| store.is_in_place())
     };
-    let open = || Bucket::open(url, r#"{"fetch": "on_demand"}"#);
+    let open_bucket = || Bucket::open(url, r#"{"fetch": "on_demand"}"#);
     let (path, bucket) = match followed() {
         Some(store) => (store.path().to_owned(), None),
-        None => open().and_then(|bucket| Ok((replica_path(&bucket, cache_dir)?, Some(bucket))))?,
+        None => {
+            let bucket = open_bucket()?;
+            (replica_path(&bucket, cache_dir)?, Some(bucket))
+        }
     };
     let disk = &*host_disk();
     let guard = lock(disk, &path)?;
@@ -81,26 +87,33 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         // This checks the key, and returns the store that is already open.
         return Ok(Store::open_with(&path, open_options(), key)?);
     }
-    let bucket = Arc::new(bucket.map_or_else(open, Ok)?);
-    let given = key.find().map_err(|reason| StoreError::BadKey {
+
+    // Bring the cached store up to date, or create it.
+    let bucket = Arc::new(match bucket {
+        Some(bucket) => bucket,
+        None => open_bucket()?,
+    });
+    let given_key = key.find().map_err(|reason| StoreError::BadKey {
         path: url.into(),
         reason,
     })?;
     let mut updater = ReplicaUpdater {
         bucket,
         path: path.clone(),
-        key: given,
+        key: given_key,
         lock: None,
         store: None,
         state: None,
     };
-    // If the bucket is unreachable or is being uploaded again, readers get the cached version.
-    let ignore_unavailable = |error: RemoteError| match error {
-        RemoteError::Empty { .. } => Ok(true),
-        error if error.kind() == Kind::Unavailable => Ok(true),
-        error => Err(error),
-    };
-    if !Store::is_at(&path) || !updater.poll(&|| true).or_else(ignore_unavailable)? {
+    let can_reuse = Store::is_at(&path)
+        && match updater.poll(&|| true) {
+            Ok(outcome) => outcome == PollOutcome::Usable,
+            // The bucket is being uploaded again or is unreachable, so use the cached version.
+            Err(RemoteError::Empty { .. }) => true,
+            Err(error) if error.kind() == Kind::Unavailable => true,
+            Err(error) => return Err(error),
+        };
+    if !can_reuse {
         // There is no replica yet, or the bucket has a new generation of files.
         updater.lock = None;
         updater.store = None;
@@ -119,6 +132,8 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     }
     let store = Store::open_with(&path, open_options(), key)?;
     drop(guard);
+
+    // Keep following the bucket for as long as the store is open.
     FOLLOWED
         .lock()
         .insert(location.to_owned(), Arc::downgrade(&store));
@@ -151,8 +166,8 @@ pub(crate) fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, Remo
 pub(crate) fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
     let disk = bucket.disk();
     // An empty `cache_dir` has no absolute form, so it selects the default.
-    let given = std::path::absolute(cache_dir).ok();
-    let cache = given
+    let configured = std::path::absolute(cache_dir).ok();
+    let cache = configured
         .or_else(maniac_disk::os::cache_directory)
         .unwrap_or_else(|| std::env::temp_dir().join("maniac"));
     files::create_directories(disk, &cache).map_err(|error| {
@@ -172,6 +187,15 @@ pub(crate) fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, 
     )))
 }
 
+/// What a poll of the bucket has found out about the replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PollOutcome {
+    /// Readers can keep using the replica, although it may be behind the bucket.
+    Usable,
+    /// The bucket no longer continues the replica, which must be recreated.
+    Outdated,
+}
+
 /// Polls a bucket, and applies its changes to the replica.
 struct ReplicaUpdater {
     bucket: Arc<Bucket>,
@@ -185,9 +209,9 @@ struct ReplicaUpdater {
 
 impl ReplicaUpdater {
     fn run(mut self, reader: &Weak<Store>) {
-        let is_read = || reader.upgrade().is_some_and(|store| store.is_in_place());
+        let has_reader = || reader.upgrade().is_some_and(|store| store.is_in_place());
         let mut passed = Duration::ZERO;
-        while is_read() {
+        while has_reader() {
             if passed < POLL_INTERVAL {
                 self.bucket.disk().sleep(PAUSE);
                 passed += PAUSE;
@@ -195,17 +219,17 @@ impl ReplicaUpdater {
             }
             passed = Duration::ZERO;
             // After an error, readers keep the cached version until a later poll succeeds.
-            if matches!(self.poll(&is_read), Ok(false)) {
+            if matches!(self.poll(&has_reader), Ok(PollOutcome::Outdated)) {
                 // If the removal fails, the next poll retries it.
                 let disk = self.bucket.disk();
-                let remove = |_lock| {
-                    if is_read() {
-                        files::remove_directory(disk, &self.path)
-                    } else {
-                        Ok(())
+                let remove = || -> Result<(), RemoteError> {
+                    let _lock = lock(disk, &self.path)?;
+                    if has_reader() {
+                        files::remove_directory(disk, &self.path)?;
                     }
+                    Ok(())
                 };
-                match lock(disk, &self.path).and_then(remove) {
+                match remove() {
                     Ok(()) => {
                         tracing::info!(url = self.bucket.url(), "discarded an outdated replica")
                     }
@@ -216,36 +240,37 @@ impl ReplicaUpdater {
     }
 
     /// Calls `follow`, and records its outcome for the readers in all processes.
-    fn poll(&mut self, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
-        let followed = self.follow(should_continue);
-        if let Err(error) = &followed
+    fn poll(&mut self, should_continue: ShouldContinue<'_>) -> Result<PollOutcome, RemoteError> {
+        let outcome = self.follow(should_continue);
+        if let Err(error) = &outcome
             && should_continue()
         {
             tracing::warn!(%error, "cannot refresh a replica");
         }
         if self.lock.is_some() && should_continue() {
-            record_failure(self.bucket.disk(), &self.path, followed.as_ref().err());
+            record_failure(self.bucket.disk(), &self.path, outcome.as_ref().err());
         }
-        followed
+        outcome
     }
 
-    /// Applies the bucket's new log and checkpoint, unless another process follows it. Returns
-    /// false if the bucket no longer continues the replica, which must then be recreated.
-    fn follow(&mut self, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+    /// Applies the bucket's new log and checkpoint, unless another process follows it.
+    fn follow(&mut self, should_continue: ShouldContinue<'_>) -> Result<PollOutcome, RemoteError> {
         let disk = self.bucket.disk();
         if self.lock.is_none() {
             self.lock = TaskLock::take(disk, &self.path, Task::Follow)?;
         }
         if self.lock.is_none() {
-            return Ok(true);
+            return Ok(PollOutcome::Usable);
         }
+
+        // Read the root, and check that it has changed and still belongs to the replica's files.
         let started_ms = disk.now_ms();
         let state = BucketState::read_since(&self.bucket, self.state.as_ref(), should_continue)?;
         let state = match state {
             Some(state) => state,
             None if self.state.is_some() => {
                 record_current(disk, &self.path, started_ms);
-                return Ok(true);
+                return Ok(PollOutcome::Usable);
             }
             None => {
                 return Err(RemoteError::Empty {
@@ -254,8 +279,9 @@ impl ReplicaUpdater {
             }
         };
         if files::read_text(disk, &self.path.join(GENERATION)).ok() != Some(state.generation()) {
-            return Ok(false);
+            return Ok(PollOutcome::Outdated);
         }
+
         if self.store.is_none() {
             let disk = disk_to_follow(&self.bucket);
             self.store = Some(Store::open_on_with(
@@ -267,15 +293,17 @@ impl ReplicaUpdater {
         }
         let store = self.store.as_ref().expect("it is open");
         let checkpoint = state.index.checkpoints.last();
-        // A new writer may reuse a pack number for different contents.
-        let is_other = |pack: &StoredPack| {
+        // A new writer may reuse a pack number for different contents, which outdates the replica.
+        let is_replaced = |pack: &StoredPack| {
             PartialPack::open(disk, &store.replication_source().pack_path(pack.number))
-                .is_ok_and(|here| here.object() != pack.name())
+                .is_ok_and(|cached| cached.object() != pack.name())
         };
-        if checkpoint.is_some_and(|checkpoint| checkpoint.packs.iter().any(is_other)) {
-            return Ok(false);
+        if checkpoint.is_some_and(|checkpoint| checkpoint.packs.iter().any(is_replaced)) {
+            return Ok(PollOutcome::Outdated);
         }
-        // Checkpoints come before the log, because a bulk transaction cannot be read without its own.
+
+        // Checkpoints come before the log, because a bulk transaction cannot be read without its
+        // own.
         let anywhere = LogPosition {
             version: Version(u64::MAX),
             segment: Version(u64::MAX),
@@ -292,26 +320,29 @@ impl ReplicaUpdater {
             .iter()
             .filter(|at| at.version > newest)
         {
-            if checkpoint.packs.iter().any(is_other) {
-                return Ok(false);
+            if checkpoint.packs.iter().any(is_replaced) {
+                return Ok(PollOutcome::Outdated);
             }
             self.download_checkpoint(checkpoint, should_continue)?;
         }
+
         if !self.append_log(store, &state, should_continue)? {
             // The missing log has expired. Skip to the newest checkpoint, or wait for one.
-            let skipped = checkpoint.map_or(Ok(false), |checkpoint| {
-                self.skip_to(store, &state, checkpoint, should_continue)
-            })?;
+            let Some(checkpoint) = checkpoint else {
+                return Ok(PollOutcome::Usable);
+            };
+            let skipped = self.skip_to(store, &state, checkpoint, should_continue)?;
             if !skipped || !self.append_log(store, &state, should_continue)? {
-                return Ok(true);
+                return Ok(PollOutcome::Usable);
             }
         }
+
         if has_new_checkpoint {
-            store.pruner().keep_newest(CHECKPOINTS)?;
+            store.pruner().keep_newest(KEPT_CHECKPOINTS)?;
         }
         record_current(disk, &self.path, started_ms);
         self.state = Some(state);
-        Ok(true)
+        Ok(PollOutcome::Usable)
     }
 
     /// Appends the bucket's new log entries to the replica. Returns false if there is a gap.
@@ -324,7 +355,9 @@ impl ReplicaUpdater {
         for (piece, source) in sources(state) {
             let end = store.log().head().end();
             let LogPiece { segment, start, .. } = piece;
-            if segment < end.segment || (segment == end.segment && piece.end <= end.position) {
+            let is_appended =
+                segment < end.segment || (segment == end.segment && piece.end <= end.position);
+            if is_appended {
                 continue;
             }
             let from = if segment == end.segment {
@@ -332,7 +365,8 @@ impl ReplicaUpdater {
             } else {
                 0
             };
-            if start > from || (segment > end.segment && segment != end.version.next()) {
+            let has_gap = start > from || (segment > end.segment && segment != end.version.next());
+            if has_gap {
                 return Ok(false);
             }
             store
@@ -365,14 +399,16 @@ impl ReplicaUpdater {
         }
         check_offsets(&self.bucket, pieces.iter().map(|(piece, _)| *piece))?;
         self.download_checkpoint(checkpoint, should_continue)?;
-        store
-            .log()
-            .shipping()
-            .skip_to(checkpoint.segment, last.end, |path| {
-                pieces.iter().try_for_each(|(piece, source)| {
-                    self.write(store, *piece, source, piece.start, path, should_continue)
-                })
-            })?;
+        store.log().shipping().skip_to(
+            checkpoint.segment,
+            last.end,
+            |path| -> Result<(), RemoteError> {
+                for (piece, source) in &pieces {
+                    self.write(store, *piece, source, piece.start, path, should_continue)?;
+                }
+                Ok(())
+            },
+        )?;
         store.pruner().keep_newest(1)?;
         Ok(true)
     }

@@ -32,6 +32,8 @@ use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPack};
 
 /// The file in which a read replica stores its `BucketState::generation`.
 pub(crate) const GENERATION: &str = "GENERATION";
+/// The directories of a store that a restore fills.
+const DIRECTORIES: [&str; 3] = ["log", "chunks", "catalog"];
 
 /// Restores a store with all its branches, as of `at` or else the newest version, and returns that
 /// version. `target` must be absent or an empty directory. The store appears there atomically, and
@@ -52,22 +54,23 @@ pub fn restore(
     let bucket = Arc::new(Bucket::open(url, options)?);
     let fetch = bucket.fetch_mode();
     let Some(VersionRef::Tag(name)) = at else {
-        return restore_from(&bucket, target, at, fetch, false, progress).map_err(
-            |error| match error {
-                RemoteError::Empty { .. }
-                | RemoteError::OutOfRange {
-                    newest: Version(0), ..
-                } => error,
-                // A caller may take this kind as the permission to start with an empty database.
-                error if at.is_none() && error.kind() == Kind::NotFound => {
-                    RemoteError::Unrestorable(error.into())
-                }
-                error => error,
-            },
-        );
+        let restored = restore_from(&bucket, target, at, fetch, false, progress);
+        return restored.map_err(|error| match error {
+            RemoteError::Empty { .. }
+            | RemoteError::OutOfRange {
+                newest: Version(0), ..
+            } => error,
+            // A caller may take `NotFound` as the permission to start with an empty database, so
+            // give a lost object another kind.
+            error if at.is_none() && error.kind() == Kind::NotFound => {
+                RemoteError::Unrestorable(error.into())
+            }
+            error => error,
+        });
     };
+
     let version = version_of_tag(&bucket, target, name, progress)?;
-    let made = restore_from(
+    let restored = restore_from(
         &bucket,
         target,
         Some(&VersionRef::Version(version)),
@@ -75,7 +78,7 @@ pub fn restore(
         false,
         progress,
     );
-    made.map_err(|error| match error {
+    restored.map_err(|error| match error {
         RemoteError::OutOfRange { url, oldest, .. } => {
             let reason = format!(
                 "tag \"{name}\" refers to version {version}, and the log in the bucket begins at version {oldest}; restore \
@@ -103,23 +106,22 @@ fn version_of_tag(
     let tags = open_staged(bucket, &scratch, false).and_then(|store| store.refs().tags());
     remove()?;
     let tags = tags?;
+
+    if let Some(tag) = tags.iter().find(|tag| tag.name == name) {
+        return Ok(tag.version);
+    }
     let names: Vec<&str> = tags.iter().map(|tag| tag.name.as_str()).collect();
-    let existing = || {
-        if names.is_empty() {
-            "there are none".to_owned()
-        } else {
-            names.join(", ")
-        }
+    let known = if names.is_empty() {
+        "there are none".to_owned()
+    } else {
+        names.join(", ")
     };
-    let found = tags
-        .iter()
-        .find(|tag| tag.name == name)
-        .map(|tag| tag.version);
-    Ok(found.ok_or_else(|| StoreError::NoSuchTag {
+    let error = StoreError::NoSuchTag {
         path: bucket.url().into(),
         name: name.to_owned(),
-        known: existing(),
-    })?)
+        known,
+    };
+    Err(error.into())
 }
 
 /// Like [`restore`], for an open bucket and a version or time. `follows` creates a read replica.
@@ -134,14 +136,17 @@ pub(crate) fn restore_from(
     let disk = bucket.disk();
     let (mut state, lost_end) = read_or_salvage(bucket, follows, &|| progress(0, 0))?;
     let staging = staging_path(disk, target)?;
+    // If the bucket lacks the version, fail before the staging directory is created.
     plan_restore(bucket.url(), &state, at)?;
     let access = match disk.stat(target) {
         _ if follows => process_access().private(),
-        // The store replaces an empty directory, which may have been prepared for another user.
+        // The store replaces an empty directory, which may have been prepared for another user, so
+        // it gets that directory's owner.
         Ok(prepared) => prepared.access.private(),
         Err(_) => bucket.access_for_copy(target),
     };
     let _guard = lock_staging(disk, &staging, target, access)?;
+
     // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let key = ambient_key(&staging)?;
@@ -165,17 +170,23 @@ pub(crate) fn restore_from(
             attempt,
             progress,
         ) {
-            Ok((_, Some(needed)))
-                if go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at)) =>
-            {
-                continue;
+            Ok(Assembled {
+                version,
+                oldest_reference,
+            }) => {
+                // The log refers to a version before the checkpoint, so try an older checkpoint.
+                if let Some(needed) = oldest_reference
+                    && go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at))
+                {
+                    continue;
+                }
+                break version;
             }
-            Ok((version, _)) => break version,
             Err(RemoteError::Store(error @ StoreError::MissingCheckpoint { checkpoint, .. })) => {
                 let has =
                     |list: &[StoredCheckpoint]| list.iter().any(|at| at.version == checkpoint);
                 if has(&intact) && !has(&later) && !has(&state.index.checkpoints) {
-                    // `go_back_to` has hidden it.
+                    // `go_back_to` has hidden it, so download it as a later checkpoint.
                     later = intact[state.index.checkpoints.len()..].to_vec();
                     later.retain(|at| at.version <= checkpoint);
                 } else {
@@ -186,7 +197,9 @@ pub(crate) fn restore_from(
             }
             Err(error) => error,
         };
-        let checkpoints = intact.len();
+
+        // Forget the checkpoints that need the lost object, and stop before a lost log piece.
+        let intact_before = intact.len();
         let is_intact = |at: &StoredCheckpoint| {
             !at.packs
                 .iter()
@@ -197,21 +210,11 @@ pub(crate) fn restore_from(
         for list in [&mut state.index.checkpoints, &mut intact, &mut later] {
             list.retain(is_intact);
         }
-        let before = state
-            .pieces()
-            .take_while(|stored| !error.is_loss_of(&stored.name()))
-            .last()
-            .map(|stored| stored.piece.last);
-        let before = before
-            .filter(|_| {
-                state
-                    .pieces()
-                    .any(|stored| error.is_loss_of(&stored.name()))
-            })
-            .map(VersionRef::Version);
-        if before.is_some() && before != earlier {
-            earlier = before;
-        } else if intact.len() == checkpoints {
+        let before_loss = version_before_lost_piece(&state, &error).map(VersionRef::Version);
+        if before_loss.is_some() && before_loss != earlier {
+            earlier = before_loss;
+        } else if intact.len() == intact_before {
+            // Nothing has changed, so another attempt would fail in the same way.
             return Err(if matches!(error, RemoteError::OutOfRange { .. }) {
                 loss.unwrap_or(error)
             } else {
@@ -221,21 +224,28 @@ pub(crate) fn restore_from(
         tracing::warn!(%error, "an object is lost; trying to restore without it");
         loss = Some(error);
     };
-    if let (Some(_), Some(cause)) = (earlier, loss) {
-        return Err(RemoteError::Incomplete {
-            cause: cause.into(),
-            newest_intact: version,
-        });
-    }
-    if let Some(cause) = lost_end
-        .filter(|_| version == state.root.end.version && at != Some(&VersionRef::Version(version)))
+
+    // Fail unless the staged store has the version that the caller asked for.
+    if earlier.is_some()
+        && let Some(cause) = loss
     {
         return Err(RemoteError::Incomplete {
             cause: cause.into(),
             newest_intact: version,
         });
     }
-    if let (Some(VersionRef::Time(ms)), Version(0)) = (at, version) {
+    if let Some(cause) = lost_end
+        && version == state.root.end.version
+        && at != Some(&VersionRef::Version(version))
+    {
+        return Err(RemoteError::Incomplete {
+            cause: cause.into(),
+            newest_intact: version,
+        });
+    }
+    if let Some(VersionRef::Time(ms)) = at
+        && version == Version(0)
+    {
         files::remove_directory(disk, &staging)?;
         let url = bucket.url().to_owned();
         let newest = state.root.end.version;
@@ -246,6 +256,8 @@ pub(crate) fn restore_from(
             newest,
         });
     }
+
+    // Publish the store.
     if !follows {
         origin::write_source(&staging, bucket)?;
     }
@@ -258,6 +270,18 @@ pub(crate) fn restore_from(
     files::sync_directory(disk, parent)?;
     tracing::info!(url = bucket.url(), store = %target.display(), version = version.0, "restore finished");
     Ok(version)
+}
+
+/// If `error` reports a lost log piece, returns the last version of the piece before it.
+fn version_before_lost_piece(state: &BucketState, error: &RemoteError) -> Option<Version> {
+    let mut previous = None;
+    for stored in state.pieces() {
+        if error.is_loss_of(&stored.name()) {
+            return previous;
+        }
+        previous = Some(stored.piece.last);
+    }
+    None
 }
 
 /// Hides the checkpoints after `version`, if the restore is possible without them. Returns true if
@@ -285,9 +309,9 @@ fn lock_staging(
     access: Access,
 ) -> Result<TaskLock, RemoteError> {
     check_staging(disk, staging)?;
-    staging
-        .parent()
-        .map_or(Ok(()), |parent| files::create_directories(disk, parent))?;
+    if let Some(parent) = staging.parent() {
+        files::create_directories(disk, parent)?;
+    }
     disk.create_directory_for(staging, access)
         .map_err(io(staging, "create the directory"))?;
     let busy = || StoreError::BadTarget {
@@ -296,11 +320,12 @@ fn lock_staging(
     };
     let lock = TaskLock::take(disk, staging, Task::Upload)?.ok_or_else(busy)?;
     // Check the target again: another restore may just have finished.
-    staging_path(disk, target).inspect_err(|_| {
+    if let Err(target_error) = staging_path(disk, target) {
         if let Err(error) = files::remove_directory(disk, staging) {
             tracing::warn!(%error, "cannot remove the staging directory");
         }
-    })?;
+        return Err(target_error);
+    }
     Ok(lock)
 }
 
@@ -318,22 +343,24 @@ fn read_or_salvage(
         Err(error @ RemoteError::Corrupt { .. }) => Some(error),
         Err(error) => return Err(error),
     };
-    match if follows {
+
+    let salvaged = if follows {
         Ok(None)
     } else {
         salvage(bucket, should_continue)
-    } {
+    };
+    match salvaged {
         Ok(Some(Salvaged { state, has_all })) => {
             tracing::warn!(
                 url,
                 has_all,
                 "bucket metadata is lost; reconstructed it from a listing"
             );
-            let missing = || bucket.corrupt(ROOT_NAME, "it is missing");
-            Ok((
-                state,
-                (!has_all).then(|| corruption.unwrap_or_else(missing)),
-            ))
+            if has_all {
+                return Ok((state, None));
+            }
+            let cause = corruption.unwrap_or_else(|| bucket.corrupt(ROOT_NAME, "it is missing"));
+            Ok((state, Some(cause)))
         }
         Err(error @ RemoteError::Interrupted { .. }) => Err(error),
         Err(error) if corruption.is_none() => Err(error),
@@ -361,8 +388,8 @@ fn read_or_salvage(
     }
 }
 
-/// Returns true for the objects that may exist before a prefix gets its first root. A console creates
-/// a folder as an object with an empty name.
+/// Returns true for the objects that may exist before a prefix gets its first root. A console
+/// creates a folder as an object with an empty name.
 fn precedes_root(name: &str) -> bool {
     matches!(
         name.split('/').next(),
@@ -379,6 +406,13 @@ struct Attempt<'a> {
     follows: bool,
     /// A checkpoint is lost. Only opening the store shows whether the log can replace it.
     needs_key: bool,
+}
+
+/// A store in the staging directory.
+struct Assembled {
+    version: Version,
+    /// The oldest version that the log refers to but the checkpoint lacks, if any.
+    oldest_reference: Option<Version>,
 }
 
 /// Downloads the last checkpoint of `state` lazily, and the log from there to `end`.
@@ -408,7 +442,7 @@ pub(crate) fn download_span(
     Ok(())
 }
 
-/// Builds a store in the staging directory, reusing intact files. See `finish` for the result.
+/// Builds a store in the staging directory, reusing intact files.
 fn assemble(
     bucket: &Arc<Bucket>,
     state: &BucketState,
@@ -416,7 +450,7 @@ fn assemble(
     at: Option<&VersionRef>,
     attempt: Attempt<'_>,
     progress: Progress<'_>,
-) -> Result<(Version, Option<Version>), RemoteError> {
+) -> Result<Assembled, RemoteError> {
     let disk = bucket.disk();
     let Attempt {
         later,
@@ -428,17 +462,24 @@ fn assemble(
         later,
         ..plan_restore(bucket.url(), state, at)?
     };
-    let tail = state.root.tail.as_ref().filter(|_| plan.with_tail);
+    let tail = if plan.with_tail {
+        state.root.tail.as_ref()
+    } else {
+        None
+    };
     // A compressed segment is written with its own length, which a download checks.
     let written_pieces = plan.pieces.iter().map(|stored| LogPiece {
         end: stored.piece.start + stored.length(),
         ..stored.piece
     });
     check_offsets(bucket, written_pieces.chain(tail.map(|(piece, _)| *piece)))?;
-    for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
+
+    for dir in DIRECTORIES.map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
     }
     remove_left_over(disk, staging, &plan)?;
+
+    // Download the log pieces, the manifests and the packs.
     let mut objects: Vec<ObjectFile> = Vec::new();
     for stored in &plan.pieces {
         objects.push(ObjectFile::piece(
@@ -462,6 +503,8 @@ fn assemble(
     )?;
     let fetches_all = fetch == FetchMode::Now;
     download(bucket, &objects, &packs, fetches_all, progress)?;
+
+    // Write the files that are not objects of their own.
     if !fetches_all && (follows || !packs.is_empty()) {
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
@@ -482,22 +525,20 @@ fn assemble(
             state.generation().as_bytes(),
         )?;
     }
-    match at {
-        Some(VersionRef::Time(ms)) => {
-            match version_at(bucket.shared_disk(), staging, state, &plan, *ms)? {
-                Version(0) => Ok((Version(0), None)),
-                version => assemble(
-                    bucket,
-                    state,
-                    staging,
-                    Some(&VersionRef::Version(version)),
-                    attempt,
-                    progress,
-                ),
-            }
-        }
-        _ => finish(bucket, staging, &plan, at, attempt),
+
+    let Some(VersionRef::Time(ms)) = at else {
+        return finish(bucket, staging, &plan, at, attempt);
+    };
+    // Only the downloaded log maps a time to a version. Assemble the store again for that version.
+    let version = version_at(bucket.shared_disk(), staging, state, &plan, *ms)?;
+    if version == Version(0) {
+        return Ok(Assembled {
+            version,
+            oldest_reference: None,
+        });
     }
+    let at = VersionRef::Version(version);
+    assemble(bucket, state, staging, Some(&at), attempt, progress)
 }
 
 /// Searches the downloaded log for the version at a time.
@@ -508,28 +549,29 @@ fn version_at(
     plan: &RestorePlan<'_>,
     time_ms: i64,
 ) -> Result<Version, StoreError> {
-    let start = plan
-        .checkpoint
-        .map_or((Version(0), time_ms), |at| (at.version, at.time_ms));
-    // The clock may have stepped back at the checkpoint, which only an earlier commit reveals.
+    let (start_version, start_ms) = match plan.checkpoint {
+        Some(checkpoint) => (checkpoint.version, checkpoint.time_ms),
+        None => (Version(0), time_ms),
+    };
+    // The clock may have stepped back at the checkpoint, which only an earlier commit reveals. So
+    // begin the search with the last piece that ends before the checkpoint.
     let earlier = state
         .log()
-        .filter(|piece| (piece.segment..start.0).contains(&piece.last))
+        .filter(|piece| (piece.segment..start_version).contains(&piece.last))
         .last();
-    let mut search = TimeSearch::new(
-        time_ms,
-        earlier.map_or(start, |piece| (piece.last, piece.time_ms)),
-    );
-    search.visit(start.0, start.1);
+    let first_commit = match earlier {
+        Some(piece) => (piece.last, piece.time_ms),
+        None => (start_version, start_ms),
+    };
+    let mut search = TimeSearch::new(time_ms, first_commit);
+    search.visit(start_version, start_ms);
+
     let key = ambient_key(staging)?;
-    for segment in BTreeSet::from_iter(
-        plan.pieces
-            .iter()
-            .map(|stored| stored.piece.segment)
-            .chain([plan.last]),
-    ) {
+    let segments_of_pieces = plan.pieces.iter().map(|stored| stored.piece.segment);
+    let segments: BTreeSet<Version> = segments_of_pieces.chain([plan.last]).collect();
+    for segment in segments {
         visit_headers(disk, (staging, key.as_ref()), segment, |header| {
-            if header.version > start.0 {
+            if header.version > start_version {
                 search.visit(header.version, header.time_ms);
             }
         })?;
@@ -539,19 +581,19 @@ fn version_at(
 
 /// Returns the staging directory for a target. Fails unless the target is absent or empty.
 fn staging_path(disk: &dyn Disk, target: &Path) -> Result<PathBuf, RemoteError> {
-    let bad = |reason: &str| StoreError::BadTarget {
+    let bad_target = |reason: &str| StoreError::BadTarget {
         path: target.to_owned(),
         reason: reason.to_owned(),
     };
     let name = target
         .file_name()
-        .ok_or_else(|| bad("it is not the name of a directory"))?;
+        .ok_or_else(|| bad_target("it is not the name of a directory"))?;
     let is_free = match disk.list(target) {
         Ok(names) => names.is_empty(),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     };
     if !is_free {
-        return Err(bad("it exists and is not an empty directory").into());
+        return Err(bad_target("it exists and is not an empty directory").into());
     }
     Ok(target.with_file_name(format!(".{}.restore", name.to_string_lossy())))
 }
@@ -620,8 +662,7 @@ fn prepare_packs(
     prepare_missing(bucket, staging, packs, should_continue)
 }
 
-/// Truncates the log to the requested version, and syncs all files. Returns that version, and the
-/// oldest version that the log refers to but the checkpoint lacks, if any.
+/// Truncates the log to the requested version, syncs all files, and checks that the store opens.
 fn finish(
     bucket: &Arc<Bucket>,
     staging: &Path,
@@ -633,7 +674,7 @@ fn finish(
         key,
         ..
     }: Attempt<'_>,
-) -> Result<(Version, Option<Version>), RemoteError> {
+) -> Result<Assembled, RemoteError> {
     let disk = bucket.disk();
     let version = shorten(
         bucket.shared_disk(),
@@ -644,7 +685,8 @@ fn finish(
             _ => true,
         },
     )?;
-    for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
+
+    for dir in DIRECTORIES.map(|name| staging.join(name)) {
         for path in files::list(disk, &dir)? {
             disk.open(&path, Open::Read)
                 .and_then(|file| file.sync_all())
@@ -653,23 +695,27 @@ fn finish(
         files::sync_directory(disk, &dir)?;
     }
     files::sync_directory(disk, staging)?;
+
     // An encrypted store can be restored without its key, but then it cannot be checked.
     match open_staged(bucket, staging, follows) {
         Ok(store) => {
             store.refresh()?;
             let start = store.replication_source().log_start()?;
-            Ok((
+            let reference = store.replication_source().oldest_unpinned_reference();
+            // A log that starts at the beginning has every version that it refers to.
+            let oldest_reference = if start > Version(0) { reference } else { None };
+            Ok(Assembled {
                 version,
-                store
-                    .replication_source()
-                    .oldest_unpinned_reference()
-                    .filter(|_| start > Version(0)),
-            ))
+                oldest_reference,
+            })
         }
         Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. }))
             if !needs_key =>
         {
-            Ok((version, None))
+            Ok(Assembled {
+                version,
+                oldest_reference: None,
+            })
         }
         Err(error) => Err(error.into()),
     }

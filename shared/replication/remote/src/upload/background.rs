@@ -50,6 +50,7 @@ const VERIFY_RETRY_MS: i64 = 60 * 60 * 1000;
 /// The name of the operation in an `Interrupted` error.
 const WAITING: &str = "waiting for an upload";
 
+/// The uploads of one store in this process.
 struct Upload {
     store: Weak<Store>,
     remote: Remote,
@@ -89,15 +90,15 @@ pub(crate) fn bucket_in_use(remote: &Remote) -> Result<Arc<Bucket>, RemoteError>
         .iter()
         .find(|upload| upload.remote == *remote)
         .map(|upload| upload.bucket.clone());
-    running.map_or_else(
-        || Bucket::open(&remote.url, &remote.options).map(Arc::new),
-        Ok,
-    )
+    match running {
+        Some(bucket) => Ok(bucket),
+        None => Ok(Arc::new(Bucket::open(&remote.url, &remote.options)?)),
+    }
 }
 
 /// Makes the store the writer of a bucket, saves that setting, and starts background uploads.
-/// `options` is a JSON object, or empty. If the store has diverged and `replaces` is set, the bucket's
-/// history is kept as a diverged history.
+/// `options` is a JSON object, or empty. If the store has diverged and `replaces` is set, the
+/// bucket's history is kept as a diverged history.
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable. `AnotherStore` or `Diverged` if
@@ -127,12 +128,12 @@ pub(crate) fn connect_bucket(
 ) -> Result<(), RemoteError> {
     let uploads = store.upload_state();
     let previous_writer = if replaces {
-        // Readers notice a replaced history by its new writer.
+        // Readers notice a replaced history by its new writer, so take a new id.
         new_writer_id(store)?
     } else {
         uploads.writer_id(bucket.url())?
     };
-    // A clone of a disk has the id of its original, which only another id fences off.
+    // A clone of a disk has the id of its original, so take a new id to fence the original off.
     let writer = if !replaces && !store.is_replica() && uploads.may_be_clone()? {
         new_writer_id(store)?
     } else {
@@ -227,21 +228,22 @@ fn start_uploads(
 /// # Errors
 /// `Store` if the setting cannot be saved; otherwise see [`resume`].
 pub fn adopt(store: &Arc<Store>, setting: &RemoteSetting) -> Result<(), RemoteError> {
+    // An upload may change the setting before the lock is taken, so compare again afterwards.
     if *setting > store.upload_state().remote_setting()?
         && let Some(_lock) = TaskLock::take(&*host_disk(), store.path(), Task::Upload)?
         && *setting > store.upload_state().remote_setting()?
     {
-        let remote = |url: String| {
-            store.upload_state().writer_id(&url).map(|writer| Remote {
-                url,
+        let remote = match &setting.url {
+            Some(url) => Some(Remote {
+                url: url.clone(),
                 options: setting.options.clone(),
-                writer,
-            })
+                writer: store.upload_state().writer_id(url)?,
+            }),
+            None => None,
         };
-        store.upload_state().set_remote(
-            setting.url.clone().map(remote).transpose()?.as_ref(),
-            Some(setting.serial),
-        )?;
+        store
+            .upload_state()
+            .set_remote(remote.as_ref(), Some(setting.serial))?;
     }
     resume(store)
 }
@@ -297,20 +299,20 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
             store
                 .upload_state()
                 .progress()
-                .map_or(Version(0), |shipped| shipped.version),
+                .map_or(Version(0), |progress| progress.version),
         ),
         seen: AtomicU64::new(0),
         urgent: Mutex::new(false),
         wakeup: Condvar::default(),
     });
-    let before = {
+    let replaced = {
         let mut running = RUNNING.lock();
         match running
             .iter()
             .position(|other| std::ptr::eq(other.store.as_ptr(), &**store))
         {
             Some(_) if !replaces => return,
-            Some(n) => Some(std::mem::replace(&mut running[n], upload.clone())),
+            Some(index) => Some(std::mem::replace(&mut running[index], upload.clone())),
             None => {
                 running.push(upload.clone());
                 None
@@ -318,10 +320,13 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
         }
     };
     // Wait until the replaced upload has noticed its cancellation.
-    drop(before.as_ref().map(|before| before.uploader.lock()));
+    if let Some(replaced) = &replaced {
+        drop(replaced.uploader.lock());
+    }
+
     let bucket = upload.bucket.clone();
     let run = move || upload.run();
-    // Without the thread, commits are still uploaded when the store closes.
+    // Without the thread, commits are still uploaded when the store closes, so only log a failure.
     if let Err(error) = bucket.disk().spawn("maniac-upload", Box::new(run)) {
         tracing::error!(%error, "cannot start the upload thread");
     }
@@ -338,7 +343,7 @@ pub fn wait(
     timeout: Duration,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Version, RemoteError> {
-    let failures = store.upload_state().progress()?.failures;
+    let failures_before = store.upload_state().progress()?.failures;
     let start = Instant::now();
     loop {
         if store.upload_state().remote()?.is_none() {
@@ -347,42 +352,44 @@ pub fn wait(
             });
         }
         resume(store)?;
-        let shipped = store.upload_state().progress()?;
-        if let Some(reason) = shipped.corruption {
+        let progress = store.upload_state().progress()?;
+        if let Some(reason) = progress.corruption {
             return Err(RemoteError::Refused { reason });
         }
-        if shipped.version >= version {
-            return Ok(shipped.version);
+        if progress.version >= version {
+            return Ok(progress.version);
         }
+
+        // Give up if waiting longer cannot help.
         if !should_continue() {
             return Err(RemoteError::Interrupted {
                 what: "waiting for the bucket",
             });
         }
-        if shipped.is_store_corrupt && shipped.failures > failures {
+        if progress.is_store_corrupt && progress.failures > failures_before {
             return Err(RemoteError::CorruptStore {
-                reason: shipped.error.unwrap_or_default(),
+                reason: progress.error.unwrap_or_default(),
             });
         }
         let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
-        if shipped.refused || (shipped.failures > failures && lacks_root()) {
+        if progress.refused || (progress.failures > failures_before && lacks_root()) {
             return Err(RemoteError::Refused {
-                reason: shipped.error.unwrap_or_default(),
+                reason: progress.error.unwrap_or_default(),
             });
         }
         if start.elapsed() >= timeout {
-            let cause = shipped.error.map_or_else(String::new, |error| {
-                format!(". The last error was: {error}")
-            });
-            return not_uploaded(
-                store,
-                version,
-                format!(
-                    "the timeout of {} ms has passed{cause}",
-                    timeout.as_millis()
-                ),
+            let cause = match progress.error {
+                Some(error) => format!(". The last error was: {error}"),
+                None => String::new(),
+            };
+            let reason = format!(
+                "the timeout of {} ms has passed{cause}",
+                timeout.as_millis()
             );
+            return not_uploaded(store, version, reason);
         }
+
+        // Make the thread skip its pause, and wait for its progress.
         if let Some(upload) = running(store) {
             *upload.urgent.lock() = true;
             upload.wakeup.notify_all();
@@ -392,13 +399,13 @@ pub fn wait(
             store
                 .upload_state()
                 .progress()
-                .is_ok_and(|now| now.version > shipped.version)
+                .is_ok_and(|now| now.version > progress.version)
         })?;
     }
 }
 
-/// Returns the completed and the total bytes of the log or checkpoint that this process is uploading,
-/// or of its verification. Both are 0 if there is no such work.
+/// Returns the completed and the total bytes of the log or checkpoint that this process is
+/// uploading, or of its verification. Both are 0 if there is no such work.
 pub fn transfer_progress(store: &Arc<Store>) -> (u64, u64) {
     running(store)
         .and_then(|upload| upload.bucket.transfer())
@@ -498,10 +505,12 @@ pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), 
         return Ok(());
     }
     if !store.is_in_place() {
-        let Some(upload) = running(store).filter(|upload| *upload.confirmed.lock() < store.head())
-        else {
+        let Some(upload) = running(store) else {
             return Ok(());
         };
+        if *upload.confirmed.lock() >= store.head() {
+            return Ok(());
+        }
         let reason = format!(
             "{} was moved or deleted while it was open",
             store.path().display()
@@ -516,6 +525,7 @@ pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), 
     if store.upload_state().remote()?.is_none() {
         return Ok(());
     }
+
     let head = store.head();
     resume_on(disk, store)?;
     let Some(upload) = running(store) else {
@@ -533,6 +543,7 @@ pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), 
     {
         return Ok(());
     }
+
     upload.draining.fetch_add(1, Release);
     let drained = upload.drain(store, head);
     upload.draining.fetch_sub(1, Release);
@@ -578,14 +589,23 @@ impl Watched for Upload {
         else {
             return true;
         };
-        let state = store.upload_state();
-        *self.urgent.lock()
-            || !self.is_registered()
-            || state.remote().ok().flatten().as_ref() != Some(&self.remote)
-            || state.progress().ok().is_none_or(|progress| {
+        let upload_state = store.upload_state();
+        let has_same_remote = || {
+            upload_state
+                .remote()
+                .is_ok_and(|remote| remote.as_ref() == Some(&self.remote))
+        };
+        let has_due_task = || match upload_state.progress() {
+            Ok(progress) => {
                 self.is_due(&store, &uploader, &progress)
                     || self.is_verification_due(&store, &progress)
-            })
+            }
+            Err(_) => true,
+        };
+        *self.urgent.lock()
+            || !self.is_registered()
+            || !has_same_remote()
+            || has_due_task()
             || uploader.has_compaction_due(&store)
     }
 
@@ -609,23 +629,33 @@ impl Watched for Upload {
                 ..before
             })?)
         };
-        let recorded = self.store.upgrade().map_or(Ok(()), record);
+        let recorded = match self.store.upgrade() {
+            Some(store) => record(store),
+            None => Ok(()),
+        };
+
+        // Restart even if the panic could not be recorded.
         self.bucket.disk().sleep(threads::RESTART_DELAY);
-        RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
-        if let Err(error) = recorded.and(self.store.upgrade().as_ref().map_or(Ok(()), resume)) {
+        self.unregister();
+        let resumed = match self.store.upgrade() {
+            Some(store) => resume(&store),
+            None => Ok(()),
+        };
+        if let Err(error) = recorded.and(resumed) {
             tracing::error!(%error, "cannot recover from a panic of the upload");
         }
     }
 }
 
 impl Upload {
+    /// Runs the upload thread, until the watcher takes the idle upload over or the upload ends.
     fn upload_until_idle(self: Arc<Self>) {
         let mut backoff = BACKOFF;
         while let Some(store) = self.store.upgrade() {
             if store.check_process().is_err() || !self.is_registered() {
                 break;
             }
-            // The directory may be moved back, and the node may be started again.
+            // The directory may be moved back, and the node may be started again, so keep polling.
             if !store.is_in_place() || !has_bucket_duty(&store) {
                 drop(store);
                 self.sleep(POLL_INTERVAL);
@@ -636,13 +666,15 @@ impl Upload {
                 .remote()
                 .is_ok_and(|remote| remote.as_ref() != Some(&self.remote))
             {
-                // Another process has changed the store's bucket setting.
-                RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
+                // Another process has changed the store's bucket setting, so start over with it.
+                self.unregister();
                 if let Err(error) = resume(&store) {
                     tracing::error!(%error, "cannot start uploads with the new setting");
                 }
                 break;
             }
+
+            // Upload, and then do the housekeeping that is due.
             self.seen.store(store.head().0, Release);
             let sent = {
                 let mut uploader = self.uploader.lock();
@@ -662,12 +694,14 @@ impl Upload {
                 sent
             };
             // A full disk allows no commit, so no checkpoint would prune what has been uploaded.
+            // Free the space here instead.
             if matches!(sent, Ok(true))
                 && let Err(error) = store.space_guard().restore_min_free()
             {
                 tracing::warn!(%error, "cannot prune the uploaded history");
             }
             drop(store);
+
             match sent {
                 Ok(true) => {
                     backoff = BACKOFF;
@@ -679,16 +713,15 @@ impl Upload {
                     let pause = backoff.next_delay();
                     tracing::warn!(%error, backoff = ?pause, "upload failed");
                     // Jitter keeps clients that failed together from retrying together.
-                    let jittered = pause.mul_f64(
-                        0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64
-                            / 1000.0,
-                    );
+                    let permille = self.bucket.disk().random().map_or(0, |random| random % 500);
+                    let jittered = pause.mul_f64(0.5 + permille as f64 / 1000.0);
+                    // A waiting caller can cut short only the second part of the pause.
                     self.bucket.disk().sleep(jittered.min(URGENT_BACKOFF));
                     self.sleep(jittered.saturating_sub(URGENT_BACKOFF));
                 }
             }
         }
-        RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
+        self.unregister();
     }
 
     /// Sends until the bucket has `head`.
@@ -700,41 +733,45 @@ impl Upload {
         };
         let is_alive = || !self.bucket.is_silent_for(CLOSE_TIMEOUT);
         let UploadProgress {
-            failures,
+            failures: failures_before,
             mut bytes,
             ..
         } = store.upload_state().progress()?;
         let mut progressed_at = Instant::now();
         let mut failing_since = None;
+        // Returns true if this process writes to the bucket, and false if it only observes.
+        let send_once = || -> Result<bool, RemoteError> {
+            let mut uploader = lock(&self.uploader, WAITING, &is_alive)?;
+            let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
+            self.send(store, &mut uploader, writes, &is_alive)?;
+            Ok(writes)
+        };
         loop {
-            let sent = lock(&self.uploader, WAITING, &is_alive).and_then(|mut uploader| {
-                let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
-                self.send(store, &mut uploader, writes, &is_alive)
-                    .map(|_| writes)
-            });
-            let shipped = store.upload_state().progress()?;
-            if shipped.bytes != bytes {
-                bytes = shipped.bytes;
+            let sent = send_once();
+            let progress = store.upload_state().progress()?;
+            if progress.bytes != bytes {
+                bytes = progress.bytes;
                 progressed_at = Instant::now();
             }
-            let keeps_failing = (sent.is_err() || shipped.failures > failures)
+            let keeps_failing = (sent.is_err() || progress.failures > failures_before)
                 && failing_since.get_or_insert_with(Instant::now).elapsed() > CLOSE_TIMEOUT;
+            if progress.version >= head || store.upload_state().remote()?.is_none() {
+                return Ok(());
+            }
+
             match sent {
-                _ if shipped.version >= head || store.upload_state().remote()?.is_none() => {
-                    return Ok(());
-                }
                 Err(RemoteError::Interrupted { .. }) => {
                     return refused("the bucket does not answer");
                 }
                 Err(error)
                     if keeps_failing
-                        || shipped.is_store_corrupt
+                        || progress.is_store_corrupt
                         || self.lacks_root.load(Acquire) =>
                 {
                     return Err(error);
                 }
-                _ if shipped.refused || keeps_failing => {
-                    return refused(&shipped.error.unwrap_or_default());
+                _ if progress.refused || keeps_failing => {
+                    return refused(&progress.error.unwrap_or_default());
                 }
                 Ok(false) => {
                     return refused("only the leader uploads, and this node cannot reach one");
@@ -756,11 +793,15 @@ impl Upload {
         let Some(lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else {
             return Ok(None);
         };
-        Ok((store.upload_state().remote()?.as_ref() == Some(&self.remote)).then_some(lock))
+        if store.upload_state().remote()?.as_ref() != Some(&self.remote) {
+            return Ok(None);
+        }
+        Ok(Some(lock))
     }
 
+    /// Returns false if compaction and verification must yield to an upload, or must stop.
     fn allows_housekeeping(&self, store: &Store) -> bool {
-        // Only an upload reports a silent bucket.
+        // Only an upload reports a silent bucket, so housekeeping must not keep one waiting.
         let delays_upload =
             store.head() > *self.confirmed.lock() && self.bucket.is_silent_for(MAX_SILENCE);
         self.is_registered() && self.draining.load(Acquire) == 0 && !delays_upload
@@ -786,10 +827,9 @@ impl Upload {
         let Some(_lock) = self.try_lock(store)? else {
             return Ok(());
         };
-        let delay_ms = match record_corruption(
-            store,
-            verify::verify(uploader, store, Depth::Quick, &should_continue),
-        ) {
+
+        let verified = verify::verify(uploader, store, Depth::Quick, &should_continue);
+        let delay_ms = match record_corruption(store, verified) {
             Ok(_) => return Ok(()),
             Err(_) if !should_continue() => return Ok(()),
             Err(error) => {
@@ -804,6 +844,7 @@ impl Upload {
                 }
             }
         };
+        // Record the time that makes the next verification due after `delay_ms`.
         let verified_ms = self.bucket.disk().now_ms() + delay_ms - VERIFY_INTERVAL_MS;
         Ok(uploads.set_progress(&UploadProgress {
             verified_ms,
@@ -811,7 +852,8 @@ impl Upload {
         })?)
     }
 
-    /// Replaces the pieces of one segment with its compressed file, unless another process is uploading.
+    /// Replaces the pieces of one segment with its compressed file, unless another process is
+    /// uploading.
     fn compact(&self, store: &Store, uploader: &mut Uploader) -> Result<(), RemoteError> {
         let should_continue = || self.allows_housekeeping(store);
         if !should_continue() || !is_uploader(store) || !uploader.has_compaction_due(store) {
@@ -820,16 +862,17 @@ impl Upload {
         let Some(_lock) = self.try_lock(store)? else {
             return Ok(());
         };
-        let before = self.bucket.totals();
+
+        let (requests_before, bytes_before) = self.bucket.totals();
         let compacted = uploader.compact(
             store,
             store.upload_state().progress()?.version,
             &should_continue,
         );
-        let now = self.bucket.totals();
+        let (requests_after, bytes_after) = self.bucket.totals();
         let mut progress = store.upload_state().progress()?;
-        progress.requests += now.0 - before.0;
-        progress.bytes += now.1 - before.1;
+        progress.requests += requests_after - requests_before;
+        progress.bytes += bytes_after - bytes_before;
         store.upload_state().set_progress(&progress)?;
         match compacted {
             Err(RemoteError::Interrupted { .. }) => Ok(()),
@@ -843,6 +886,12 @@ impl Upload {
             .lock()
             .iter()
             .any(|upload| std::ptr::eq(&**upload, self))
+    }
+
+    fn unregister(&self) {
+        RUNNING
+            .lock()
+            .retain(|upload| !std::ptr::eq(&**upload, self));
     }
 
     /// Sleeps for `time`, or until a caller waits for the upload.
@@ -874,12 +923,16 @@ impl Upload {
         if !self.is_due(store, uploader, &before) {
             return Ok(false);
         }
-        let (requests, bytes) = uploader.bucket().totals();
-        // Observe without the lock, which the leader may need. The sleep limits the request rate.
-        let observed = (!writes).then(|| {
+
+        let (requests_before, bytes_before) = uploader.bucket().totals();
+        let observed = if writes {
+            None
+        } else {
+            // Observe without the lock, which the leader may need. The sleep limits the request
+            // rate.
             self.bucket.disk().sleep(MIN_BACKOFF);
-            uploader.observe(store, should_continue)
-        });
+            Some(uploader.observe(store, should_continue))
+        };
         let Some(_lock) = self.try_lock(store)? else {
             return Ok(false);
         };
@@ -888,6 +941,8 @@ impl Upload {
         if !writes && uploader.has_seen_another() {
             store.upload_state().clear_rebase_directory();
         }
+
+        // Upload. The check for cancellation also reports the progress of a long upload.
         let reported_at = Cell::new(Instant::now());
         let report = || {
             if reported_at.get().elapsed() >= REPORT_INTERVAL {
@@ -898,20 +953,25 @@ impl Upload {
                         self.bucket.url()
                     )
                 });
+                let (_, bytes_now) = self.bucket.totals();
                 report_progress(
                     store,
-                    before.bytes + self.bucket.totals().1 - bytes,
+                    before.bytes + bytes_now - bytes_before,
                     before.error.clone().or(silence),
                 );
             }
             should_continue()
         };
-        let sent =
-            observed.unwrap_or_else(|| uploader.flush(store, before.version, &report).map(Some));
-        let now = uploader.bucket().totals();
+        let sent = match observed {
+            Some(observed) => observed,
+            None => uploader.flush(store, before.version, &report).map(Some),
+        };
+
+        // Save the outcome, for this process and for the others.
+        let (requests_after, bytes_after) = uploader.bucket().totals();
         let totals = UploadProgress {
-            requests: before.requests + now.0 - requests,
-            bytes: before.bytes + now.1 - bytes,
+            requests: before.requests + requests_after - requests_before,
+            bytes: before.bytes + bytes_after - bytes_before,
             foreign: if sent.is_ok() {
                 uploader.foreign(store)
             } else {
@@ -935,20 +995,18 @@ impl Upload {
         );
         self.lacks_root.store(lacks_root, Release);
         match sent {
-            Ok(Some((
-                LogPosition {
+            Ok(Some((end, time_ms))) if writes || end.version > before.version => {
+                let LogPosition {
                     version,
                     segment,
                     offset,
-                },
-                time_ms,
-            ))) if writes || version > before.version => {
+                } = end;
                 *self.confirmed.lock() = version;
                 if writes {
                     tracing::info!(
                         url = self.bucket.url(),
                         version = version.0,
-                        bytes = now.1 - bytes,
+                        bytes = bytes_after - bytes_before,
                         "upload finished"
                     );
                 }
@@ -971,7 +1029,10 @@ impl Upload {
                 Ok(version > before.version)
             }
             // The leader has not uploaded anything new yet.
-            Ok(_) => Ok(store.upload_state().set_progress(&totals).map(|()| true)?),
+            Ok(_) => {
+                store.upload_state().set_progress(&totals)?;
+                Ok(true)
+            }
             Err(error) => {
                 let failures = totals.failures + 1;
                 let refused = error.kind() == Kind::Input;
@@ -983,7 +1044,8 @@ impl Upload {
                 store.upload_state().set_progress(&UploadProgress {
                     failures,
                     refused,
-                    // A concurrent checkpoint or key rotation can cause such an error once.
+                    // A concurrent checkpoint or key rotation can cause such an error once, so it
+                    // counts only when it is repeated.
                     is_store_corrupt: error.is_local_loss() && text == before.error,
                     is_fenced: matches!(
                         error,
@@ -1026,9 +1088,11 @@ fn collect_orphans(
     if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
         return since_ms;
     }
-    let Err(error) = uploader.collect(store, false, true, should_continue) else {
-        return 0;
-    };
-    uploader.record_gc_failure(error, now_ms);
-    now_ms
+    match uploader.collect(store, false, true, should_continue) {
+        Ok(_) => 0,
+        Err(error) => {
+            uploader.record_gc_failure(error, now_ms);
+            now_ms
+        }
+    }
 }

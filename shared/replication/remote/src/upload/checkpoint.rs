@@ -18,7 +18,7 @@ use crate::upload::rebase::rebase;
 /// A rebase is used only if the store's own packs would be larger by more than 1/`SAVING`.
 const SAVING: u64 = 8;
 /// After this many consecutive failures of a rebase, the store's own packs are uploaded.
-const ATTEMPTS: u32 = 3;
+const MAX_REBASE_ATTEMPTS: u32 = 3;
 
 #[derive(Default)]
 pub(crate) struct CheckpointSender {
@@ -31,9 +31,17 @@ pub(crate) struct CheckpointSender {
 /// The files to upload. They are opened up front, since a newer checkpoint may remove them.
 struct Outgoing {
     manifest: LocalFile,
-    /// The packs that the bucket already has. `new` has the others, with number and mark.
+    /// The packs that the bucket already has.
     uploaded: Vec<StoredPack>,
-    new: Vec<(u32, u64, LocalFile)>,
+    new: Vec<NewPack>,
+}
+
+/// A pack that the bucket lacks.
+struct NewPack {
+    number: u32,
+    /// See `StoredPack::mark`.
+    mark: u64,
+    file: LocalFile,
 }
 
 impl CheckpointSender {
@@ -47,64 +55,69 @@ impl CheckpointSender {
         should_continue: ShouldContinue<'_>,
     ) -> Result<StoredCheckpoint, RemoteError> {
         store.upload_state().expect_orphans()?;
-        let mut own = self.own(store, &state.index.checkpoints, state.root.writer, files)?;
-        if let Some(onto) = state
-            .foreign()
-            .filter(|onto| store.is_replica() && !own.has_all_of(onto))
+        let mut local =
+            self.open_local(store, &state.index.checkpoints, state.root.writer, files)?;
+
+        // If the bucket has another node's packs, a rebase onto them may save most of the upload.
+        if let Some(onto) = state.foreign()
+            && store.is_replica()
+            && !local.has_all_of(onto)
         {
             let packs = rebase(bucket, store, files.version, onto, should_continue);
             match packs.and_then(|packs| Outgoing::rebased(store, files, onto, &packs)) {
-                Ok(rebased) if rebased.bytes() + rebased.bytes() / SAVING < own.bytes() => {
+                Ok(rebased) if rebased.bytes() + rebased.bytes() / SAVING < local.bytes() => {
                     self.failures = 0;
                     return rebased.send(bucket, files, should_continue);
                 }
                 Ok(_) => (),
                 Err(error) if !should_continue() => return Err(error),
-                Err(error) if self.failures + 1 < ATTEMPTS && !is_corrupt(&error) => {
+                Err(error) if self.failures + 1 < MAX_REBASE_ATTEMPTS && !is_corrupt(&error) => {
                     self.failures += 1;
                     return Err(error);
                 }
                 // The bucket's packs may be corrupt or the disk full. A full upload works anyway.
                 Err(error) => {
                     tracing::warn!(%error, "cannot rebase; uploading the whole checkpoint");
-                    own = self.own(store, &[], state.root.writer, files)?;
+                    local = self.open_local(store, &[], state.root.writer, files)?;
                 }
             }
         }
+
+        // Upload the store's own files, after checking those that are new to the bucket.
         self.failures = 0;
         store.upload_state().clear_rebase_directory();
-        let new = Vec::from_iter(own.new.iter().map(|(number, ..)| *number));
-        if !store
-            .replication_source()
-            .check_checkpoint(files.version, &new, should_continue)?
-        {
+        let new_numbers: Vec<u32> = local.new.iter().map(|pack| pack.number).collect();
+        let is_checked = store.replication_source().check_checkpoint(
+            files.version,
+            &new_numbers,
+            should_continue,
+        )?;
+        if !is_checked {
             return Err(RemoteError::Interrupted {
                 what: "checking a checkpoint",
             });
         }
-        own.send(bucket, files, should_continue)
+        local.send(bucket, files, should_continue)
     }
 
     /// Opens the store's own files, skipping the packs that an `uploaded` checkpoint has.
-    fn own(
+    fn open_local(
         &mut self,
         store: &Store,
         uploaded: &[StoredCheckpoint],
         writer: u128,
         files: &CheckpointFiles,
     ) -> Result<Outgoing, RemoteError> {
-        let mut own = Outgoing::open(store, store.path(), files)?;
-        let open = |number: u32| {
-            LocalFile::open(store, pack_path(store.path(), number)).map(|file| (number, file))
-        };
-        let open: Vec<_> = files
-            .packs
-            .iter()
-            .copied()
-            .map(open)
-            .collect::<Result<_, _>>()?;
+        let mut outgoing = Outgoing::open(store, store.path(), files)?;
+        let mut pack_files = Vec::new();
+        for &number in &files.packs {
+            let file = LocalFile::open(store, pack_path(store.path(), number))?;
+            pack_files.push((number, file));
+        }
+
+        // Recognize an uploaded pack by its mark, or else by its checksum, which is slower.
         let sums = std::mem::take(&mut self.sums);
-        for (number, file) in open {
+        for (number, file) in pack_files {
             let mark = file.mark(writer)?;
             let candidates = uploaded.iter().flat_map(|at| &at.packs);
             let mut candidates = candidates
@@ -112,18 +125,19 @@ impl CheckpointSender {
                 .peekable();
             let mut same = candidates.clone().find(|pack| pack.mark == mark);
             if same.is_none() && candidates.peek().is_some() {
-                let checksum = sums
-                    .get(&mark)
-                    .map_or_else(|| file.checksum(), |sum| Ok(*sum))?;
+                let checksum = match sums.get(&mark) {
+                    Some(cached) => *cached,
+                    None => file.checksum()?,
+                };
                 self.sums.insert(mark, checksum);
                 same = candidates.find(|pack| pack.checksum == checksum);
             }
             match same {
-                Some(same) => own.uploaded.push(StoredPack { mark, ..*same }),
-                None => own.new.push((number, mark, file)),
+                Some(same) => outgoing.uploaded.push(StoredPack { mark, ..*same }),
+                None => outgoing.new.push(NewPack { number, mark, file }),
             }
         }
-        Ok(own)
+        Ok(outgoing)
     }
 }
 
@@ -158,24 +172,28 @@ impl Outgoing {
         for number in packs.iter().copied() {
             match onto.packs.iter().find(|pack| pack.number == number) {
                 Some(pack) => rebased.uploaded.push(*pack),
-                None => rebased.new.push((
+                None => rebased.new.push(NewPack {
                     number,
-                    FOREIGN,
-                    LocalFile::open(store, pack_path(&directory, number))?,
-                )),
+                    mark: FOREIGN,
+                    file: LocalFile::open(store, pack_path(&directory, number))?,
+                }),
             }
         }
         Ok(rebased)
     }
 
     fn has_all_of(&self, other: &StoredCheckpoint) -> bool {
-        let has = |pack: &StoredPack| self.uploaded.iter().any(|own| own.name() == pack.name());
+        let has = |pack: &StoredPack| {
+            self.uploaded
+                .iter()
+                .any(|uploaded| uploaded.name() == pack.name())
+        };
         other.packs.iter().all(has)
     }
 
     /// Returns the total size of the packs that must be uploaded.
     fn bytes(&self) -> u64 {
-        self.new.iter().map(|(_, _, file)| file.length).sum()
+        self.new.iter().map(|pack| pack.file.length).sum()
     }
 
     fn send(
@@ -190,22 +208,22 @@ impl Outgoing {
             uploaded: mut packs,
             new,
         } = self;
-        for (number, mark, file) in new {
+        for NewPack { number, mark, file } in new {
             let read = |at: u64, bytes: &mut [u8]| file.read(at, bytes);
-            let content @ Content {
-                length, encoding, ..
-            } = Content::compressible(file.length, &read)?;
+            let content = Content::compressible(file.length, &read)?;
             let pack = StoredPack {
                 number,
-                length,
+                length: content.length,
                 checksum: file.checksum()?,
                 mark,
-                encoding,
+                encoding: content.encoding,
             };
             bucket.put_file(&pack.name(), content, should_continue)?;
             packs.push(pack);
         }
         packs.sort_unstable_by_key(|pack| pack.number);
+
+        // A manifest ends with its own checksum, which goes into the object's name.
         let mut sum = [0; 8];
         manifest.read(manifest.length.saturating_sub(8), &mut sum)?;
         let length = manifest.length;

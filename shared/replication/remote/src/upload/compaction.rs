@@ -18,8 +18,9 @@ use crate::upload::plan::MAX_INLINE_BYTES;
 /// A shorter run of small pieces is not worth another upload.
 const MIN_MERGED_PIECES: usize = 8;
 
-/// Merges the runs of small pieces that the root lists for the last segment. The caller must write the
-/// index. The root must have been published, so that even an orphan ends where a later piece starts.
+/// Merges the runs of small pieces that the root lists for the last segment. The caller must write
+/// the index. The root must have been published, so that even an orphan ends where a later piece
+/// starts.
 pub(crate) fn merge_small_pieces(
     bucket: &Bucket,
     store: &Store,
@@ -35,7 +36,8 @@ pub(crate) fn merge_small_pieces(
             start: run[0].piece.start,
             ..run[run.len() - 1].piece
         };
-        // The segment may have been pruned or re-encrypted.
+        // The segment may have been pruned or re-encrypted, so merge the run only if the segment
+        // still has the bytes of its pieces.
         let local = match store.log().shipping().segment(segment) {
             Err(error) if error.is_missing_file() => return Ok(()),
             segment => LocalPiece::new(store, segment?, piece)?,
@@ -46,13 +48,9 @@ pub(crate) fn merge_small_pieces(
             checksum_of(stored.length(), read).is_ok_and(|sum| sum == stored.checksum)
         };
         if run.iter().all(is_unchanged) {
-            state.replace_pieces(send_piece(
-                bucket,
-                store,
-                piece,
-                &|at, out| local.read(at, out),
-                should_continue,
-            )?);
+            let read = |at: u64, out: &mut [u8]| local.read(at, out);
+            let merged = send_piece(bucket, store, piece, &read, should_continue)?;
+            state.replace_pieces(merged);
         }
     }
     Ok(())
@@ -79,9 +77,11 @@ impl LogCompactor {
             };
             if first.compressed_bytes.is_none() && first.piece.start == 0 {
                 match SegmentInfo::read(&**store.disk(), store.path(), first.piece.segment) {
-                    Ok(Some(info)) => return Ok(info.is_compressed.then_some(pieces)),
+                    Ok(Some(info)) if info.is_compressed => return Ok(Some(pieces)),
+                    // The store may still compress the segment, so stay at it.
+                    Ok(Some(_)) => return Ok(None),
                     Err(error) if !error.is_missing_file() => return Err(error.into()),
-                    // The segment has been pruned, or is another node's.
+                    // The segment has been pruned, or is another node's, so skip it.
                     _ => (),
                 }
             }
@@ -89,8 +89,8 @@ impl LogCompactor {
         }
     }
 
-    /// Uploads the compressed segment for the `pieces` that `next` has returned. Returns `None` if the
-    /// segment has other bytes, as it has if another node has uploaded the pieces.
+    /// Uploads the compressed segment for the `pieces` that `next` has returned. Returns `None` if
+    /// the segment has other bytes, as it has if another node has uploaded the pieces.
     pub(crate) fn send(
         &self,
         bucket: &Bucket,

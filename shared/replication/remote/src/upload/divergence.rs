@@ -18,6 +18,9 @@ use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 use crate::upload::writer::WriterId;
 
+/// The number of hexadecimal digits at the end of a folder's name that come from the writer's id.
+const WRITER_DIGITS: usize = 8;
+
 /// The relation of a store's commits to those in a prefix. Local changes of settings do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
@@ -102,6 +105,7 @@ pub fn is_writer(
     Ok(root.is_some_and(|root| WriterId(record.writer).is_standalone(root.writer)))
 }
 
+/// Returns the version of the store's newest commit on any branch, or 0 if it has none.
 pub(crate) fn newest_commit(store: &Arc<Store>) -> Result<Version, RemoteError> {
     store.refresh()?;
     Ok(store
@@ -124,29 +128,34 @@ fn has_received(
     let Some(state) = state.filter(|state| state.root.end.version >= version) else {
         return Ok(false);
     };
-    // A restored store may begin with a checkpoint that follows its newest commit.
+
+    // A restored store may begin with a checkpoint that follows its newest commit. Its log then
+    // lacks that commit, so look for the checkpoint's version instead.
     let source = store.replication_source();
     let uploads = store.upload_state();
-    let oldest = source
-        .oldest_checkpoint(state.root.end)?
-        .filter(|_| source.end_of(version).is_ok_and(|end| end.is_none()));
-    let version = oldest.map_or(version, |oldest| oldest.version.max(version));
+    let version = match source.oldest_checkpoint(state.root.end)? {
+        Some(oldest) if matches!(source.end_of(version), Ok(None)) => oldest.version.max(version),
+        _ => version,
+    };
     let Some((end, time_ms)) = source.end_of(version)? else {
         return Ok(false);
     };
+
+    // The bucket's metadata may name the version, with the same commit time.
     let checkpoints = state
         .index
         .checkpoints
         .iter()
         .map(|at| (at.version, at.time_ms));
-    if state
-        .log()
-        .map(|piece| (piece.last, piece.time_ms))
+    let piece_ends = state.log().map(|piece| (piece.last, piece.time_ms));
+    if piece_ends
         .chain(checkpoints)
         .any(|at| at == (version, time_ms))
     {
         return Ok(true);
     }
+
+    // Otherwise compare the bytes of the piece that has the version.
     let covers = |piece: &LogPiece| {
         piece.segment == end.segment && piece.start < end.offset && end.offset <= piece.end
     };
@@ -163,7 +172,8 @@ fn has_received(
             };
             (stored.piece, object.and_then(|(bytes, _)| decode(&bytes)))
         }
-        // The bucket has compressed or pruned that part of the log.
+        // The bucket has compressed or pruned that part of the log, so rely on the store's own
+        // record of its uploads.
         _ => {
             let is_destination = uploads
                 .remote()?
@@ -172,19 +182,15 @@ fn has_received(
         }
     };
     let segment = store.log().shipping().segment(end.segment)?;
-    let mut own = vec![0; (end.offset - piece.start) as usize];
-    // In a diverged log, the piece need not begin at an entry.
-    LocalPiece::new(
-        store,
-        segment,
-        LogPiece {
-            start: 0,
-            end: end.offset,
-            ..piece
-        },
-    )?
-    .read(piece.start, &mut own)?;
-    Ok(end.segment <= version && bytes.is_some_and(|bytes| bytes.starts_with(&own)))
+    let mut local_bytes = vec![0; (end.offset - piece.start) as usize];
+    // In a diverged log, the piece need not begin at an entry, so open the segment from its start.
+    let from_start = LogPiece {
+        start: 0,
+        end: end.offset,
+        ..piece
+    };
+    LocalPiece::new(store, segment, from_start)?.read(piece.start, &mut local_bytes)?;
+    Ok(end.segment <= version && bytes.is_some_and(|bytes| bytes.starts_with(&local_bytes)))
 }
 
 /// Uploads the store to a folder of the prefix, and leaves the prefix's own history alone. A later
@@ -211,20 +217,21 @@ pub fn upload_diverged(
         .random()
         .map_err(io(store.path(), "find a random number for"))?;
     let newest = newest_commit(store)?;
-    let mut found = None;
+
     // The name begins with a part of the store's id, so that other stores need not be read.
-    let name = histories::folder_name(
-        HistoryKind::Diverged,
-        (store.id().0 as u64) << 32 | u64::from(writer as u32),
-    );
-    let store_prefix = &name[..name.len() - 8];
-    let own = format!("{}/{store_prefix}", bucket.url());
+    let folder_id = ((store.id().0 as u64) << 32) | u64::from(writer as u32);
+    let name = histories::folder_name(HistoryKind::Diverged, folder_id);
+    let store_prefix = &name[..name.len() - WRITER_DIGITS];
+    let url_prefix = format!("{}/{store_prefix}", bucket.url());
+
+    // Look for an earlier upload that the store can continue.
+    let mut continuable = None;
     let folders = histories::list(&bucket, should_continue)?;
     for folder in folders {
-        let Some(name) = folder.bucket.url().strip_prefix(&own) else {
+        let Some(suffix) = folder.bucket.url().strip_prefix(&url_prefix) else {
             continue;
         };
-        let uploader = Uploader::new(bucket.below(&format!("{store_prefix}{name}")), writer);
+        let uploader = Uploader::new(bucket.below(&format!("{store_prefix}{suffix}")), writer);
         match uploader.read_continuable(store, should_continue) {
             Ok(state) if state.root.end.version >= newest => {
                 histories::record_diverged(&bucket, store.path(), should_continue);
@@ -232,7 +239,7 @@ pub fn upload_diverged(
             }
             Ok(_) => {
                 folder.withdraw_acknowledgement(should_continue)?;
-                found = Some(uploader);
+                continuable = Some(uploader);
             }
             Err(
                 RemoteError::Diverged { .. }
@@ -242,7 +249,8 @@ pub fn upload_diverged(
             Err(error) => return Err(error),
         }
     }
-    let mut uploader = found.unwrap_or_else(|| Uploader::new(bucket.below(&name), writer));
+
+    let mut uploader = continuable.unwrap_or_else(|| Uploader::new(bucket.below(&name), writer));
     uploader.claim(store, writer, should_continue)?;
     uploader.flush(store, Version(0), should_continue)?;
     histories::record_diverged(&bucket, store.path(), should_continue);

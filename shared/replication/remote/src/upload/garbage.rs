@@ -32,15 +32,17 @@ impl Uploader {
     ) -> Result<BucketGarbage, RemoteError> {
         let state = self.read_owned(should_continue)?;
         let referenced = state.referenced();
-        let old = self.bucket().disk().now_ms() - GRACE_MS;
+        let cutoff_ms = self.bucket().disk().now_ms() - GRACE_MS;
         // The index records when these became garbage. For other objects, their age counts.
-        let listed: BTreeSet<&str> = state
+        let known_garbage: BTreeSet<&str> = state
             .index
             .garbage
             .iter()
             .map(|(_, name)| name.as_str())
             .collect();
-        let due: BTreeSet<&str> = state.garbage_since(old).into_iter().collect();
+        let due: BTreeSet<&str> = state.garbage_since(cutoff_ms).into_iter().collect();
+
+        // If the bucket has lost an object, delete nothing.
         let mut garbage = BucketGarbage::default();
         let objects = self.bucket().list(should_continue)?;
         let present: BTreeSet<&String> = objects.iter().map(|object| &object.name).collect();
@@ -48,28 +50,30 @@ impl Uploader {
             let reason = "it is missing. Call maniac_remote_verify() to upload it again";
             return Err(self.bucket().corrupt(object, reason));
         }
+
         for object in histories::expired(&objects, histories::retained_since(store)?) {
             garbage.bytes += object.bytes;
             garbage.objects.push(object.name.clone());
         }
         for object in objects {
             let name = object.name.as_str();
-            let is_old = if listed.contains(name) {
+            let is_old = if known_garbage.contains(name) {
                 due.contains(name) || (!has_grace && !is_index(name))
             } else {
-                object.written_ms <= old
+                object.written_ms <= cutoff_ms
             };
             if is_collectable(name) && !referenced.contains(name) && is_old {
                 garbage.bytes += object.bytes;
                 garbage.objects.push(object.name);
             }
         }
+
         if !dry_run {
-            // A second writer may have begun during the listing.
+            // A second writer may have begun during the listing, so check the root again.
             if self.bucket().has_single_writer() {
                 self.read_owned(should_continue)?;
             }
-            for name in garbage.objects.iter() {
+            for name in &garbage.objects {
                 self.bucket().delete(name, should_continue)?;
             }
             tracing::info!(

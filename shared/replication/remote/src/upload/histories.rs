@@ -47,8 +47,8 @@ pub struct History {
     pub url: String,
     /// Its relation to the prefix.
     pub kind: HistoryKind,
-    /// Its newest version and that one's time, in milliseconds since the Unix epoch. They are `None`
-    /// if its root is unreadable, or its upload is unfinished.
+    /// Its newest version and that one's time, in milliseconds since the Unix epoch. They are
+    /// `None` if its root is unreadable, or its upload is unfinished.
     pub newest: Option<(Version, i64)>,
     /// Its oldest restorable version, if its index is readable.
     pub oldest: Option<Version>,
@@ -187,12 +187,12 @@ pub(crate) fn list(
     should_continue: ShouldContinue<'_>,
 ) -> Result<Vec<HistoryFolder>, RemoteError> {
     let objects = bucket.below(DIVERGED_FOLDER).list(should_continue)?;
-    let folders_with = |wanted: &str| -> BTreeSet<&str> {
+    let folders_with = |object_name: &str| -> BTreeSet<&str> {
         let paths = objects
             .iter()
             .filter_map(|object| object.name.split_once('/'));
         paths
-            .filter(|(_, name)| *name == wanted)
+            .filter(|(_, name)| *name == object_name)
             .map(|(folder, _)| folder)
             .collect()
     };
@@ -241,11 +241,16 @@ pub(crate) fn keep(
     state: &mut BucketState,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    let published = BucketState::read(bucket, should_continue)?
-        .filter(|published| published.root.number == state.root.number);
-    let published = published.ok_or_else(|| RemoteError::ConcurrentUpload {
-        url: bucket.url().to_owned(),
-    })?;
+    let published = match BucketState::read(bucket, should_continue)? {
+        Some(published) if published.root.number == state.root.number => published,
+        _ => {
+            return Err(RemoteError::ConcurrentUpload {
+                url: bucket.url().to_owned(),
+            });
+        }
+    };
+
+    // Write the root last, because a folder counts as a history once it has one.
     let root = published.root.encode();
     let mut missing = published.referenced();
     let name = folder_name(kind, own_checksum(&root));
@@ -267,13 +272,13 @@ pub(crate) fn keep(
 
 /// Returns the time before which a replaced history has expired, in milliseconds since the epoch.
 pub(crate) fn retained_since(store: &Store) -> Result<i64, RemoteError> {
-    Ok(store
-        .now_ms()
-        .saturating_sub_unsigned(match store.retention()? {
-            Retention::Time(ms) => ms,
-            Retention::Versions(0) => 0,
-            Retention::Versions(_) => DEFAULT_RETENTION_MS,
-        }))
+    let now_ms = store.now_ms();
+    let retention_ms = match store.retention()? {
+        Retention::Time(ms) => ms,
+        Retention::Versions(0) => 0,
+        Retention::Versions(_) => DEFAULT_RETENTION_MS,
+    };
+    Ok(now_ms.saturating_sub_unsigned(retention_ms))
 }
 
 /// Selects the objects of the replaced histories that were last written before `since_ms`. Roots
@@ -304,9 +309,10 @@ pub(crate) fn delete_expired(
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
     let objects = bucket.list(should_continue)?;
-    expired(&objects, since_ms)
-        .iter()
-        .try_for_each(|object| bucket.delete(&object.name, should_continue))
+    for object in expired(&objects, since_ms) {
+        bucket.delete(&object.name, should_continue)?;
+    }
+    Ok(())
 }
 
 /// Returns true if the store has every version of the bucket that the retention covers.
@@ -319,6 +325,8 @@ pub(crate) fn has_history_of(store: &Store, state: &BucketState) -> Result<bool,
     {
         return Ok(true);
     }
+
+    // The bucket's log begins earlier. That matters only if the retention reaches back so far.
     let anywhere = LogPosition {
         version: store.head(),
         segment: Version(u64::MAX),

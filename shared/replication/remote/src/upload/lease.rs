@@ -24,7 +24,8 @@ use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
 /// A release or a check may take this long. So may a renewal, however short the lease's timeout is.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
-/// A listing costs as much as a renewal, so only every so many renewals look for diverged histories.
+/// A listing costs as much as a renewal, so only every so many renewals look for diverged
+/// histories.
 const RENEWALS_PER_LISTING: u64 = 6;
 /// Servers report the time of a write in whole seconds.
 const SERVER_TICK_MS: i64 = 1000;
@@ -130,8 +131,8 @@ impl Lease {
             .cloned()
     }
 
-    /// Like [`Lease::find`], but prepares a new lease if necessary. This makes no request. `store` is
-    /// an absolute path, and need not exist yet.
+    /// Like [`Lease::find`], but prepares a new lease if necessary. This makes no request. `store`
+    /// is an absolute path, and need not exist yet.
     ///
     /// # Errors
     /// `BadUrl` or `BadOptions` if the bucket is invalid.
@@ -140,11 +141,11 @@ impl Lease {
             return Ok(lease);
         }
         let bucket = Bucket::open(url, options)?;
-        let random = bucket.disk().random();
-        let token = format!(
-            "{:032x}",
-            random.map_err(io(store, "find a random number for"))?
-        );
+        let random = bucket
+            .disk()
+            .random()
+            .map_err(io(store, "find a random number for"))?;
+        let token = format!("{random:032x}");
         let host = host_id();
         let host_name = host.split(' ').next().unwrap_or_default();
         let name = format!("{host_name}:{}", store.display());
@@ -172,12 +173,13 @@ impl Lease {
         self.status.lock().clone()
     }
 
-    /// Takes the lease if it is free, or was left by a crash on this disk. A held lease becomes free
-    /// once repeated calls have found it unchanged for its timeout. If it `asks`, the call also
-    /// requests a handover, which the holder grants only if the caller keeps asking.
+    /// Takes the lease if it is free, or was left by a crash on this disk. A held lease becomes
+    /// free once repeated calls have found it unchanged for its timeout. If it `asks`, the call
+    /// also requests a handover, which the holder grants only if the caller keeps asking.
     ///
     /// # Errors
-    /// `Storage` or `Interrupted` if a request fails. A later call recognizes a write that succeeded.
+    /// `Storage` or `Interrupted` if a request fails. A later call recognizes a write that
+    /// succeeded.
     pub fn acquire(
         self: &Arc<Self>,
         asks: bool,
@@ -196,6 +198,7 @@ impl Lease {
         };
         let outcome = self.run_round(&mut protocol, goal, should_continue);
 
+        // A new owner needs the watcher for its renewals. Without it, give the lease back.
         if !was_owner && let Some(delay) = protocol.ownership.renewal_delay() {
             *self.due.lock() = Some(Instant::now() + delay);
             if !watcher::park(self.clone()) {
@@ -225,10 +228,11 @@ impl Lease {
     pub fn check_root(&self, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
         let started_at = Instant::now();
         let is_in_time = || should_continue() && started_at.elapsed() < ROUND_TIMEOUT;
-        let checked = self
-            .lock(&is_in_time)
-            .and_then(|mut protocol| self.run_round(&mut protocol, Goal::CheckRoot, &is_in_time));
-        match checked {
+        let check = || -> Result<(), RemoteError> {
+            let mut protocol = self.lock(&is_in_time)?;
+            self.run_round(&mut protocol, Goal::CheckRoot, &is_in_time)
+        };
+        match check() {
             Err(RemoteError::Interrupted { .. }) if should_continue() => Err(RemoteError::storage(
                 self.bucket.url(),
                 "reading root",
@@ -278,16 +282,20 @@ impl Lease {
         let mut outcome = Ok(());
         let mut next = protocol.ownership.begin(goal, self.now());
         while let Some(request) = next {
-            let reply = self.perform(protocol, &request, should_continue);
-            let reply = reply.unwrap_or_else(|error| {
-                outcome = Err(error);
-                Reply::Failed
-            });
+            let reply = match self.perform(protocol, &request, should_continue) {
+                Ok(reply) => reply,
+                Err(error) => {
+                    outcome = Err(error);
+                    Reply::Failed
+                }
+            };
             next = protocol.ownership.advance(reply, self.now());
-            // A crash before this makes the next start wait, so it precedes the next request.
+            // After a crash, an unsaved renewal makes the next start wait for the timeout, so save
+            // it before the next request.
             self.save_renewal(protocol);
         }
         self.save_renewal(protocol);
+
         if protocol.ownership.renewal_delay().is_none() {
             protocol.file = None;
         }
@@ -376,7 +384,8 @@ impl Lease {
             None => return false,
         }
 
-        // The client's own retries would otherwise keep waiting after the end of an outage.
+        // Limit the round, because the client's own retries would keep waiting after the end of an
+        // outage.
         let limit = (self.bucket.lease_timeout() / RENEWALS_PER_TIMEOUT).max(ROUND_TIMEOUT);
         let should_continue = || self.due.lock().is_some() && started_at.elapsed() < limit;
         match self.run_round(&mut protocol, Goal::Renew, &should_continue) {
@@ -392,6 +401,8 @@ impl Lease {
         due.is_some()
     }
 
+    /// Updates the store's count of diverged histories, during some of the renewals.
+    ///
     /// An instance that was cut off may upload a diverged history at any time. While one is
     /// reported, each renewal looks again, so that the report ends soon after its resolution.
     fn look_for_diverged_histories(
@@ -431,9 +442,9 @@ fn read(
     bucket: &Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(LeaseRecord, ObjectVersion), RemoteError> {
-    let (bytes, version) = bucket
-        .get(LEASE_NAME, should_continue)?
-        .unwrap_or((Default::default(), ObjectVersion::ABSENT));
+    let Some((bytes, version)) = bucket.get(LEASE_NAME, should_continue)? else {
+        return Ok((LeaseRecord::default(), ObjectVersion::ABSENT));
+    };
     Ok((serde_json::from_slice(&bytes).unwrap_or_default(), version))
 }
 
@@ -465,6 +476,8 @@ fn has_expired(
     if bucket.disk().now_ms().abs_diff(record.renewed_ms) <= limit_ms as u64 {
         return Ok(false);
     }
+
+    // Read the server's clock from the time at which it writes an empty object.
     bucket.put(CLOCK, Vec::new(), should_continue)?;
     let now_ms = bucket.written_ms(CLOCK, should_continue)?;
     let renewed_ms = bucket.written_ms(LEASE_NAME, should_continue)?;

@@ -32,7 +32,10 @@ impl LeaseFile {
     ) -> io::Result<LeaseFile> {
         let path = store.join(LEASE);
         let is_in_place = |file: &LeaseFile| match (file.lock.inode(), disk.stat(&path)) {
-            (Ok(inode), Ok(stat)) => inode == stat.identity.1,
+            (Ok(locked_inode), Ok(stat)) => {
+                let (_, inode) = stat.identity;
+                locked_inode == inode
+            }
             _ => false,
         };
         let locked = match previous.filter(is_in_place) {
@@ -65,7 +68,8 @@ pub(crate) fn read(disk: &dyn Disk, store: &Path) -> LocalLease {
         .unwrap_or(false);
     match saved_renewal(disk, store) {
         _ if is_locked => LocalLease::Locked,
-        // Without a boot id, a clone on another machine may have the same device and inode.
+        // Without a boot id, a clone on another machine may have the same device and inode, so a
+        // saved renewal counts only with one.
         Some((token, number)) if !boot_id().is_empty() => LocalLease::Saved { token, number },
         _ => LocalLease::Unknown,
     }

@@ -9,6 +9,11 @@ use maniac_store::Store;
 use crate::error::{RemoteError, io};
 use crate::files::checksum_of;
 
+/// The sizes of a pack's header and footer, each of which ends with a checksum.
+const PACK_HEADER_BYTES: usize = 64;
+const PACK_FOOTER_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 8;
+
 /// An open file, which stays readable if it is removed or replaced.
 pub(crate) struct LocalFile {
     file: Box<dyn File>,
@@ -51,19 +56,21 @@ impl LocalFile {
     /// one `writer`, and is never `FOREIGN`.
     pub(crate) fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
         // The trailing CRCs are excluded, since they would cancel out the bytes that they cover.
-        let mut header = [0; 56];
-        let mut footer = [0; 24];
+        let mut header = [0; PACK_HEADER_BYTES - CHECKSUM_BYTES];
+        let mut footer = [0; PACK_FOOTER_BYTES - CHECKSUM_BYTES];
         self.read(0, &mut header)?;
-        self.read(self.length.saturating_sub(32), &mut footer)?;
-        Ok(checksum(
-            &[
-                &writer.to_le_bytes()[..],
-                &self.inode.to_le_bytes(),
-                &header,
-                &footer,
-            ]
-            .concat(),
-        )
-        .max(1))
+        self.read(
+            self.length.saturating_sub(PACK_FOOTER_BYTES as u64),
+            &mut footer,
+        )?;
+
+        let fingerprint = [
+            &writer.to_le_bytes()[..],
+            &self.inode.to_le_bytes(),
+            &header,
+            &footer,
+        ]
+        .concat();
+        Ok(checksum(&fingerprint).max(1))
     }
 }

@@ -24,10 +24,11 @@ impl LocalPiece {
         segment: Segment,
         piece: LogPiece,
     ) -> Result<LocalPiece, RemoteError> {
-        let decompressed = segment
-            .compressed_file()
-            .map(|_| decompress(store, &segment, piece))
-            .transpose()?;
+        let decompressed = if segment.compressed_file().is_some() {
+            Some(decompress(store, &segment, piece)?)
+        } else {
+            None
+        };
         Ok(LocalPiece {
             segment,
             start: piece.start,
@@ -73,12 +74,11 @@ pub(crate) fn send_piece(
     read: ReadAt<'_>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<StoredPiece, RemoteError> {
-    let content @ Content {
-        length, encoding, ..
-    } = Content::compressible(piece.end - piece.start, read)?;
+    let content = Content::compressible(piece.end - piece.start, read)?;
+    let checksum = files::checksum_of(content.length, read)?;
     let stored = StoredPiece {
-        encoding,
-        ..StoredPiece::uncompressed(piece, files::checksum_of(length, read)?)
+        encoding: content.encoding,
+        ..StoredPiece::uncompressed(piece, checksum)
     };
     store.upload_state().expect_orphans()?;
     bucket.put_file(&stored.name(), content, should_continue)?;

@@ -206,8 +206,8 @@ impl Ownership {
         self.root_state
     }
 
-    /// Returns true if the lease has vanished or gone back since the last claim. The bucket may then
-    /// lack other objects too, although a later upload has left a root that looks right.
+    /// Returns true if the lease has vanished or gone back since the last claim. The bucket may
+    /// then lack other objects too, although a later upload has left a root that looks right.
     pub(crate) fn has_lost_writes(&self) -> bool {
         self.has_lost_writes
     }
@@ -238,7 +238,8 @@ impl Ownership {
             (Goal::Acquire(_) | Goal::AskForHandover(_), Role::Waiting) => Some(Request::ReadLease),
             (Goal::Acquire(_) | Goal::AskForHandover(_), _) => None,
             (Goal::Renew, Role::Waiting) => None,
-            // Some servers accept a conditional write to a deleted object, so only a read shows a loss.
+            // Some servers accept a conditional write to a deleted object, so only a read shows a
+            // loss. Each renewal therefore begins with one.
             (Goal::Renew, _) => Some(Request::ReadLease),
             (Goal::Release, _) => self.begin_release(now),
             (Goal::CheckRoot, _) if self.own_root.is_none() => None,
@@ -275,7 +276,9 @@ impl Ownership {
             (Reply::Failed, request) => {
                 self.lease.interrupt();
                 // A root that cannot be read does not make the next renewal more urgent.
-                self.is_calm &= request == Request::ReadRoot;
+                if request != Request::ReadRoot {
+                    self.is_calm = false;
+                }
                 None
             }
         };
@@ -328,10 +331,10 @@ impl Ownership {
         match self.goal.clone() {
             Goal::Release if is_own => Some(self.write_own(Duration::ZERO, now)),
             Goal::Acquire(local) => self.take_if_free(&local, now),
-            Goal::AskForHandover(local) => {
-                let takeover = self.take_if_free(&local, now);
-                takeover.or_else(|| self.ask_for_handover(now))
-            }
+            Goal::AskForHandover(local) => match self.take_if_free(&local, now) {
+                Some(takeover) => Some(takeover),
+                None => self.ask_for_handover(now),
+            },
             Goal::Renew if is_own => {
                 self.handover.requester = self.lease.record.successor.clone();
                 Some(self.write_own(self.timeout, now))
@@ -349,9 +352,10 @@ impl Ownership {
                 self.state = LeaseState::Shared;
                 return None;
             }
-            // The reply to an earlier write was lost.
+            // The reply to an earlier write was lost, so the lease is already this process's own.
             _ if record.token == self.token => true,
-            // A later renewal shows that the process which saved this one runs on another disk.
+            // This directory's previous process held the lease. The numbers must match too, because
+            // a later renewal shows that the process which saved this one runs on another disk.
             LocalLease::Saved { token, number }
                 if *token == record.token && *number == record.number =>
             {
@@ -374,8 +378,11 @@ impl Ownership {
 
     fn ask_for_handover(&mut self, now: Now) -> Option<Request> {
         let record = &self.lease.record;
-        self.handover.predecessor =
-            (record.holder != self.name).then(|| (record.holder.clone(), now.monotonic));
+        self.handover.predecessor = if record.holder == self.name {
+            None
+        } else {
+            Some((record.holder.clone(), now.monotonic))
+        };
         if record.successor.is_some() || record.timeout_ms == 0 {
             return None;
         }
@@ -410,8 +417,8 @@ impl Ownership {
         // instance which has died since its request stops no application.
         let requester = self.handover.requester.take();
         let requester = requester.filter(|name| !self.has_just_succeeded(name, now));
-        let was_requested =
-            std::mem::replace(&mut self.handover.was_requested, requester.is_some());
+        let was_requested = self.handover.was_requested;
+        self.handover.was_requested = requester.is_some();
         match requester {
             Some(name) if was_requested => self.state = LeaseState::Requested(name),
             Some(_) => self.is_calm = false,
@@ -440,7 +447,8 @@ impl Ownership {
             && let Some(uploaded) = uploaded
         {
             self.has_lost_writes = false;
-            // The root may have been lost or replaced since the claim, which the comparison reveals.
+            // The root may have been lost or replaced since the claim, so start from the writer's
+            // id alone, and let the comparison below reveal that.
             self.own_root = Some(RootSummary {
                 writer: uploaded.writer,
                 number: 0,
@@ -452,7 +460,8 @@ impl Ownership {
             self.own_root = root;
         }
 
-        // While this process holds the lease, an unknown writer may be its own unconfirmed claim.
+        // While this process holds the lease, an unknown writer may be its own unconfirmed claim,
+        // so only a contested lease is given up.
         if self.role != Role::Contested {
             return None;
         }
@@ -461,7 +470,10 @@ impl Ownership {
             return None;
         }
         let is_free = self.lease.unchanged_for >= self.lease.timeout();
-        (is_free && self.goal == Goal::Renew).then(|| self.write_own(self.timeout, now))
+        if is_free && self.goal == Goal::Renew {
+            return Some(self.write_own(self.timeout, now));
+        }
+        None
     }
 
     fn compare_root(
@@ -469,24 +481,26 @@ impl Ownership {
         root: Option<RootSummary>,
         uploaded: Option<&UploadRecord>,
     ) -> RootState {
-        let Some(own) = self.own_root else {
+        let Some(own_root) = self.own_root else {
             return RootState::Unclaimed;
         };
         let Some(root) = root else {
             return RootState::Outdated;
         };
-        // Another process of the same directory may have set the bucket again, with a new id.
+        // Another process of the same directory may have set the bucket again, with a new id, so
+        // the id in the directory's record counts as well.
         let uploaded = uploaded.filter(|record| WriterId(record.writer).is_standalone(root.writer));
-        let is_own_writer = uploaded.is_some() || WriterId(own.writer).is_standalone(root.writer);
+        let is_own_writer =
+            uploaded.is_some() || WriterId(own_root.writer).is_standalone(root.writer);
         if !is_own_writer {
-            return if root.number > own.number {
+            return if root.number > own_root.number {
                 RootState::Foreign
             } else {
                 RootState::Outdated
             };
         }
         let uploaded_version = uploaded.and_then(|record| record.version);
-        if root.number < own.number || Some(root.version) < uploaded_version {
+        if root.number < own_root.number || Some(root.version) < uploaded_version {
             RootState::Outdated
         } else {
             RootState::Own
@@ -559,10 +573,12 @@ impl ObservedLease {
     fn count_time(&mut self, requested_at: Duration, now: Duration) {
         let interval = (self.timeout() + self.displaced_timeout) / RENEWALS_PER_TIMEOUT;
         if now - requested_at > interval.max(TOLERATED_READ_TIME) {
-            // The client retries by itself, so an outage may look like one slow request.
+            // The client retries by itself, so an outage may look like one slow request. Start the
+            // count again.
             self.unchanged_for = Duration::ZERO;
         } else if let Some(read_at) = self.read_at {
-            // This process may have been suspended together with the holder, so a gap counts little.
+            // This process may have been suspended together with the holder, so a gap counts for at
+            // most one interval.
             self.unchanged_for += (now - read_at).min(interval);
         }
     }

@@ -55,16 +55,18 @@ impl UploadPlan {
             segment: newest.segment,
             offset: newest.end,
         };
+
         // An empty segment has no commit time, so the piece before it may have to supply one.
-        let stored = pieces
+        let last_object = pieces
             .last()
             .copied()
             .or_else(|| state.pieces().next_back().map(|stored| stored.piece));
-        let timed = [newest]
-            .into_iter()
-            .chain(stored)
-            .find(|piece| piece.last == end.version && piece.time_ms != 0);
-        let time_ms = timed.map_or(state.root.time_ms, |piece| piece.time_ms);
+        let has_time = |piece: &LogPiece| piece.last == end.version && piece.time_ms != 0;
+        let time_ms = match last_object {
+            _ if has_time(&newest) => newest.time_ms,
+            Some(piece) if has_time(&piece) => piece.time_ms,
+            _ => state.root.time_ms,
+        };
         Some(UploadPlan {
             objects: pieces,
             inline,
@@ -100,12 +102,10 @@ pub(crate) fn choose_checkpoint(
         .filter(is_newer)
         .map(|stored| stored.piece.end - stored.piece.start)
         .sum();
-    let since_ms = state
-        .index
-        .checkpoints
-        .last()
-        .map(|at| at.time_ms)
-        .or_else(|| Some(state.log().next()?.time_ms));
+    let since_ms = match state.index.checkpoints.last() {
+        Some(checkpoint) => Some(checkpoint.time_ms),
+        None => state.log().next().map(|piece| piece.time_ms),
+    };
     let is_old = since_ms.is_some_and(|since_ms| state.root.time_ms.abs_diff(since_ms) >= step_ms);
     if bytes >= CHECKPOINT_UPLOAD_BYTES || is_old || is_needed {
         CheckpointChoice::Newest

@@ -49,12 +49,15 @@ pub(crate) fn rebase(
             .spawn_scoped(scope, run);
         let thread = thread.map_err(io(&directory, "start a thread for"))?;
         while !thread.is_finished() {
-            stopped.fetch_or(!should_continue(), Relaxed);
+            if !should_continue() {
+                stopped.store(true, Relaxed);
+            }
             thread::sleep(POLL_INTERVAL);
         }
-        Ok(thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+        match thread.join() {
+            Ok(packs) => Ok(packs?),
+            Err(panic) => std::panic::resume_unwind(panic),
+        }
     })
 }
 
@@ -68,16 +71,17 @@ fn prepare(
     let disk = bucket.disk();
     let manifest = ObjectFile::manifest(onto, manifest_path(directory, onto.version));
     // The manifest is written last, so if it is intact, the existing packs belong to it.
-    let is_known = manifest.is_downloaded(disk);
+    let has_manifest = manifest.is_downloaded(disk);
     let path_of = |pack: &StoredPack| pack_path(directory, pack.number);
     let packs = onto
         .packs
         .iter()
         .map(path_of)
         .flat_map(|path| [data_path(&path), table_path(&path), path]);
-    let kept: BTreeSet<PathBuf> = packs
-        .chain(is_known.then(|| manifest.path.clone()))
-        .collect();
+    let mut kept: BTreeSet<PathBuf> = packs.collect();
+    if has_manifest {
+        kept.insert(manifest.path.clone());
+    }
     for folder in ["catalog", "chunks"].map(|name| directory.join(name)) {
         files::create_directories(disk, &folder)?;
         for path in files::list(disk, &folder)? {
@@ -86,16 +90,17 @@ fn prepare(
             }
         }
     }
-    let unsure: Vec<StoredPack> = onto
+
+    let packs_to_check: Vec<StoredPack> = onto
         .packs
         .iter()
-        .filter(|pack| !is_known || disk.stat(&path_of(pack)).is_err())
+        .filter(|pack| !has_manifest || disk.stat(&path_of(pack)).is_err())
         .copied()
         .collect();
     download(
         bucket,
         &[manifest],
-        &prepare_missing(bucket, directory, &unsure, should_continue)?,
+        &prepare_missing(bucket, directory, &packs_to_check, should_continue)?,
         false,
         &|_, _| should_continue(),
     )

@@ -7,8 +7,8 @@
 //!
 //! The newest checkpoint and the log after it always suffice for a restore. So an entry that refers
 //! to an older version, such as a branch from yesterday's state, is published only together with a
-//! checkpoint that includes that version. Likewise, a bulk transaction is published only together with
-//! the checkpoint that holds its pages.
+//! checkpoint that includes that version. Likewise, a bulk transaction is published only together
+//! with the checkpoint that holds its pages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,14 +67,11 @@ pub(crate) struct Uploader {
 
 impl Uploader {
     pub(crate) fn new(bucket: Bucket, writer: u128) -> Uploader {
-        let bucket = Arc::new(bucket);
-        let checkpoints = Default::default();
-        let compactor = Default::default();
         Uploader {
-            bucket,
+            bucket: Arc::new(bucket),
             writer: WriterId(writer),
-            checkpoints,
-            compactor,
+            checkpoints: CheckpointSender::default(),
+            compactor: LogCompactor::default(),
             state: None,
             observed: None,
             gc_failure: None,
@@ -106,10 +103,11 @@ impl Uploader {
     ) -> Result<(), RemoteError> {
         self.check_cluster(store)?;
         let mut state = self.read_continuable(store, should_continue)?;
-        // The cluster's leader takes over with its next upload.
+        // The cluster's leader takes over with its next upload, so no root is written here.
         if store.is_replica() && is_node(state.root.writer) {
             return Ok(());
         }
+
         self.writer = WriterId(writer);
         if !self.has_written(&state) {
             check_not_taken(&self.bucket, store.path(), should_continue)?;
@@ -118,8 +116,10 @@ impl Uploader {
             folder.create_for(store.path())?;
             folder.restrict_to(store.path())?;
         }
+
         self.writer.sign(store.is_replica(), &mut state);
-        // A restore takes an index without a root for a backup that has lost its root.
+        // A restore takes an index without a root for a backup that has lost its root, so an empty
+        // prefix gets a root before its first index.
         if state.root.number == 0 {
             self.write_root(&mut state, should_continue)?;
         }
@@ -161,9 +161,11 @@ impl Uploader {
         };
         let url = self.bucket.url().to_owned();
         let newest = state.root.end.version;
+        // Without an index or a root, the salvaged state has the store id 0.
         if ![0, store.id().0].contains(&state.root.store) {
             return Err(RemoteError::AnotherStore { url });
-        } else if newest > store.refresh()?
+        }
+        if newest > store.refresh()?
             || state.has_other_time(store)?
             || !has_history_of(store, &state)?
         {
@@ -196,6 +198,7 @@ impl Uploader {
             let reason = "it lies in the store itself: choose a directory outside the store".into();
             return Err(RemoteError::BadUrl { url: url(), reason });
         }
+
         let first = Root::first(store.id().0, 0, checked_key_file(store)?);
         Ok(match BucketState::read(&self.bucket, should_continue)? {
             None => {
@@ -206,7 +209,7 @@ impl Uploader {
                     seen: ObjectVersion::ABSENT,
                 }
             }
-            // Another store has claimed the prefix, but has uploaded no commit.
+            // Another store has claimed the prefix, but has uploaded no commit, so take it over.
             Some(mut state) if state.root.store != first.store && state.is_unused() => {
                 state.drop_where(|_| true, |_| true);
                 BucketState {
@@ -227,6 +230,8 @@ impl Uploader {
                 self.has_other_files(store, &state, &checked_key_file(store)?)?;
                 state
             }
+            // Another writer has the same store. Compare bytes where that is possible, and
+            // otherwise the commit time.
             Some(state) => {
                 let has_all = match state.is_continued_by(store)? {
                     Some(true) => !state.has_other_time(store)?,
@@ -244,19 +249,20 @@ impl Uploader {
     }
 
     /// Uploads new commits. Returns the end of the bucket's log and the time of its last commit.
-    /// `shipped` is the progress that all processes share, which reveals a stale cached state.
+    /// `uploaded` is the progress that all processes share, which reveals a stale cached state.
     pub(crate) fn flush(
         &mut self,
         store: &Arc<Store>,
-        shipped: Version,
+        uploaded: Version,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(LogPosition, i64), RemoteError> {
         let state = match self.state.take() {
-            Some(state) if state.root.end.version == shipped => state,
+            Some(state) if state.root.end.version == uploaded => state,
             _ => self.read_writable(store, should_continue)?,
         };
         match self.send(store, state, false, should_continue) {
             // A process died between publishing and saving its progress, or a new writer took over.
+            // Try once more, from the published root.
             Err(RemoteError::ConcurrentUpload { .. }) => {
                 tracing::debug!(
                     url = self.bucket.url(),
@@ -331,23 +337,24 @@ impl Uploader {
     ) -> Result<Option<(LogPosition, i64)>, RemoteError> {
         match BucketState::read_since(&self.bucket, self.observed.as_ref(), should_continue) {
             Err(RemoteError::Empty { .. }) => self.observed = None,
-            changed => self.observed = changed?.or_else(|| self.observed.take()),
+            Err(error) => return Err(error),
+            Ok(Some(changed)) => self.observed = Some(changed),
+            Ok(None) => (),
         }
         self.state = None;
-        self.observed
-            .as_ref()
-            .filter(|state| !state.lacks_base())
-            .map_or(Ok(None), |state| state.end_in(store))
+        match &self.observed {
+            Some(state) if !state.lacks_base() => state.end_in(store),
+            _ => Ok(None),
+        }
     }
 
     /// Returns the checkpoint that this node's next one would be rebased onto, going by the cached
     /// state.
     pub(crate) fn foreign(&self, store: &Store) -> Option<Version> {
-        let state = self
-            .state
-            .as_ref()
-            .or(self.observed.as_ref())
-            .filter(|_| store.is_replica())?;
+        let state = self.state.as_ref().or(self.observed.as_ref())?;
+        if !store.is_replica() {
+            return None;
+        }
         let newest = if self.has_written(state) {
             state.foreign()
         } else {
@@ -365,33 +372,31 @@ impl Uploader {
 
     /// Returns true if a local checkpoint is due for upload. This makes no request.
     pub(crate) fn has_checkpoint_due(&self, store: &Store) -> bool {
-        self.state
-            .as_ref()
-            .is_some_and(|state| due(store, state, false).is_ok_and(|due| due.is_some()))
+        let Some(state) = &self.state else {
+            return false;
+        };
+        matches!(due_checkpoint(store, state, false), Ok(Some(_)))
     }
 
     /// Returns true if `compact` has a segment to replace. This makes no request.
     pub(crate) fn has_compaction_due(&mut self, store: &Store) -> bool {
-        let state = self
-            .state
-            .as_ref()
-            .filter(|state| self.writer.matches(state.root.writer));
-        state.is_some_and(|state| {
-            self.compactor
-                .next(store, state)
-                .is_ok_and(|next| next.is_some())
-        })
+        let Some(state) = &self.state else {
+            return false;
+        };
+        self.writer.matches(state.root.writer)
+            && matches!(self.compactor.next(store, state), Ok(Some(_)))
     }
 
-    /// Replaces the pieces of one segment with the store's compressed file. `shipped` is as in `flush`.
+    /// Replaces the pieces of one segment with the store's compressed file. `uploaded` is as in
+    /// `flush`.
     pub(crate) fn compact(
         &mut self,
         store: &Store,
-        shipped: Version,
+        uploaded: Version,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let is_current = |state: &BucketState| {
-            state.root.end.version == shipped && self.writer.matches(state.root.writer)
+            state.root.end.version == uploaded && self.writer.matches(state.root.writer)
         };
         let Some(mut state) = self.state.take().filter(is_current) else {
             return Ok(());
@@ -413,6 +418,8 @@ impl Uploader {
         Ok(())
     }
 
+    /// Runs one upload from `state`: the log, the checkpoints that are due, and the removal of
+    /// garbage. It `replaces` the bucket's log if the caller has dropped that from `state`.
     fn send(
         &mut self,
         store: &Arc<Store>,
@@ -421,10 +428,11 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(LogPosition, i64), RemoteError> {
         self.check_cluster(store)?;
-        self.bucket
-            .folder()
-            .map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
-        let Root { number, index, .. } = state.root;
+        if let Some(folder) = self.bucket.folder() {
+            folder.restrict_to(store.path())?;
+        }
+        let root_number_before = state.root.number;
+        let index_before = state.root.index;
         let takes_over = !self.has_written(&state);
         if takes_over {
             tracing::info!(
@@ -434,50 +442,58 @@ impl Uploader {
             store.upload_state().clear_rebase_directory();
         }
         self.writer.sign(store.is_replica(), &mut state);
-        let newest = state.index.checkpoints.last().map(|at| at.version);
-        let sent = self.send_log(
+
+        // Upload the log, and the checkpoints that it needs.
+        let checkpoint_before = state.index.checkpoints.last().map(|at| at.version);
+        let visibility = self.send_log(
             store,
             &mut state,
             takes_over || replaces,
             None,
             should_continue,
         )?;
-        let mut is_whole = self.send_checkpoints(
+        let mut is_restorable = self.send_checkpoints(
             store,
             &mut state,
-            sent == LogVisibility::AwaitingCheckpoint,
+            visibility == LogVisibility::AwaitingCheckpoint,
             should_continue,
         )?;
-        if !is_whole {
+        if !is_restorable {
             // Stop at the new checkpoint, so that no later entry can require yet another one.
-            let made = store
-                .checkpointer()
-                .run_blocking(should_continue)?
-                .map_or(state.root.end.version, |made| made.version);
-            self.send_log(store, &mut state, false, Some(made), should_continue)?;
-            is_whole = self.send_checkpoints(store, &mut state, true, should_continue)?;
+            let new_checkpoint = store.checkpointer().run_blocking(should_continue)?;
+            let version =
+                new_checkpoint.map_or(state.root.end.version, |checkpoint| checkpoint.version);
+            self.send_log(store, &mut state, false, Some(version), should_continue)?;
+            is_restorable = self.send_checkpoints(store, &mut state, true, should_continue)?;
         }
-        if !is_whole {
+        if !is_restorable {
             return Err(RemoteError::ConcurrentUpload {
                 url: self.bucket.url().to_owned(),
             });
         }
-        let is_changed = sent != LogVisibility::Published
-            || state.index.checkpoints.last().map(|at| at.version) != newest;
+
+        // Publish what `send_log` has left unpublished, and let old history expire.
+        let is_changed = visibility != LogVisibility::Published
+            || state.index.checkpoints.last().map(|at| at.version) != checkpoint_before;
         if expire(store, &mut state)? || is_changed {
             state.write_index(&self.bucket, should_continue)?;
             self.publish(store, &mut state, should_continue)?;
         }
+
         // Only a successful write of the root proves that this writer may still delete objects.
-        let is_full = state.root.pieces.len() > MAX_ROOT_PIECES;
-        let has_new_index = is_full || state.root.index != index;
-        if state.root.number > number
-            && (self.remove_garbage(store, &mut state, has_new_index, should_continue)? || is_full)
-        {
-            merge_small_pieces(&self.bucket, store, &mut state, should_continue)?;
-            state.write_index(&self.bucket, should_continue)?;
-            self.publish(store, &mut state, should_continue)?;
+        let has_written_root = state.root.number > root_number_before;
+        if has_written_root {
+            let is_full = state.root.pieces.len() > MAX_ROOT_PIECES;
+            let has_new_index = is_full || state.root.index != index_before;
+            let has_deleted =
+                self.remove_garbage(store, &mut state, has_new_index, should_continue)?;
+            if has_deleted || is_full {
+                merge_small_pieces(&self.bucket, store, &mut state, should_continue)?;
+                state.write_index(&self.bucket, should_continue)?;
+                self.publish(store, &mut state, should_continue)?;
+            }
         }
+
         let end = (state.root.end, state.root.time_ms);
         self.state = Some(state);
         Ok(end)
@@ -492,14 +508,14 @@ impl Uploader {
         mut needs_more: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
-        while let Some(checkpoint) = due(store, state, needs_more)? {
+        while let Some(checkpoint) = due_checkpoint(store, state, needs_more)? {
             let CheckpointFiles {
                 version,
                 segment,
                 offset,
                 ..
             } = checkpoint;
-            let lacks = store.refs().log_references_older(
+            let log_references_older = store.refs().log_references_older(
                 version,
                 LogPosition {
                     version,
@@ -508,7 +524,9 @@ impl Uploader {
                 },
                 state.root.end.version,
             )?;
-            if lacks && !state.lacks_base() && !checkpoint.has_bulk_tree {
+            // A checkpoint is of no use if the log after it refers to an older version. It is
+            // uploaded anyway if the log lacks a base, or if it holds a bulk transaction.
+            if log_references_older && !state.lacks_base() && !checkpoint.has_bulk_tree {
                 if !needs_more {
                     // The next upload sends this newer checkpoint.
                     store.checkpointer().run()?;
@@ -524,7 +542,7 @@ impl Uploader {
                 "checkpoint uploaded"
             );
             state.index.checkpoints.push(sent);
-            needs_more = lacks;
+            needs_more = log_references_older;
         }
         // A node may have a log that starts after version 1, and no suitable checkpoint yet.
         Ok(!needs_more && !state.lacks_base())
@@ -571,6 +589,7 @@ impl Uploader {
     ) -> Result<BucketState, RemoteError> {
         if !store.is_replica() {
             // The directory may have been rolled back from a file system backup, and written since.
+            // Its id is then the same, so compare the commit time too.
             let state = self.read_owned(should_continue)?;
             if state.has_other_time(store)? {
                 return Err(self.diverged(&state));
@@ -580,11 +599,13 @@ impl Uploader {
             }
             return Ok(state);
         }
+
         let url = self.bucket.url().to_owned();
         let state = self.read(should_continue)?;
         // The last writer needs no majority: it uploads only committed entries, under a condition.
         if !self.has_written(&state) {
-            // This node may have been deposed, or may not have applied all commits yet.
+            // This node may have been deposed, or may not have applied all commits yet, so it must
+            // confirm its leadership before it takes over.
             store
                 .replication_target()
                 .read_within(std::time::Duration::ZERO)?;
@@ -634,19 +655,23 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<LogVisibility, RemoteError> {
         let key = checked_key_file(store)?;
-        // Another node's segment may end with the same bytes, yet be encrypted with another salt.
-        let is_other = self.has_other_files(store, state, &key)? || takes_over;
-        let before = if is_other {
+        // Another node's segment may end with the same bytes, yet be encrypted with another salt,
+        // so a takeover always counts as other files.
+        let has_other_files = self.has_other_files(store, state, &key)? || takes_over;
+        let end_before = if has_other_files {
             state.end_in(store)?.map(|(end, _)| end)
         } else {
             Some(state.root.end)
         };
-        let mut restarts_log = is_other && !self.bridge(store, state, &key, should_continue)?;
+        let mut restarts_log =
+            has_other_files && !self.bridge(store, state, &key, should_continue)?;
+
+        // List the local pieces that follow the bucket's last log object.
         let pieces = loop {
             let pieces = store
                 .replication_source()
                 .log_pieces(state.end_of_pieces(), checkpoint);
-            let has = |tail: &LogPiece| match &pieces {
+            let supplies = |tail: &LogPiece| match &pieces {
                 Ok(pieces) => pieces
                     .iter()
                     .any(|piece| (piece.segment, piece.start) == (tail.segment, tail.start)),
@@ -654,14 +679,15 @@ impl Uploader {
             };
             match state.root.tail.take() {
                 // The local log no longer supplies the inline tail, so preserve it as an object.
-                Some((tail, bytes)) if !restarts_log && !has(&tail) => {
-                    state.root.pieces.push(send_piece(
+                Some((tail, bytes)) if !restarts_log && !supplies(&tail) => {
+                    let stored = send_piece(
                         &self.bucket,
                         store,
                         tail,
                         &read_from(&bytes),
                         should_continue,
-                    )?);
+                    )?;
+                    state.root.pieces.push(stored);
                 }
                 tail => {
                     state.root.tail = tail;
@@ -687,45 +713,57 @@ impl Uploader {
             }
             Err(error) => return Err(error.into()),
         };
-        let sent = match checkpoint {
+
+        let visibility = match checkpoint {
             _ if restarts_log => LogVisibility::Replacing,
             Some(_) => LogVisibility::AwaitingCheckpoint,
             None => LogVisibility::Published,
         };
-        let change = if is_other || restarts_log {
+        let change = if has_other_files || restarts_log {
             LogChange::Rewritten
         } else {
             LogChange::Appended
         };
         let Some(plan) = UploadPlan::new(state, pieces, change) else {
-            return Ok(sent);
+            return Ok(visibility);
         };
         self.execute(store, state, &plan, should_continue)?;
-        let start = LogPosition {
-            version: Version(0),
-            segment: Version(1),
-            offset: 0,
+
+        // Publish the log only if the newest checkpoint suffices to restore its new entries.
+        let end_before = match end_before {
+            Some(end) if !restarts_log && end.version > Version(0) => Some(end),
+            _ => None,
         };
-        let before = before.filter(|before| !restarts_log && before.version > Version(0));
         let unchecked = match state.index.checkpoints.last() {
-            Some(checkpoint) => before.map(|before| (checkpoint.version, before)),
-            None => (!state.lacks_base()).then(|| (Version(0), before.unwrap_or(start))),
+            Some(checkpoint) => end_before.map(|from| (checkpoint.version, from)),
+            None if state.lacks_base() => None,
+            None => {
+                let log_start = LogPosition {
+                    version: Version(0),
+                    segment: Version(1),
+                    offset: 0,
+                };
+                Some((Version(0), end_before.unwrap_or(log_start)))
+            }
         };
-        if let Some((checkpoint, before)) = unchecked
+        if let Some((checkpoint, from)) = unchecked
             && store
                 .refs()
-                .log_references_older(checkpoint, before, plan.end.version)?
+                .log_references_older(checkpoint, from, plan.end.version)?
         {
             return Ok(LogVisibility::AwaitingCheckpoint);
-        } else if sent != LogVisibility::Published {
-            return Ok(sent);
         }
-        // Without an index, salvage could mistake the old leader's orphans for the bridge.
-        if is_other {
+        if visibility != LogVisibility::Published {
+            return Ok(visibility);
+        }
+
+        // Without an index, salvage could mistake the old leader's orphans for the bridge, so write
+        // one.
+        if has_other_files {
             state.write_index(&self.bucket, should_continue)?;
         }
         self.publish(store, state, should_continue)?;
-        Ok(sent)
+        Ok(visibility)
     }
 
     /// Uploads the plan's objects, and updates the root in memory without publishing it.
@@ -745,7 +783,8 @@ impl Uploader {
         for &piece in &plan.objects {
             // One handle serves checksum and upload, since re-encryption may replace the file.
             let segment = store.log().shipping().segment(piece.segment)?;
-            // The last segment stays uncompressed, so that a restore can append to it without a key.
+            // The last segment stays uncompressed, so that a restore can append to it without a
+            // key.
             let is_whole = piece.start == 0 && piece.segment < plan.end.segment;
             if is_whole
                 && let Some(whole) =
@@ -759,28 +798,24 @@ impl Uploader {
             segment.check_range(piece.start..piece.end)?;
             let local = LocalPiece::new(store, segment, piece)?;
             let read = |at: u64, out: &mut [u8]| local.read(at, out);
-            state.root.pieces.push(send_piece(
-                &self.bucket,
-                store,
-                piece,
-                &read,
-                should_continue,
-            )?);
+            let stored = send_piece(&self.bucket, store, piece, &read, should_continue)?;
+            state.root.pieces.push(stored);
         }
-        let with_bytes = |piece: LogPiece| {
-            let mut bytes = vec![0; (piece.end - piece.start) as usize];
-            let segment = store.log().shipping().segment(piece.segment)?;
-            segment.read(piece.start, &mut bytes)?;
-            segment
-                .check_range(piece.start..piece.end)
-                .map(|()| (piece, bytes))
+
+        let tail = match plan.inline {
+            Some(piece) => {
+                let mut bytes = vec![0; (piece.end - piece.start) as usize];
+                let segment = store.log().shipping().segment(piece.segment)?;
+                segment.read(piece.start, &mut bytes)?;
+                segment.check_range(piece.start..piece.end)?;
+                Some((piece, bytes))
+            }
+            None => None,
         };
-        state
-            .root
-            .set_tail(plan.inline.map(with_bytes).transpose()?);
+        state.root.set_tail(tail);
         store.replication_source().read_log(
             plan.end.segment,
-            plan.end.offset - 8,
+            plan.end.offset - state.root.last.len() as u64,
             &mut state.root.last,
         )?;
         state.root.end = plan.end;
@@ -803,7 +838,7 @@ impl Uploader {
         if !is_continued
             && (is_ahead || (!has_rekeyed && data_keys(key) <= 1 && !store.is_replica()))
         {
-            // A corrupt entry differs too, but has another remedy.
+            // A corrupt entry differs too, but has another remedy, so check the local log first.
             if !is_ahead
                 && let Some((end, _)) = store.replication_source().end_of(state.root.end.version)?
             {
@@ -830,9 +865,13 @@ impl Uploader {
         // If the bucket's log lacks its base checkpoint, no local checkpoint can replace it.
         let has_base = state.log().next().is_some() && !state.lacks_base();
         let is_usable = has_base && has_same_keys(key, &state.root.key) && data_keys(key) <= 1;
-        let Some((end, _)) = state.end_in(store)?.filter(|_| is_usable) else {
+        let Some((end, _)) = state.end_in(store)? else {
             return Ok(false);
         };
+        if !is_usable {
+            return Ok(false);
+        }
+
         // An empty segment is superseded by the local segment of the same name.
         let tail = state
             .root
@@ -843,13 +882,14 @@ impl Uploader {
             .into_iter()
             .chain(store.replication_source().bridge(end)?)
         {
-            state.root.pieces.push(send_piece(
+            let stored = send_piece(
                 &self.bucket,
                 store,
                 piece,
                 &read_from(&bytes),
                 should_continue,
-            )?);
+            )?;
+            state.root.pieces.push(stored);
         }
         Ok(state.end_of_pieces().is_some())
     }
@@ -882,16 +922,16 @@ impl Uploader {
             .swap(ROOT_NAME, &state.seen, state.root.encode(), should_continue)?
         {
             Some(seen) => state.seen = seen,
-            // Either another writer won, or this write succeeded and its response was lost.
-            None => {
-                let now = BucketState::read(&self.bucket, should_continue)?
-                    .filter(|now| now.root == state.root);
-                state.seen = now
-                    .ok_or_else(|| RemoteError::ConcurrentUpload {
+            // Either another writer won, or this write succeeded and its response was lost. Read
+            // the root to find out which.
+            None => match BucketState::read(&self.bucket, should_continue)? {
+                Some(published) if published.root == state.root => state.seen = published.seen,
+                _ => {
+                    return Err(RemoteError::ConcurrentUpload {
                         url: self.bucket.url().to_owned(),
-                    })?
-                    .seen;
-            }
+                    });
+                }
+            },
         }
         Ok(())
     }
@@ -908,16 +948,17 @@ impl Uploader {
         is_new: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
-        let old = self.bucket.disk().now_ms() - GRACE_MS;
+        let cutoff_ms = self.bucket.disk().now_ms() - GRACE_MS;
         if self
             .gc_failure
             .as_ref()
-            .is_some_and(|(_, tried_ms)| *tried_ms > old)
+            .is_some_and(|(_, tried_ms)| *tried_ms > cutoff_ms)
         {
             return Ok(false);
         }
         self.gc_failure = None;
-        let mut due = state.garbage_since(old);
+
+        let mut due = state.garbage_since(cutoff_ms);
         let retained_ms = histories::retained_since(store)?;
         let histories = state.index.garbage.iter().filter(|(since_ms, name)| {
             is_diverged_history(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms
@@ -926,18 +967,22 @@ impl Uploader {
         if due.iter().all(|name| is_index(name) && !is_new) {
             return Ok(false);
         }
+
         let referenced = state.referenced();
         let mut removed = BTreeSet::new();
         for name in due {
-            let deleted = match name {
-                _ if referenced.contains(name) => Ok(()),
-                _ if is_diverged_history(name) => {
-                    histories::delete_expired(&self.bucket, retained_ms, should_continue)
-                }
-                _ => self.bucket.delete(name, should_continue),
+            let deleted = if referenced.contains(name) {
+                // The object is in use again, so only its entry as garbage is removed.
+                Ok(())
+            } else if is_diverged_history(name) {
+                histories::delete_expired(&self.bucket, retained_ms, should_continue)
+            } else {
+                self.bucket.delete(name, should_continue)
             };
             match deleted {
-                Ok(()) => drop(removed.insert(name.to_owned())),
+                Ok(()) => {
+                    removed.insert(name.to_owned());
+                }
                 Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
                 Err(error) => {
                     self.record_gc_failure(error, self.bucket.disk().now_ms());
@@ -953,8 +998,8 @@ impl Uploader {
     }
 }
 
-/// Returns the store's key file, which is empty without encryption. A lost or corrupt one would pass
-/// for a key rotation, and would replace the only other copy of the data keys.
+/// Returns the store's key file, which is empty without encryption. Fails if it is lost or corrupt,
+/// because it would pass for a key rotation, and replace the only other copy of the data keys.
 fn checked_key_file(store: &Store) -> Result<Vec<u8>, RemoteError> {
     let key = store.replication_source().key_file()?.unwrap_or_default();
     if store.is_encrypted() && strip_checksum(&key).is_none() {
@@ -982,23 +1027,24 @@ fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
     };
     let version = times[base].0;
     let segment = state.index.checkpoints[base].segment;
-    let before = state.index.garbage.len();
+    let garbage_before = state.index.garbage.len();
     state.drop_where(
         |at| at.version < version,
         |stored| stored.piece.segment < segment,
     );
-    Ok(state.index.garbage.len() > before)
+    Ok(state.index.garbage.len() > garbage_before)
 }
 
 /// Returns the local checkpoint that should be uploaded now, if any.
-fn due(
+fn due_checkpoint(
     store: &Store,
     state: &BucketState,
     is_needed: bool,
 ) -> Result<Option<CheckpointFiles>, RemoteError> {
     let newest = state.index.checkpoints.last().map(|at| at.version);
     let step_ms = store.retention()?.step_ms(GRACE_MS as u64);
-    // The bucket's log may come from another node, which has different segment boundaries.
+    // The bucket's log may come from another node, which has different segment boundaries. A
+    // checkpoint fits only if the bucket has the segment in which the log continues after it.
     let fits = |files: &CheckpointFiles| {
         state
             .log()

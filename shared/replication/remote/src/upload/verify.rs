@@ -32,8 +32,15 @@ pub(crate) const VERIFY_INTERVAL_MS: i64 = 24 * 60 * 60 * 1000;
 const RECHECK_DELAY_MS: i64 = 60 * 1000;
 const VERIFYING: &str = "verifying the bucket";
 
-/// Objects by name, with their local files. A part of a segment also has its range of the log.
-type Objects = BTreeMap<String, (ObjectFile, Option<LogPiece>)>;
+/// An object that a restore may read, and where the store has its content.
+struct DataObject {
+    file: ObjectFile,
+    /// The object's range of the log, if it is a part of a segment.
+    piece: Option<LogPiece>,
+}
+
+/// Data objects by name.
+type Objects = BTreeMap<String, DataObject>;
 
 /// How a verification checks data objects. It always reads the root and the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +62,8 @@ pub struct Verification {
     pub reuploaded: bool,
 }
 
-/// Probes, verifies and repairs a bucket, and records a success. The caller holds the lock for uploads.
+/// Probes, verifies and repairs a bucket, and records a success. The caller holds the lock for
+/// uploads.
 pub(crate) fn verify(
     uploader: &mut Uploader,
     store: &Arc<Store>,
@@ -66,14 +74,15 @@ pub(crate) fn verify(
     let mut verified_ms = uploader.bucket().disk().now_ms();
     record_warnings(store, &probe(uploader.bucket(), should_continue)?)?;
     record_diverged(uploader.bucket(), store.path(), should_continue);
-    // A listing cannot show that a known corruption is gone.
+    // A listing cannot show that a known corruption is gone, so download the objects in that case.
     let depth = if uploads.progress()?.corruption.is_some() {
         Depth::Full
     } else {
         depth
     };
     let verification = repair_all(uploader, store, depth, should_continue)?;
-    // The cause of a loss, such as a deletion of the whole prefix, may not have ended yet.
+    // The cause of a loss, such as a deletion of the whole prefix, may not have ended yet. Record
+    // a time that makes the next verification due soon.
     if !verification.repaired.is_empty() {
         verified_ms += RECHECK_DELAY_MS - VERIFY_INTERVAL_MS;
     }
@@ -90,7 +99,7 @@ pub(crate) fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), 
     let progress = store.upload_state().progress()?;
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     if progress.warning != warning {
-        for warning in warnings.iter() {
+        for warning in warnings {
             tracing::warn!(store = %store.path().display(), "{warning}");
         }
         store.upload_state().set_progress(&UploadProgress {
@@ -109,7 +118,7 @@ fn repair_all(
 ) -> Result<Verification, RemoteError> {
     let bucket = uploader.bucket().clone();
     let mut result = Verification::default();
-    let (state, lost) = match uploader.read_writable(store, should_continue) {
+    let (state, lost_metadata) = match uploader.read_writable(store, should_continue) {
         Ok(state) => (state, None),
         Err(RemoteError::Empty { .. }) => (
             reconstruct(uploader, store, should_continue)?,
@@ -120,19 +129,21 @@ fn repair_all(
         }
         Err(error) => return Err(error),
     };
+
     let objects = data_objects(store, &state);
     result.checked = objects.len();
-    result.repaired.extend(lost.clone());
-    if let Some(object) = repair(
+    result.repaired.extend(lost_metadata.clone());
+    let irreparable = repair(
         &bucket,
         store,
         &objects,
         depth,
         &mut result.repaired,
         should_continue,
-    )?
-    .or(lost)
-    {
+    )?;
+
+    // What cannot be repaired object by object needs an upload of the whole store.
+    if let Some(object) = irreparable.or(lost_metadata) {
         if !has_history_of(store, &state)? {
             let reason = "this store lacks its contents, and has less history than the bucket. Give --remote or \
                           maniac_remote a new prefix, and keep this one for its older versions";
@@ -140,7 +151,9 @@ fn repair_all(
         }
         uploader.replace_all(store, state, should_continue)?;
         result.reuploaded = true;
-        // The upload has skipped the objects that existed, and the lost metadata may have hidden them.
+
+        // The upload has skipped the objects that existed, and the lost metadata may have hidden
+        // them. Check those too.
         let mut unchecked = data_objects(store, &uploader.read_owned(should_continue)?);
         unchecked.retain(|name, _| !objects.contains_key(name));
         if let Some(object) = repair(
@@ -158,8 +171,8 @@ fn repair_all(
     Ok(result)
 }
 
-/// Overwrites the objects that are missing or corrupt, and adds their names to `repaired`. Returns the
-/// name of one whose content the store lacks, if there is any.
+/// Overwrites the objects that are missing or corrupt, and adds their names to `repaired`. Returns
+/// the name of one whose content the store lacks, if there is any.
 fn repair(
     bucket: &Arc<Bucket>,
     store: &Store,
@@ -174,13 +187,14 @@ fn repair(
         .map(|object| (object.name, object.bytes))
         .collect();
     if depth == Depth::Full {
-        bucket.begin_transfer(objects.values().map(|(expected, _)| expected.checked).sum());
+        bucket.begin_transfer(objects.values().map(|object| object.file.checked).sum());
     }
     let mut irreparable = None;
-    for (name, (expected, piece)) in objects {
+    for (name, object) in objects {
+        let expected = &object.file;
         let is_whole = match expected.encoding {
             Encoding::Plain => lengths.get(name) == Some(&expected.length),
-            // The index does not have the compressed size.
+            // The index does not have the compressed size, so a listing shows only that it exists.
             Encoding::Zstd if depth == Depth::Quick => {
                 lengths.get(name).is_some_and(|length| *length > 0)
             }
@@ -194,7 +208,7 @@ fn repair(
                 object = name,
                 "object is missing or corrupt"
             );
-            if !upload_again(bucket, store, expected, *piece, should_continue)? {
+            if !upload_again(bucket, store, expected, object.piece, should_continue)? {
                 irreparable = Some(name.clone());
             }
             repaired.push(name.clone());
@@ -219,9 +233,8 @@ fn reconstruct(
         Some((bytes, seen)) => (Root::decode(&bytes).ok(), seen),
         None => (None, ObjectVersion::ABSENT),
     };
-    if let Some(root) = root
-        .as_ref()
-        .filter(|root| !uploader.may_overwrite(store, root))
+    if let Some(root) = &root
+        && !uploader.may_overwrite(store, root)
     {
         return Err(RemoteError::Fenced {
             url,
@@ -232,12 +245,15 @@ fn reconstruct(
     if root.is_none() {
         check_not_taken(bucket, store.path(), should_continue)?;
     }
-    let empty = || BucketState {
-        root: Root::first(0, 0, Vec::new()),
-        index: Index::default(),
-        seen: ObjectVersion::ABSENT,
+
+    let mut state = match salvage(bucket, should_continue)? {
+        Some(salvaged) => salvaged.state,
+        None => BucketState {
+            root: Root::first(0, 0, Vec::new()),
+            index: Index::default(),
+            seen: ObjectVersion::ABSENT,
+        },
     };
-    let mut state = salvage(bucket, should_continue)?.map_or_else(empty, |salvaged| salvaged.state);
     if ![0, store.id().0].contains(&state.root.store) {
         return Err(RemoteError::AnotherStore { url });
     }
@@ -256,29 +272,28 @@ fn reconstruct(
 
 /// Returns the pieces, manifests and packs that a restore may read.
 fn data_objects(store: &Store, state: &BucketState) -> Objects {
-    let pieces = state.pieces().map(|stored| {
-        let object = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
-        (
-            object,
+    let mut objects = Objects::new();
+    let mut add = |file: ObjectFile, piece: Option<LogPiece>| {
+        objects.insert(file.object.clone(), DataObject { file, piece });
+    };
+    for stored in state.pieces() {
+        let file = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
+        add(
+            file,
             stored.compressed_bytes.is_none().then_some(stored.piece),
-        )
-    });
-    let mut objects = Vec::new();
-    for checkpoint in &state.index.checkpoints {
-        objects.push(ObjectFile::manifest(
-            checkpoint,
-            manifest_path(store.path(), checkpoint.version),
-        ));
-        objects.extend(
-            checkpoint
-                .packs
-                .iter()
-                .map(|pack| ObjectFile::pack(pack, pack_path(store.path(), pack.number))),
         );
     }
-    let all = pieces.chain(objects.into_iter().map(|object| (object, None)));
-    all.map(|object| (object.0.object.clone(), object))
-        .collect()
+    for checkpoint in &state.index.checkpoints {
+        let path = manifest_path(store.path(), checkpoint.version);
+        add(ObjectFile::manifest(checkpoint, path), None);
+        for pack in &checkpoint.packs {
+            add(
+                ObjectFile::pack(pack, pack_path(store.path(), pack.number)),
+                None,
+            );
+        }
+    }
+    objects
 }
 
 /// Computes the checksum of one part, whose bytes arrive in order.
@@ -329,7 +344,7 @@ fn is_intact(
         Err(error) if error.is_loss_of(object) => return Ok(false),
         fetched => fetched?,
     }
-    // A manifest ends with its checksum.
+    // A manifest ends with its checksum, which the sum above does not cover, so compare that too.
     let has_trailer = checked == length
         || bucket.get_range(object, *checked..*length, should_continue)?
             == checksum.to_le_bytes()[..];
@@ -344,7 +359,7 @@ fn upload_again(
     piece: Option<LogPiece>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
-    let overwrite = |read: ReadAt<'_>| {
+    let overwrite = |read: ReadAt<'_>| -> Result<bool, RemoteError> {
         if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
             return Ok(false);
         }
@@ -353,9 +368,8 @@ fn upload_again(
             read,
             encoding: expected.encoding,
         };
-        bucket
-            .overwrite_file(&expected.object, content, should_continue)
-            .map(|()| true)
+        bucket.overwrite_file(&expected.object, content, should_continue)?;
+        Ok(true)
     };
     let Some(piece) = piece else {
         let Ok(file) = LocalFile::open(store, expected.path.clone()) else {
@@ -363,9 +377,10 @@ fn upload_again(
         };
         return overwrite(&|at, bytes| file.read(at, bytes));
     };
-    let segment = store.log().shipping().segment(piece.segment).ok();
-    let Some(local) = segment.and_then(|segment| LocalPiece::new(store, segment, piece).ok())
-    else {
+    let Ok(segment) = store.log().shipping().segment(piece.segment) else {
+        return Ok(false);
+    };
+    let Ok(local) = LocalPiece::new(store, segment, piece) else {
         return Ok(false);
     };
     overwrite(&|at, bytes| local.read(at, bytes))

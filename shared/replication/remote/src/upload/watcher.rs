@@ -63,12 +63,14 @@ pub(crate) fn wake(task: Arc<dyn Watched>) {
         return;
     };
     match Os.spawn("maniac-upload", Box::new(move || task.run())) {
-        Ok(()) => drop(parked.tasks.remove(index)),
+        Ok(()) => {
+            parked.tasks.remove(index);
+        }
         Err(error) => tracing::warn!(%error, "cannot start the upload thread; retrying"),
     }
 }
 
-/// Returns when no task is parked.
+/// Runs the watcher's thread, which ends when no task is parked.
 fn watch() {
     for interval in (1..=INTERVALS_PER_FULL_CHECK).cycle() {
         Os.sleep(POLL_INTERVAL);
@@ -85,6 +87,8 @@ fn watch() {
         }
         parked.tasks.rotate_left(full_checks.min(tasks.len()));
         drop(parked);
+
+        // A task whose check panics is woken, like one that has work.
         for (index, task) in tasks.into_iter().enumerate() {
             if task.has_urgent_work()
                 || (index < full_checks && threads::catch(|| task.has_work()).unwrap_or(true))

@@ -11,13 +11,13 @@ const GENERATION: u128 = 0xffff << 64;
 
 /// Returns another id of the same standalone writer, which makes replicas discard their files.
 pub(crate) fn next_generation(writer: u128) -> u128 {
-    writer & !GENERATION | writer.wrapping_add(1 << 64) & GENERATION
+    (writer & !GENERATION) | (writer.wrapping_add(1 << 64) & GENERATION)
 }
 
 /// Returns the writer id of a node that takes over at root number `since`. The id changes with each
 /// takeover, so that replicas and pack marks from the node's earlier leadership become invalid.
 fn as_node(writer: u128, since: u64) -> u128 {
-    NODE << 96 | u128::from(since as u32) << 64 | u128::from(writer as u64)
+    (NODE << 96) | (u128::from(since as u32) << 64) | u128::from(writer as u64)
 }
 
 pub(crate) fn is_node(writer: u128) -> bool {
@@ -48,9 +48,10 @@ impl WriterId {
             }
         } else if !self.matches(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
-            let newest = state.index.checkpoints.last_mut().into_iter();
-            for pack in newest.flat_map(|newest| &mut newest.packs) {
-                pack.mark = FOREIGN;
+            if let Some(newest) = state.index.checkpoints.last_mut() {
+                for pack in &mut newest.packs {
+                    pack.mark = FOREIGN;
+                }
             }
         } else if !is_node(state.root.writer) {
             state.root.writer = as_node(self.0, state.root.number);
