@@ -30,7 +30,8 @@ impl Bookmark {
     /// `Store` if the branch no longer exists, or its log cannot be read.
     pub fn at_head(store: &Arc<Store>, branch: BranchId) -> Result<Bookmark, HistoryError> {
         let version = store.branch_head(branch)?;
-        // The files at the path of a replaced store may have another history.
+        // The files at the path of a replaced store may have another history, so only the times
+        // that this process remembers can be used.
         let time_ms = if store.is_in_place() {
             commit_time(store, branch, version)?
         } else {
@@ -55,18 +56,23 @@ impl Bookmark {
             time_ms,
             ..
         } = *self;
-        let head = match (store.id() == self.store).then(|| store.branch_head(branch)) {
-            None | Some(Err(StoreError::NoSuchBranch { .. })) => {
+        if store.id() != self.store {
+            return Ok(Presence::Absent { common: Version(0) });
+        }
+        let head = match store.branch_head(branch) {
+            Err(StoreError::NoSuchBranch { .. }) => {
                 return Ok(Presence::Absent { common: Version(0) });
             }
-            Some(head) => head?,
+            head => head?,
         };
-        let stored = if version > head {
+
+        // The same version with the same time is the same commit.
+        let stored_ms = if version > head {
             None
         } else {
             commit_time(store, branch, version)?
         };
-        if version == Version(0) || (stored.is_some() && stored == time_ms) {
+        if version == Version(0) || (stored_ms.is_some() && stored_ms == time_ms) {
             return Ok(Presence::Present);
         }
         let Some(time_ms) = time_ms else {
@@ -76,22 +82,29 @@ impl Bookmark {
                 Presence::Unknown
             });
         };
-        // A restored history has nothing between its fork and the time of the abandoned commit.
-        let then = store.refs().resolve(branch, VersionRef::Time(time_ms)).ok();
-        let common = then.filter(|then| *then < version);
-        let is_confirmed = common
-            .map_or(Ok(None), |common| commit_time(store, branch, common))?
-            .is_some();
-        Ok(match then {
-            _ if version > head => Presence::Absent {
+
+        // A restored history has nothing between its fork and the time of the abandoned commit, so
+        // the version at that time is the last one that both histories have.
+        let version_then = store.refs().resolve(branch, VersionRef::Time(time_ms)).ok();
+        let common = version_then.filter(|then| *then < version);
+        let is_confirmed = match common {
+            Some(common) => commit_time(store, branch, common)?.is_some(),
+            None => false,
+        };
+        if version > head {
+            return Ok(Presence::Absent {
                 common: common.unwrap_or(head),
-            },
-            _ if stored.is_some() || is_confirmed => Presence::Absent {
+            });
+        }
+        if stored_ms.is_some() || is_confirmed {
+            return Ok(Presence::Absent {
                 common: common.unwrap_or(Version(0)),
-            },
-            Some(then) if then >= version => Presence::Present,
-            _ => Presence::Unknown,
-        })
+            });
+        }
+        match version_then {
+            Some(then) if then >= version => Ok(Presence::Present),
+            _ => Ok(Presence::Unknown),
+        }
     }
 }
 
@@ -114,17 +127,15 @@ pub fn commit_time(
     {
         return Ok(Some(time_ms));
     }
-    match store
+    let mut headers = store
         .entries(branch, Version(previous))?
         .transactions()
-        .headers()
-        .next()
-        .transpose()
-    {
-        Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => Ok(None),
-        header => Ok(header?
-            .filter(|header| header.version == version)
-            .map(|header| header.time_ms)),
+        .headers();
+    match headers.next() {
+        Some(Ok(header)) if header.version == version => Ok(Some(header.time_ms)),
+        Some(Ok(_)) | None => Ok(None),
+        Some(Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. })) => Ok(None),
+        Some(Err(error)) => Err(error.into()),
     }
 }
 

@@ -29,7 +29,9 @@ pub fn changeset(
     let mut group = Group::new();
     for entry in Stream::new(store, branch).follow(from)?.up_to(to) {
         let entry = entry?;
-        if !entry.schema.is_empty() || !entry.unreadable.is_empty() || entry.reaches != entry.base {
+        let can_combine =
+            entry.schema.is_empty() && entry.unreadable.is_empty() && entry.reaches == entry.base;
+        if !can_combine {
             let older = store.snapshot(branch, from)?;
             let newer = store.snapshot(branch, to)?;
             return whole_difference(&older, &newer);

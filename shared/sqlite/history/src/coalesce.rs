@@ -64,7 +64,10 @@ impl Backlog {
             choice == ControlFlow::Continue(true)
         });
         compared.map_err(|source| HistoryError::Diff { version, source })?;
-        Ok(choice.is_continue().then_some(Entry {
+        if choice.is_break() {
+            return Ok(None);
+        }
+        Ok(Some(Entry {
             bytes,
             derived: false,
             ..entry
@@ -80,15 +83,16 @@ impl Stream {
     pub fn backlog(&self, after: Version) -> Result<Option<Backlog>, HistoryError> {
         let mut headers = self.headers(after)?;
         let first = match headers.next() {
-            // `catch_up` already returns a pruned range as one transaction.
+            None => return Ok(None),
+            // `catch_up` already returns a pruned range as one transaction, so it needs no backlog.
             Some(Err(HistoryError::Store(StoreError::HistoryPruned { .. })))
                 if self.snapshot(after).is_ok() =>
             {
-                None
+                return Ok(None);
             }
-            first => first.transpose()?,
+            Some(first) => first?,
         };
-        let Some(first) = first else { return Ok(None) };
+
         let bytes_of = |header: &Header| {
             if header.derived {
                 header.frame_bytes
@@ -107,6 +111,7 @@ impl Stream {
         if transactions == 1 {
             return Ok(None);
         }
+
         let before = self.snapshot(after)?;
         let after = self.snapshot(last.version)?;
         let pages = before.differing_pages(&after)?;

@@ -55,23 +55,24 @@ pub(crate) fn derive_changesets(
     let after = &ScannedSnapshot::new(after);
     let mut left_out = Vec::new();
     let filter: TableFilter<'_> = &mut |table, extent| {
-        let wanted = wanted(entry.version, table, extent);
-        if !wanted {
+        let is_wanted = wanted(entry.version, table, extent);
+        if !is_wanted {
             left_out.push(table.name.clone());
         }
-        wanted
+        is_wanted
     };
-    (entry.schema, entry.changeset) = match &entry.references {
-        Some(references) => (
-            Vec::new(),
-            resolve_filtered(before, after, references, filter)?,
-        ),
+    match &entry.references {
+        Some(references) => {
+            entry.changeset = resolve_filtered(before, after, references, filter)?;
+            entry.schema = Vec::new();
+        }
         None => {
             let captured =
                 Tracker::new(before)?.capture_filtered(before, after, &entry.pages, filter)?;
-            (captured.schema, captured.changeset)
+            entry.schema = captured.schema;
+            entry.changeset = captured.changeset;
         }
-    };
+    }
     entry.left_out = left_out;
     Ok(())
 }
@@ -120,8 +121,9 @@ impl PageSource for ScannedSnapshot<'_> {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
-        let pages = (MAX_MAPPED_BYTES / self.page_size()).max(1);
-        if self.pages_read.fetch_add(1, Ordering::Relaxed) % pages == pages - 1 {
+        let max_pages = (MAX_MAPPED_BYTES / self.page_size()).max(1);
+        let pages_read = self.pages_read.fetch_add(1, Ordering::Relaxed);
+        if pages_read % max_pages == max_pages - 1 {
             self.snapshot.release();
         }
         self.snapshot.page(no)

@@ -50,11 +50,13 @@ pub(crate) fn exact_counts(
     }
     let tracker = Tracker::new(before)?;
     if entry.pages.len() * after.page_size() > MAX_PAGE_BYTES {
-        // This fails if a table's definition or one of its interior pages is unreadable.
+        // This fails if a table's definition or one of its interior pages is unreadable, so that
+        // the caller learns of that although no rows are compared.
         Tracker::new(after)?;
         entry.schema = Readable::schema_between(before, after)?;
         return Ok(None);
     }
+
     let mut bytes = 0_u64;
     let is_affordable: TableFilter<'_> = &mut |_, extent| {
         bytes = bytes.saturating_add(extent.bytes);
@@ -62,28 +64,30 @@ pub(crate) fn exact_counts(
     };
     let (schema, rows) = list_rows(tracker, [before, after], &entry.pages, Some(is_affordable))?;
     entry.schema = schema;
-    Ok((bytes <= MAX_ROW_BYTES).then(|| {
-        rows.counts()
-            .map(|(table, rows)| (table.to_owned(), rows))
-            .collect()
-    }))
+    if bytes > MAX_ROW_BYTES {
+        return Ok(None);
+    }
+    let counts = rows
+        .counts()
+        .map(|(table, counts)| (table.to_owned(), counts));
+    Ok(Some(counts.collect()))
 }
 
 /// Counts the changed rows of each table.
 pub(crate) fn count_rows(changeset: &[u8]) -> Result<Counts, ChangesetError> {
     let mut tables: Vec<(String, RowCounts)> = Vec::new();
     let mut indexes = HashMap::new();
-    let mut at = 0;
+    let mut current = 0;
     for item in Reader::new(changeset) {
         match item? {
             Item::Table(header) => {
                 let table = Target::of(&header).table;
-                at = *indexes.entry(table).or_insert(tables.len());
-                if at == tables.len() {
+                current = *indexes.entry(table).or_insert(tables.len());
+                if current == tables.len() {
                     tables.push((table.to_owned(), RowCounts::default()));
                 }
             }
-            Item::Change(change) => tables[at].1.record(change.op),
+            Item::Change(change) => tables[current].1.record(change.op),
         }
     }
     Ok(Counts {

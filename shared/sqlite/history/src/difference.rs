@@ -69,12 +69,11 @@ pub fn table_difference(
 
 /// Returns the row changes of [`difference_in_pieces`] as one changeset.
 pub(crate) fn whole_difference(from: &Snapshot, to: &Snapshot) -> Result<Vec<u8>, HistoryError> {
-    match logged(from, to) {
-        Some((_, changeset)) => Ok(changeset),
-        None => Ok(
-            compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?.changeset,
-        ),
+    if let Some((_, changeset)) = logged(from, to) {
+        return Ok(changeset);
     }
+    let captured = compare_pages(from, to, |tracker, pages| tracker.capture(from, to, pages))?;
+    Ok(captured.changeset)
 }
 
 /// Passes `compare` a tracker at `from` and the pages that differ.
@@ -84,25 +83,26 @@ fn compare_pages<T>(
     compare: impl Fn(Tracker, &[PageNo]) -> Result<T, DiffError>,
 ) -> Result<T, HistoryError> {
     let pages = from.differing_pages(to)?;
-    let compared = |tracker| compare(tracker, &pages);
-    let part = Span::between(from, to).map(|Span { rowids, tables, .. }| {
-        Tracker::of_part(
-            from,
-            &Vec::from_iter(rowids),
-            tables.iter().map(String::as_str),
-        )
-        .and_then(compared)
-    });
-    match part {
-        Some(Ok(difference)) => Ok(difference),
-        // If the partial comparison has failed, the full one reports the cause.
-        Some(Err(error)) => {
-            tracing::debug!(kind = ?error.kind(), "partial comparison failed; comparing all tables");
-            Tracker::new(from).and_then(compared)
+    let compare_with = |tracker| compare(tracker, &pages);
+
+    // If the log names the changed tables, read only those.
+    if let Some(Span { rowids, tables, .. }) = Span::between(from, to) {
+        let rowids = Vec::from_iter(rowids);
+        let tracker = Tracker::of_part(from, &rowids, tables.iter().map(String::as_str));
+        match tracker.and_then(compare_with) {
+            Ok(difference) => return Ok(difference),
+            // If the partial comparison has failed, the full one reports the cause.
+            Err(error) => {
+                tracing::debug!(kind = ?error.kind(), "partial comparison failed; comparing all tables");
+            }
         }
-        None => Tracker::new(from).and_then(compared),
     }
-    .map_err(|source| HistoryError::Diff { version: to.version(), source })
+    Tracker::new(from)
+        .and_then(compare_with)
+        .map_err(|source| HistoryError::Diff {
+            version: to.version(),
+            source,
+        })
 }
 
 /// Reads the difference from the log if exactly one transaction separates the snapshots. Also
@@ -120,13 +120,16 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
         .up_to(version)
         .next()?
         .ok()?;
-    let is_all = entry.kind == EntryKind::Transaction
+    let is_only_transaction = entry.kind == EntryKind::Transaction
         && entry.version == version
         && entry.base <= from.version();
+    if !is_only_transaction {
+        return None;
+    }
     let changeset = match entry.references {
-        Some(references) if is_all => resolve_references(from, to, &references).ok()?,
-        None if is_all && !entry.derived => entry.changeset,
-        _ => return None,
+        Some(references) => resolve_references(from, to, &references).ok()?,
+        None if entry.derived => return None,
+        None => entry.changeset,
     };
     Some((entry.schema, changeset))
 }
@@ -145,13 +148,15 @@ pub fn difference_rows(
 ) -> Result<impl Iterator<Item = Result<TableRow, HistoryError>> + use<>, HistoryError> {
     let (of_schema, of_tables) = difference_in_pieces(from, to)?;
     let version = to.version();
-    let changeset = |source| HistoryError::Changeset { version, source };
-    let schema = Arc::new(part_of(to, of_tables.tables().map_err(changeset)?)?);
+    let malformed = |source| HistoryError::Changeset { version, source };
+    let schema = Arc::new(part_of(to, of_tables.tables().map_err(malformed)?)?);
     let mut settings = settings(from, to, &schema, &of_schema)?;
+
+    // Compare the changed rows of `sqlite_schema` again, to drop changes of only the root page.
     let of_schema = match Reader::new(&of_schema)
         .next()
         .transpose()
-        .map_err(changeset)?
+        .map_err(malformed)?
     {
         Some(Item::Table(header)) => {
             let rowids = changed_rows(&of_schema);
@@ -163,6 +168,7 @@ pub fn difference_rows(
         }
         _ => Vec::new(),
     };
+
     settings.retain(|row| {
         only.as_ref()
             .is_none_or(|only| only.eq_ignore_ascii_case(&row.table))
@@ -190,7 +196,11 @@ pub fn sound_difference(
             let read = |snapshot| Readable::read(snapshot, selection, trees, &[]);
             read(from)?.changes_to(from, (to, &read(to)?), &pages)
         };
-        compare(Trees::All).or_else(|_| compare(Trees::Tables))
+        match compare(Trees::All) {
+            Ok(changesets) => Ok(changesets),
+            // The b-tree of an index may be the unreadable one, so try with those of tables alone.
+            Err(_) => compare(Trees::Tables),
+        }
     };
     changesets().map_err(|source| HistoryError::Diff {
         version: to.version(),
@@ -207,6 +217,7 @@ fn settings(
     changes: &[u8],
 ) -> Result<Vec<TableRow>, HistoryError> {
     let counters = schema.table(SEQUENCE_TABLE);
+    // If the table of counters is defined alike in `from`, its schema need not be read.
     let is_unchanged = match counters {
         Some(table) => !changed_rows(changes).contains(&table.schema_rowid),
         None => !Reader::new(changes)

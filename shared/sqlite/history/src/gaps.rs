@@ -16,6 +16,7 @@ use maniac_store::{Entry, Snapshot, Unreadable};
 
 use crate::{HistoryError, JsonObject, Stream};
 
+/// The parts of a database whose changes are deferred, because they are unreadable.
 #[derive(Default)]
 pub(crate) struct Gaps {
     /// The unreadable tables, by their rowids in `sqlite_schema`.
@@ -24,6 +25,7 @@ pub(crate) struct Gaps {
     all_unreadable_since: Option<Version>,
 }
 
+/// The run of versions in which one table is unreadable.
 struct Gap {
     /// The version up to which the table's changes were reported. Its leaves were not checked.
     since: Version,
@@ -35,8 +37,8 @@ struct Gap {
 impl Gap {
     fn report(&self) -> Unreadable {
         let Gap { was, now, .. } = self;
-        let names = [&now.name].into_iter().chain(was);
-        let name = names.into_iter().find(|name| !name.is_empty()).cloned();
+        let mut names = [&now.name].into_iter().chain(was);
+        let name = names.find(|name| !name.is_empty()).cloned();
         let table = name.unwrap_or_else(|| format!("row {} of sqlite_schema", now.rowid));
         Unreadable {
             was: was.clone().filter(|was| *was != table),
@@ -47,13 +49,16 @@ impl Gap {
 }
 
 /// A snapshot that is at least partly readable.
-struct Side {
+struct ReadableVersion {
     snapshot: Snapshot,
     readable: Readable,
 }
 
-/// The changesets of the schema and of the rows.
-type Changesets = (Vec<u8>, Vec<u8>);
+#[derive(Default)]
+struct Changesets {
+    schema: Vec<u8>,
+    rows: Vec<u8>,
+}
 
 impl Gaps {
     pub(crate) fn is_empty(&self) -> bool {
@@ -69,13 +74,15 @@ pub(crate) struct GapReader<'t> {
 
 impl GapReader<'_> {
     pub(crate) fn derive_changes(&mut self, entry: &mut Entry) -> Result<(), HistoryError> {
-        (entry.schema, entry.changeset) = Changesets::default();
+        entry.schema = Vec::new();
+        entry.changeset = Vec::new();
         entry.unreadable.clear();
         let before = self.before(entry.base)?;
         match self.side(entry.version, Trees::All, &[])? {
             Ok(after) => {
                 let changes = self.changes(entry, before.as_ref(), after)?;
-                (entry.schema, entry.changeset) = changes;
+                entry.schema = changes.schema;
+                entry.changeset = changes.rows;
             }
             Err(reason) => {
                 tracing::warn!(
@@ -102,10 +109,10 @@ impl GapReader<'_> {
         at: Version,
         trees: Trees,
         left_out: &[UnreadableTable],
-    ) -> Result<Result<Side, String>, HistoryError> {
+    ) -> Result<Result<ReadableVersion, String>, HistoryError> {
         let snapshot = self.stream.snapshot(at)?;
         match Readable::read(&snapshot, Selection::Changeset, trees, left_out) {
-            Ok(readable) => Ok(Ok(Side { snapshot, readable })),
+            Ok(readable) => Ok(Ok(ReadableVersion { snapshot, readable })),
             Err(error) if error.is_invalid_content() => Ok(Err(error.reason())),
             Err(source) => Err(HistoryError::Diff {
                 version: at,
@@ -116,14 +123,15 @@ impl GapReader<'_> {
 
     /// Opens a transaction's base version without its unreadable tables. Returns `None` if the
     /// whole database is unreadable.
-    fn before(&mut self, base: Version) -> Result<Option<Side>, HistoryError> {
+    fn before(&mut self, base: Version) -> Result<Option<ReadableVersion>, HistoryError> {
         if self.gaps.all_unreadable_since.is_some() {
             return Ok(None);
         }
         let side = match self.side(base, Trees::All, &[])? {
             Ok(side) => side,
             Err(_) => {
-                // The stream may have started in the middle of a run of unreadable versions.
+                // The stream may have started in the middle of a run of unreadable versions, so
+                // search for the start of that run.
                 self.gaps.all_unreadable_since = Some(self.last_readable(base, None)?);
                 return Ok(None);
             }
@@ -168,11 +176,11 @@ impl GapReader<'_> {
                 let Some((rowid, name)) = table else {
                     return Ok(version);
                 };
-                let is_it = |other: &&UnreadableTable| {
+                let is_same_table = |other: &UnreadableTable| {
                     other.rowid == rowid || other.name.eq_ignore_ascii_case(name)
                 };
-                let sound = !side.readable.unreadable().iter().any(|other| is_it(&other));
-                if sound && self.fault(&side, find_table(&side, rowid, name))?.is_none() {
+                let is_unreadable = side.readable.unreadable().iter().any(is_same_table);
+                if !is_unreadable && self.fault(&side, find_table(&side, rowid, name))?.is_none() {
                     return Ok(version);
                 }
             }
@@ -181,9 +189,10 @@ impl GapReader<'_> {
         Ok(version)
     }
 
+    /// Scans a table, and returns what is wrong with it if it is unreadable.
     fn fault(
         &self,
-        side: &Side,
+        side: &ReadableVersion,
         table: Option<&Arc<Table>>,
     ) -> Result<Option<UnreadableTable>, HistoryError> {
         let Some(table) = table else { return Ok(None) };
@@ -194,7 +203,11 @@ impl GapReader<'_> {
     }
 
     /// Scans all tables of a snapshot, and opens a gap for each that has unreadable leaves.
-    fn scan_leaves(&mut self, side: &Side, since: Option<Version>) -> Result<(), HistoryError> {
+    fn scan_leaves(
+        &mut self,
+        side: &ReadableVersion,
+        since: Option<Version>,
+    ) -> Result<(), HistoryError> {
         for table in &side.readable.schema().tables {
             let Some(fault) = self.fault(side, Some(table))? else {
                 continue;
@@ -213,11 +226,12 @@ impl GapReader<'_> {
         Ok(())
     }
 
+    /// Returns the changes of a transaction that leaves the database at least partly readable.
     fn changes(
         &mut self,
         entry: &mut Entry,
-        before: Option<&Side>,
-        after: Side,
+        before: Option<&ReadableVersion>,
+        after: ReadableVersion,
     ) -> Result<Changesets, HistoryError> {
         let base = entry.base;
         for table in after.readable.unreadable() {
@@ -232,6 +246,8 @@ impl GapReader<'_> {
         let Some(before) = before else {
             return self.recover_database(entry, after);
         };
+
+        // Compare the tables that are readable on both sides. If that fails, leave out more.
         let mut recovered = self.recovered(&after)?;
         let mut changes = self.captured(entry, before, &after, &recovered, Trees::All)?;
         if changes.is_none() {
@@ -242,9 +258,10 @@ impl GapReader<'_> {
             changes = self.captured(entry, before, &after, &recovered, Trees::All)?;
         }
         if changes.is_none() {
+            // An index may be corrupt, so ignore the indexes.
             changes = self.captured(entry, before, &after, &recovered, Trees::Tables)?;
         }
-        let Some((schema, mut changeset)) = changes else {
+        let Some(mut changes) = changes else {
             tracing::warn!(
                 version = entry.version.0,
                 "pages are inconsistent; their changes are deferred"
@@ -258,16 +275,21 @@ impl GapReader<'_> {
             });
             return Ok(Changesets::default());
         };
-        for (table, gap) in recovered {
-            entry.reaches = entry.reaches.min(gap);
-            changeset.extend(self.rows_since(&after, &table, gap)?);
+
+        // Add what has changed in each recovered table since it was last readable.
+        for (table, since) in recovered {
+            entry.reaches = entry.reaches.min(since);
+            changes.rows.extend(self.rows_since(&after, &table, since)?);
         }
-        Ok((schema, changeset))
+        Ok(changes)
     }
 
     /// Closes the gaps of tables that are readable again. Returns each of these tables with the
     /// last version at which it was readable.
-    fn recovered(&mut self, after: &Side) -> Result<Vec<(Arc<Table>, Version)>, HistoryError> {
+    fn recovered(
+        &mut self,
+        after: &ReadableVersion,
+    ) -> Result<Vec<(Arc<Table>, Version)>, HistoryError> {
         let mut recovered = Vec::new();
         let rowids: Vec<i64> = self.gaps.tables.keys().copied().collect();
         for rowid in rowids {
@@ -285,10 +307,9 @@ impl GapReader<'_> {
             let name = gap.was.as_ref().unwrap_or(&gap.now.name);
             let table = find_table(after, rowid, name).cloned();
             if let Some(fault) = self.fault(after, table.as_ref())? {
-                self.gaps
-                    .tables
-                    .entry(rowid)
-                    .and_modify(|gap| gap.now = fault);
+                if let Some(gap) = self.gaps.tables.get_mut(&rowid) {
+                    gap.now = fault;
+                }
                 continue;
             }
             let Some(gap) = self.gaps.tables.remove(&rowid) else {
@@ -309,8 +330,8 @@ impl GapReader<'_> {
     fn captured(
         &self,
         entry: &Entry,
-        before: &Side,
-        after: &Side,
+        before: &ReadableVersion,
+        after: &ReadableVersion,
         recovered: &[(Arc<Table>, Version)],
         trees: Trees,
     ) -> Result<Option<Changesets>, HistoryError> {
@@ -325,8 +346,9 @@ impl GapReader<'_> {
             name: table.name.clone(),
             reason: String::new(),
         }));
-        let side = |at| self.side(at, trees, &left_out);
-        let (Ok(old), Ok(new)) = (side(before.snapshot.version())?, side(entry.version)?) else {
+        let old = self.side(before.snapshot.version(), trees, &left_out)?;
+        let new = self.side(entry.version, trees, &left_out)?;
+        let (Ok(old), Ok(new)) = (old, new) else {
             return Ok(None);
         };
         let newer = (
@@ -337,7 +359,7 @@ impl GapReader<'_> {
             .readable
             .changes_to(&before.snapshot, newer, &entry.pages)
         {
-            Ok(changes) => Ok(Some(changes)),
+            Ok((schema, rows)) => Ok(Some(Changesets { schema, rows })),
             Err(error) if error.is_invalid_content() => Ok(None),
             Err(source) => Err(HistoryError::Diff {
                 version: entry.version,
@@ -346,9 +368,10 @@ impl GapReader<'_> {
         }
     }
 
+    /// Returns the net changes of one table from version `since` to `after`.
     fn rows_since(
         &self,
-        after: &Side,
+        after: &ReadableVersion,
         table: &Table,
         since: Version,
     ) -> Result<Vec<u8>, HistoryError> {
@@ -368,13 +391,14 @@ impl GapReader<'_> {
     fn recover_database(
         &mut self,
         entry: &mut Entry,
-        after: Side,
+        after: ReadableVersion,
     ) -> Result<Changesets, HistoryError> {
         let since = self.gaps.all_unreadable_since.take().unwrap_or(entry.base);
         entry.since = since;
         entry.reaches = since;
         let recovered = self.recovered(&after)?;
         self.scan_leaves(&after, Some(since))?;
+
         let mut changeset = Vec::new();
         for table in &after.readable.schema().tables {
             let rowid = table.schema_rowid;
@@ -382,29 +406,33 @@ impl GapReader<'_> {
             if self.gaps.tables.contains_key(&rowid) {
                 continue;
             }
-            let known = recovered
+            let recovered_since = recovered
                 .iter()
                 .find(|(other, _)| other.schema_rowid == rowid)
                 .map(|(_, since)| *since);
-            let since = match known {
+            let since = match recovered_since {
                 Some(since) => since,
                 None => self.last_readable(since, Some((rowid, name)))?,
             };
             entry.reaches = entry.reaches.min(since);
             changeset.extend(self.rows_since(&after, table, since)?);
         }
+
         let older = self.stream.snapshot(since)?;
         let schema = Readable::schema_between(&older, &after.snapshot);
         let schema = schema.map_err(|source: DiffError| HistoryError::Diff {
             version: entry.version,
             source,
         })?;
-        Ok((schema, changeset))
+        Ok(Changesets {
+            schema,
+            rows: changeset,
+        })
     }
 }
 
 /// Finds a table by its rowid in `sqlite_schema`, or else by its name.
-fn find_table<'s>(side: &'s Side, rowid: i64, name: &str) -> Option<&'s Arc<Table>> {
+fn find_table<'s>(side: &'s ReadableVersion, rowid: i64, name: &str) -> Option<&'s Arc<Table>> {
     let tables = &side.readable.schema().tables;
     let by_rowid = tables.iter().find(|table| table.schema_rowid == rowid);
     by_rowid.or_else(|| {
@@ -418,7 +446,7 @@ fn find_table<'s>(side: &'s Side, rowid: i64, name: &str) -> Option<&'s Arc<Tabl
 pub fn unreadable_reason(unreadable: &Unreadable) -> String {
     let mut object = JsonObject::default();
     object.add("reason", &Value::text(&unreadable.reason));
-    for was in unreadable.was.iter() {
+    if let Some(was) = &unreadable.was {
         object.add("was", &Value::text(was));
     }
     object.finish()

@@ -1,4 +1,18 @@
 //! Presents the history of a store as row changes: change streams and diffs.
+//!
+//! A store keeps pages, and a log of the transactions that wrote them. This crate turns those into
+//! rows, without SQLite.
+//!
+//! # Where to start
+//! - [`Stream`] follows one branch, and yields each transaction with its changesets. Its page has
+//!   an example.
+//! - [`changeset()`] and [`difference_rows`] return the net changes between two versions.
+//! - [`Bookmark`] checks that a store still has the commit at which a consumer has stopped.
+//! - [`relations`] has the tables, such as `maniac_log`, through which the hosts offer all of this
+//!   in SQL. The change events in Debezium's format are one of them.
+//!
+//! Versions and branches belong to `maniac-store`, the comparison of b-trees to `maniac-diff`, and
+//! the encoding of changesets to `maniac-changeset`. See docs/design/changes.md.
 
 #![warn(missing_docs)]
 

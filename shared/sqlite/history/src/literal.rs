@@ -8,27 +8,36 @@ use maniac_sqlite_format::quote_literal;
 /// SQLite limits the depth of an expression, so longer concatenations are nested.
 const MAX_OPERANDS: usize = 50;
 
+/// The layout of an `f64`: its value is the mantissa times 2 to the biased exponent minus the bias.
+const FRACTION_BITS: u32 = 52;
+const MANTISSA_BIAS: i32 = 1075;
+/// The largest shift of 1 that is a positive integer in SQLite.
+const MAX_SHIFT: usize = 62;
+
 /// Returns a literal, or a constant expression if no literal is exact.
 pub fn sql_literal(value: &Value<'_>) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
         Value::Integer(number) => number.to_string(),
         Value::Real(number) => real(*number),
-        Value::Text(bytes) => {
-            str::from_utf8(bytes).map_or_else(|_| format!("CAST({} AS TEXT)", blob(bytes)), text)
-        }
+        Value::Text(bytes) => match str::from_utf8(bytes) {
+            Ok(valid) => text(valid),
+            Err(_) => format!("CAST({} AS TEXT)", blob(bytes)),
+        },
         Value::Blob(bytes) => blob(bytes),
     }
 }
 
 fn blob(bytes: &[u8]) -> String {
     let mut out = "x'".to_owned();
-    for byte in bytes.iter() {
+    for byte in bytes {
         write!(out, "{byte:02X}").expect("writing to a string does not fail");
     }
     out + "'"
 }
 
+/// Returns an expression that SQLite evaluates to exactly this number.
+///
 /// SQLite does not round all decimals correctly. It is exact for few decimal places, and for 18
 /// digits with a small exponent. Other numbers are an integer scaled by powers of two.
 fn real(number: f64) -> String {
@@ -37,23 +46,26 @@ fn real(number: f64) -> String {
     let places = shortest.split_once('.').map(|(_, places)| places);
     if !number.is_finite() {
         return if number > 0.0 { "9e999" } else { "-9e999" }.to_owned();
-    } else if size < 1e11 && places.is_some_and(|places| places.len() <= 4 && !places.contains('e'))
-    {
+    }
+    let has_few_places = places.is_some_and(|places| places.len() <= 4 && !places.contains('e'));
+    if size < 1e11 && has_few_places {
         return shortest;
-    } else if (1e-9..1e18).contains(&size) {
+    }
+    if (1e-9..1e18).contains(&size) {
         return format!("{number:.17e}");
     }
-    let biased = (size.to_bits() >> 52) as i32;
-    let fraction = size.to_bits() & ((1 << 52) - 1);
-    let mantissa = fraction | u64::from(biased > 0) << 52;
-    let exponent = biased.max(1) - 1075;
+
+    let biased = (size.to_bits() >> FRACTION_BITS) as i32;
+    let fraction = size.to_bits() & ((1 << FRACTION_BITS) - 1);
+    let mantissa = fraction | (u64::from(biased > 0) << FRACTION_BITS);
+    let exponent = biased.max(1) - MANTISSA_BIAS;
     let operator = if exponent < 0 { '/' } else { '*' };
     let bits = exponent.unsigned_abs() as usize;
-    let steps = format!(" {operator} (1 << 62)").repeat(bits / 62);
+    let steps = format!(" {operator} (1 << {MAX_SHIFT})").repeat(bits / MAX_SHIFT);
     format!(
         "({:?} * {mantissa}{steps} {operator} (1 << {}))",
         number.signum(),
-        bits % 62
+        bits % MAX_SHIFT
     )
 }
 
@@ -64,11 +76,9 @@ fn text(text: &str) -> String {
     let mut operands = Vec::new();
     for part in text.split(is_special) {
         operands.push(quote_literal(part));
-        operands.extend(
-            specials
-                .next()
-                .map(|letter| format!("char({})", u32::from(letter))),
-        );
+        if let Some(letter) = specials.next() {
+            operands.push(format!("char({})", u32::from(letter)));
+        }
     }
     while operands.len() > 1 {
         operands = operands

@@ -53,21 +53,23 @@ impl LogSearch {
     ) -> Result<LogSearch, HistoryError> {
         let names = operations.into_iter().flat_map(|list| list.split(','));
         let operations: Vec<_> = names.map(|name| name.trim().to_ascii_lowercase()).collect();
-        if operations
-            .iter()
-            .all(|name| name == "schema" || ROW_OPERATIONS.iter().any(|(known, _)| name == known))
-        {
-            Ok(LogSearch {
-                store: store.clone(),
-                branch,
-                table,
-                operations,
-            })
-        } else {
-            Err(HistoryError::BadFilter(
+        let is_operation = |name: &String| {
+            name == "schema"
+                || ROW_OPERATIONS
+                    .iter()
+                    .any(|(operation, _)| name == operation)
+        };
+        if !operations.iter().all(is_operation) {
+            return Err(HistoryError::BadFilter(
                 "an operation must be insert, update, delete or schema",
-            ))
+            ));
         }
+        Ok(LogSearch {
+            store: store.clone(),
+            branch,
+            table,
+            operations,
+        })
     }
 
     /// Returns the matching entries after `after`, up to and including `up_to`.
@@ -115,22 +117,19 @@ impl LogSearch {
             }
             let [before, after] = self.snapshots(&entry)?;
             match probe.compare(&before, &after).map(|step| step?.change()) {
-                Ok(change)
-                    if change
-                        .as_ref()
-                        .is_none_or(|row| !self.has_operation(row.op.name())) =>
-                {
-                    return Ok(None);
-                }
-                Err(error) if error.kind() != Kind::Corrupt => return Err(error),
-                _ => {}
+                Ok(Some(row)) if self.has_operation(row.op.name()) => {}
+                Ok(_) => return Ok(None),
+                // An unreadable table may have had any change, so the entry is listed.
+                Err(error) if error.kind() == Kind::Corrupt => {}
+                Err(error) => return Err(error),
             }
+
             let mut entries =
                 Stream::new(&self.store, self.branch).entries(Version(entry.version.0 - 1))?;
-            entries
-                .next_counted()
-                .map(|counted| self.summary(counted?))
-                .transpose()
+            match entries.next_counted() {
+                Some(counted) => self.summary(counted?).map(Some),
+                None => Ok(None),
+            }
         };
         Ok(Box::new(stored.filter_map(move |entry| {
             entry
@@ -174,34 +173,32 @@ impl LogSearch {
             || self
                 .operations
                 .iter()
-                .any(|known| known.eq_ignore_ascii_case(name))
+                .any(|operation| operation.eq_ignore_ascii_case(name))
     }
 
-    /// An unreadable table may have had any change.
-    fn admits(
-        &self,
-        Summary {
-            entry,
-            counts,
-            objects,
-        }: &Summary,
-    ) -> bool {
-        let mut tables = counts
-            .tables
-            .iter()
-            .filter(|(table, _)| self.has_table(table));
-        (self.table.is_none() && self.operations.is_empty())
-            || tables.any(|(_, rows)| {
-                ROW_OPERATIONS
+    /// Returns true if an entry meets the conditions. An unreadable table may have had any change,
+    /// so it does.
+    fn admits(&self, summary: &Summary) -> bool {
+        if self.table.is_none() && self.operations.is_empty() {
+            return true;
+        }
+        let changes_rows = summary.counts.tables.iter().any(|(table, rows)| {
+            self.has_table(table)
+                && ROW_OPERATIONS
                     .iter()
                     .any(|(name, op)| self.has_operation(name) && rows.of(*op) > 0)
-            })
-            || (self.has_operation("schema")
-                && objects.iter().any(|object| self.has_table(&object.table)))
-            || entry
-                .unreadable
+        });
+        let changes_schema = self.has_operation("schema")
+            && summary
+                .objects
                 .iter()
-                .any(|gap| gap.table.as_ref().is_none_or(|table| self.has_table(table)))
+                .any(|object| self.has_table(&object.table));
+        let is_unreadable = summary
+            .entry
+            .unreadable
+            .iter()
+            .any(|gap| gap.table.as_ref().is_none_or(|table| self.has_table(table)));
+        changes_rows || changes_schema || is_unreadable
     }
 
     /// Replaces the estimates of the tables in which the samples may have missed a wanted change.
@@ -210,7 +207,8 @@ impl LogSearch {
         Summary { entry, counts, .. }: &mut Summary,
     ) -> Result<(), HistoryError> {
         let [before, after] = &self.snapshots(entry)?;
-        // A new table has only inserts, which any sample finds.
+        // A new table has only inserts, which any sample finds, so count only the tables that both
+        // snapshots have.
         let pairs = match_tables(&*sound_schema_of(before)?, &*sound_schema_of(after)?);
         let mut tables: Vec<_> = pairs
             .into_iter()
@@ -220,14 +218,15 @@ impl LogSearch {
         if tables.is_empty() || self.operations == ["schema"] {
             return Ok(());
         }
+
         let is_wanted: TableFilter<'_> = &mut |table, _| tables.contains(&table.name);
-        let failed = |source: DiffError| HistoryError::Diff {
+        let diff_error = |source: DiffError| HistoryError::Diff {
             version: entry.version,
             source,
         };
-        let tracker = Tracker::new(before).map_err(failed)?;
-        let (_, rows) =
-            list_rows(tracker, [before, after], &entry.pages, Some(is_wanted)).map_err(failed)?;
+        let tracker = Tracker::new(before).map_err(diff_error)?;
+        let (_, rows) = list_rows(tracker, [before, after], &entry.pages, Some(is_wanted))
+            .map_err(diff_error)?;
         counts.tables.retain(|(table, _)| !tables.contains(table));
         counts
             .tables

@@ -86,7 +86,7 @@ impl MigrationState {
     }
 }
 
-/// The stored state of one migration. Its methods fail with `Store` if the store cannot be read.
+/// The stored state of one migration.
 pub struct Record {
     /// The store that is migrated.
     pub store: Arc<Store>,
@@ -111,45 +111,54 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns the migrations of all branches. Fails with `MigrationRecord` if a record is invalid.
+    /// Returns the migrations of all branches.
+    ///
+    /// # Errors
+    /// `MigrationRecord` if a record is invalid. `Store` or `Schema` if its branch cannot be read.
     pub fn all(store: &Arc<Store>) -> Result<Vec<Record>, HistoryError> {
-        store
-            .refs()
-            .all_branches()?
-            .iter()
-            .filter_map(|branch| Record::of_branch(store, branch).transpose())
-            .collect()
+        let mut records = Vec::new();
+        for branch in &store.refs().all_branches()? {
+            records.extend(Record::of_branch(store, branch)?);
+        }
+        Ok(records)
     }
 
-    /// Returns `None` if `source` has no such migration, or its creation was interrupted. Fails
-    /// with `MigrationRecord` if the record is invalid.
+    /// Reads one migration. Returns `None` if `source` has no such migration, or its creation was
+    /// interrupted.
+    ///
+    /// # Errors
+    /// `MigrationRecord` if the record is invalid. `Store` or `Schema` if its branch cannot be
+    /// read.
     pub fn read(
         store: &Arc<Store>,
         source: BranchId,
         name: &str,
     ) -> Result<Option<Record>, HistoryError> {
-        let branch = find_branch(store, &Role::State.branch(source, name))?;
-        branch.map_or(Ok(None), |branch| Record::of_branch(store, &branch))
+        match find_branch(store, &Role::State.branch(source, name))? {
+            Some(branch) => Record::of_branch(store, &branch),
+            None => Ok(None),
+        }
     }
 
     fn of_branch(store: &Arc<Store>, branch: &Branch) -> Result<Option<Record>, HistoryError> {
-        let Some(name) = Role::State
-            .migration_of(&branch.name)
-            .filter(|_| branch.commits > 0)
-        else {
+        let Some(name) = Role::State.migration_of(&branch.name) else {
             return Ok(None);
         };
+        if branch.commits == 0 {
+            return Ok(None);
+        }
+
         let snapshot = store.newest_snapshot(branch.id)?.1;
-        let mut found = None;
+        let mut stored = None;
         if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
             each_row(&snapshot, table, &mut |_, values| {
-                found = Record::of_row(store, name, &values)
+                stored = Record::of_row(store, name, &values)
             })?;
         }
-        let mut record = found.ok_or_else(|| HistoryError::MigrationRecord {
+        let mut record = stored.ok_or_else(|| HistoryError::MigrationRecord {
             branch: branch.name.clone(),
         })?;
-        // The process may have ended between the switch and its record.
+        // The process may have ended between the switch and its record, so check the source.
         if record.state == MigrationState::Cutover && record.cutover_version()?.is_some() {
             record.state = MigrationState::Completed;
         }
@@ -197,13 +206,16 @@ impl Record {
     }
 
     /// Returns the content before and after the cutover, if the migration is completed.
+    ///
+    /// # Errors
+    /// `Store` if a branch, the tag of the work branch or one of the snapshots cannot be read.
     pub fn around_cutover(&self) -> Result<Option<[Snapshot; 2]>, HistoryError> {
-        let Some(after) = self
-            .migrated()?
-            .filter(|_| self.state == MigrationState::Completed)
-        else {
+        let Some(after) = self.migrated()? else {
             return Ok(None);
         };
+        if self.state != MigrationState::Completed {
+            return Ok(None);
+        }
         let before = self
             .store
             .refs()
@@ -212,25 +224,39 @@ impl Record {
     }
 
     /// Returns the head of the work branch, if the script has committed there.
+    ///
+    /// # Errors
+    /// `Store` if the branch cannot be read.
     pub fn migrated(&self) -> Result<Option<Snapshot>, HistoryError> {
         self.head_of(&self.branch(Role::Work))
     }
 
     /// Returns the head of a branch that exists and has commits of its own.
+    ///
+    /// # Errors
+    /// `Store` if the branch cannot be read.
     pub fn head_of(&self, branch: &str) -> Result<Option<Snapshot>, HistoryError> {
-        let branch = find_branch(&self.store, branch)?.filter(|branch| branch.commits > 0);
-        Ok(branch
-            .map(|branch| self.store.newest_snapshot(branch.id))
-            .transpose()?
-            .map(|(_, head)| head))
+        match find_branch(&self.store, branch)? {
+            Some(branch) if branch.commits > 0 => {
+                let (_, head) = self.store.newest_snapshot(branch.id)?;
+                Ok(Some(head))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns the head of the branch that is migrated.
+    ///
+    /// # Errors
+    /// `Store` if that branch was dropped, or cannot be read.
     pub fn source_head(&self) -> Result<Snapshot, HistoryError> {
         Ok(self.store.newest_snapshot(self.source)?.1)
     }
 
     /// Returns the version at which the source has taken the work branch's content, if it has.
+    ///
+    /// # Errors
+    /// `Store` if one of the two branches cannot be read.
     pub fn cutover_version(&self) -> Result<Option<Version>, HistoryError> {
         let Some(migrated) = self.migrated()? else {
             return Ok(None);
@@ -238,8 +264,11 @@ impl Record {
         Ok(self.source_head()?.merge_of(&migrated))
     }
 
-    /// Returns the newest snapshot of the source that `migrated` includes. Fails with
-    /// `MigrationBase` if the work branch was merged, or that version has been pruned.
+    /// Returns the newest snapshot of the source that `migrated` includes.
+    ///
+    /// # Errors
+    /// `MigrationBase` if the work branch was merged, or that version has been pruned. `Store` if
+    /// the source cannot be read.
     pub fn replayed(&self, migrated: &Snapshot) -> Result<Snapshot, HistoryError> {
         let bases = migrated.merge_bases(&self.source_head()?)?;
         if bases.newest.branch() == migrated.branch() || !bases.pruned.is_empty() {
@@ -249,7 +278,10 @@ impl Record {
     }
 }
 
-/// Returns the branch with this name, if there is one. Fails with `Store` if the log is unreadable.
+/// Returns the branch with this name, if there is one.
+///
+/// # Errors
+/// `Store` if the log is unreadable.
 pub fn find_branch(store: &Arc<Store>, name: &str) -> Result<Option<Branch>, HistoryError> {
     match store.refs().branch(name) {
         Err(StoreError::NoSuchBranch { .. }) => Ok(None),

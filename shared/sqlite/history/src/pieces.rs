@@ -27,19 +27,21 @@ impl Pieces {
         }
     }
 
-    /// Returns the names of the changed tables. Fails if the changeset is malformed.
+    /// Returns the names of the changed tables.
+    ///
+    /// # Errors
+    /// Fails if a changeset that is in memory is malformed.
     pub fn tables(&self) -> Result<Vec<&str>, ChangesetError> {
-        let name = |item| {
-            if let Item::Table(header) = item {
-                Some(Target::of(&header).table)
-            } else {
-                None
-            }
-        };
         match self {
-            Pieces::Whole(changeset) => Reader::new(changeset)
-                .filter_map(|item| item.map(name).transpose())
-                .collect(),
+            Pieces::Whole(changeset) => {
+                let mut tables = Vec::new();
+                for item in Reader::new(changeset) {
+                    if let Item::Table(header) = item? {
+                        tables.push(Target::of(&header).table);
+                    }
+                }
+                Ok(tables)
+            }
             Pieces::Listed(rows, _) => Ok(rows.counts().map(|(table, _)| table).collect()),
         }
     }
@@ -75,9 +77,8 @@ impl Iterator for Pieces {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (rows, [old, new]) = match self {
-            Pieces::Whole(changeset) => {
-                return (!changeset.is_empty()).then(|| Ok(std::mem::take(changeset)));
-            }
+            Pieces::Whole(changeset) if changeset.is_empty() => return None,
+            Pieces::Whole(changeset) => return Some(Ok(std::mem::take(changeset))),
             Pieces::Listed(rows, snapshots) => (rows, &**snapshots),
         };
         let piece = rows
@@ -85,7 +86,12 @@ impl Iterator for Pieces {
             .transpose()?;
         match &piece {
             Ok(piece) if piece.len() < RowList::PIECE_BYTES => {}
-            Ok(_) => [old, new].into_iter().for_each(Snapshot::release),
+            // A full piece means a large changeset, so release the pages that it has mapped.
+            Ok(_) => {
+                old.release();
+                new.release();
+            }
+            // Drop the remaining rows, so that the iteration ends.
             Err(_) => *rows = RowList::default(),
         }
         Some(piece.map_err(|source| HistoryError::Diff {

@@ -52,17 +52,14 @@ impl Stream {
 
     /// Like [`Stream::follow`], but includes the entries that are not transactions.
     pub(crate) fn entries(&self, after: Version) -> Result<StreamReader, HistoryError> {
-        let stream = self.clone();
-        let stored = self.store.entries(self.branch, after)?;
-        let gaps = Gaps::default();
         Ok(StreamReader {
-            stream,
-            stored,
+            stream: self.clone(),
+            stored: self.store.entries(self.branch, after)?,
             position: after,
             started: false,
             skips_pruned: false,
             failed: false,
-            gaps,
+            gaps: Gaps::default(),
         })
     }
 }
@@ -124,8 +121,15 @@ impl StreamReader {
         let rows = self
             .stream
             .rows(entry.version, entry.changeset.clone(), None);
-        let rows = rows.inspect_err(|_| (self.position, self.failed) = (before, true))?;
-        Ok(Some((entry, rows)))
+        match rows {
+            Ok(rows) => Ok(Some((entry, rows))),
+            Err(error) => {
+                // Go back, so that the next call retries this transaction.
+                self.position = before;
+                self.failed = true;
+                Err(error)
+            }
+        }
     }
 
     /// Waits until the branch has a transaction after the position. Returns false on timeout.
@@ -134,10 +138,10 @@ impl StreamReader {
     /// `Store` if the store can no longer be read.
     pub fn wait(&self, timeout: Option<Duration>) -> Result<bool, HistoryError> {
         let Stream { store, branch, .. } = &self.stream;
-        let has_more = || {
-            store
-                .branch_head(*branch)
-                .map_or(true, |head| head > self.position)
+        let has_more = || match store.branch_head(*branch) {
+            Ok(head) => head > self.position,
+            // End the wait, so that the caller's next read reports the error.
+            Err(_) => true,
         };
         Ok(store.wait_until(timeout, has_more)?)
     }
@@ -155,14 +159,14 @@ impl StreamReader {
 
     /// Returns the next entry, with its row changes in pieces instead of in its changeset.
     pub(crate) fn next_in_pieces(&mut self) -> Option<Result<(Entry, Pieces), HistoryError>> {
-        Some(
-            self.next_derived(&mut check_tables, &mut derive_pieces)?
-                .map(|(mut entry, pieces)| {
-                    let pieces = pieces
-                        .unwrap_or_else(|| Pieces::Whole(std::mem::take(&mut entry.changeset)));
-                    (entry, pieces)
-                }),
-        )
+        let next = self.next_derived(&mut check_tables, &mut derive_pieces)?;
+        Some(next.map(|(mut entry, derived)| {
+            let pieces = match derived {
+                Some(pieces) => pieces,
+                None => Pieces::Whole(std::mem::take(&mut entry.changeset)),
+            };
+            (entry, pieces)
+        }))
     }
 
     /// Returns the next entry with the numbers of its changed rows. Its changeset may be missing.
@@ -172,16 +176,18 @@ impl StreamReader {
             &mut derive_counts,
         )?;
         Some(next.and_then(|(entry, counts)| {
-            let counts = counts.map_or_else(|| count_rows(&entry.changeset), Ok);
-            let counts = counts.map_err(|source| HistoryError::Changeset {
-                version: entry.version,
-                source,
-            })?;
+            let counts = match counts {
+                Some(counts) => counts,
+                None => count_rows(&entry.changeset).map_err(|source| HistoryError::Changeset {
+                    version: entry.version,
+                    source,
+                })?,
+            };
             Ok((entry, counts))
         }))
     }
 
-    /// `check` reads the entry before the start, and `derive` the next one.
+    /// Returns the next entry. `check` reads the entry before the start, and `derive` the next one.
     fn next_derived<T>(
         &mut self,
         check: Derive<'_, ()>,
@@ -192,24 +198,36 @@ impl StreamReader {
         {
             return Some(Err(error));
         }
-        let result = match self.stored.next()? {
-            Err(StoreError::HistoryPruned { .. })
-                if self.skips_pruned && self.stream.snapshot(self.position).is_ok() =>
-            {
-                self.skip_to_head()
-                    .and_then(|entry| self.derive_changes(entry, derive))
-            }
-            entry => entry.map_err(HistoryError::from).and_then(|entry| {
-                self.start(check)
-                    .and_then(|()| self.derive_changes(entry, derive))
-            }),
-        };
+        let stored = self.stored.next()?;
+        let result = self.derive_stored(stored, check, derive);
         self.failed = result.is_err();
         if let Ok((entry, _)) = &result {
             self.position = entry.version;
             self.stream.extend_cached_schema(entry);
         }
         Some(result)
+    }
+
+    /// Derives the changes of an entry of the log, or of the span that replaces pruned entries.
+    fn derive_stored<T>(
+        &mut self,
+        stored: Result<Entry, StoreError>,
+        check: Derive<'_, ()>,
+        derive: Derive<'_, T>,
+    ) -> Derived<T> {
+        let entry = match stored {
+            Ok(entry) => {
+                self.start(check)?;
+                entry
+            }
+            Err(StoreError::HistoryPruned { .. })
+                if self.skips_pruned && self.stream.snapshot(self.position).is_ok() =>
+            {
+                self.skip_to_head()?
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.derive_changes(entry, derive)
     }
 
     /// Skips the search for tables that the previous entry left unreadable, which would compare the
@@ -221,6 +239,7 @@ impl StreamReader {
         }
     }
 
+    /// Returns one entry that stands for all transactions up to the head, and continues after it.
     fn skip_to_head(&mut self) -> Result<Entry, HistoryError> {
         let Stream { store, branch, .. } = &self.stream;
         let head = store.refs().branch_by_id(*branch)?.head;
@@ -269,7 +288,7 @@ impl StreamReader {
         }
         if let Some(last) = self.position.0.checked_sub(1) {
             match self.check_previous(Version(last), check) {
-                // The stream begins with the oldest version that is kept.
+                // The stream begins with the oldest version that is kept, so no entry precedes it.
                 Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => (),
                 result => result?,
             }
@@ -285,7 +304,10 @@ impl StreamReader {
     ) -> Result<(), HistoryError> {
         let entries = self.stream.store.entries(self.stream.branch, before)?;
         let last = entries.local().up_to(self.position).next().transpose()?;
-        last.map_or(Ok(()), |last| self.derive_changes(last, check).map(drop))
+        if let Some(last) = last {
+            self.derive_changes(last, check)?;
+        }
+        Ok(())
     }
 
     /// Derives an entry's changes by comparing snapshots, if the log does not store them or if
@@ -298,19 +320,16 @@ impl StreamReader {
             return Ok((entry, None));
         }
         entry.derived = false;
+
         if self.gaps.is_empty() {
             let before = self.stream.snapshot(entry.base)?;
             let after = self.stream.snapshot(entry.version)?;
             match derive(&mut entry, [&before, &after]) {
                 Ok(derived) => {
-                    return Ok((
-                        Entry {
-                            references: None,
-                            ..entry
-                        },
-                        Some(derived),
-                    ));
+                    entry.references = None;
+                    return Ok((entry, Some(derived)));
                 }
+                // A table is unreadable, which the slower path below tolerates.
                 Err(error) if error.is_invalid_content() => {}
                 Err(source) => {
                     return Err(HistoryError::Diff {
@@ -320,18 +339,14 @@ impl StreamReader {
                 }
             }
         }
-        GapReader {
+
+        let mut gap_reader = GapReader {
             stream: &self.stream,
             gaps: &mut self.gaps,
-        }
-        .derive_changes(&mut entry)?;
-        Ok((
-            Entry {
-                references: None,
-                ..entry
-            },
-            None,
-        ))
+        };
+        gap_reader.derive_changes(&mut entry)?;
+        entry.references = None;
+        Ok((entry, None))
     }
 }
 
@@ -356,14 +371,15 @@ fn check_tables(
     snapshots @ [before, after]: [&Snapshot; 2],
 ) -> Result<(), DiffError> {
     let is_small: maniac_diff::TableFilter<'_> = &mut |_, extent| extent.bytes <= MAX_CHECKED_BYTES;
-    match &entry.references {
-        Some(references) => resolve_filtered(before, after, references, is_small).map(drop),
-        None => list_rows(
+    if let Some(references) = &entry.references {
+        resolve_filtered(before, after, references, is_small)?;
+    } else {
+        list_rows(
             Tracker::new(before)?,
             snapshots,
             &entry.pages,
             Some(is_small),
-        )
-        .map(drop),
+        )?;
     }
+    Ok(())
 }

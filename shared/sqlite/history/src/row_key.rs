@@ -37,6 +37,7 @@ impl RowKey {
                 .map(|column| (column.name.as_str(), column.affinity))
                 .collect()
         };
+
         let values: Option<Vec<_>> = match &json {
             Json::Array(values) => values.iter().map(value).collect(),
             Json::Object(members) if members.len() != columns.len() => None,
@@ -44,7 +45,7 @@ impl RowKey {
                 let member = |name| {
                     members
                         .iter()
-                        .find(|(known, _)| known.eq_ignore_ascii_case(name))
+                        .find(|(member_name, _)| member_name.eq_ignore_ascii_case(name))
                 };
                 columns
                     .iter()
@@ -68,6 +69,7 @@ impl RowKey {
                 columns,
             });
         };
+
         let values = values
             .into_iter()
             .zip(columns)
@@ -90,6 +92,7 @@ impl RowKey {
     }
 }
 
+/// Converts one JSON value of a key. An object stands for a text, as `push_exact` writes it.
 fn value(json: &Json) -> Option<Value<'static>> {
     match json {
         Json::Number(number) => number
@@ -117,6 +120,7 @@ pub(crate) fn spelled_value(text: &str) -> Option<Value<'static>> {
     }
 }
 
+/// Parses a literal such as `x'00ff'`.
 fn blob(literal: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let pairs = literal

@@ -43,10 +43,10 @@ impl RowProbe {
         table: String,
         text: String,
     ) -> Result<RowProbe, HistoryError> {
-        let key = part_of(snapshot, [&*table])?
-            .table(&table)
-            .map(|table| RowKey::parse(&text, table))
-            .transpose()?;
+        let key = match part_of(snapshot, [&*table])?.table(&table) {
+            Some(definition) => Some(RowKey::parse(&text, definition)?),
+            None => None,
+        };
         Ok(RowProbe { table, text, key })
     }
 
@@ -56,20 +56,29 @@ impl RowProbe {
         if let Some(Ok(tables)) = entry.references.as_deref().map(referenced_tables) {
             return tables.into_iter().any(is_table);
         }
+        if entry.derived || !entry.schema.is_empty() {
+            return true;
+        }
+
+        // `header` is set while the changes are those of the row's table.
         let mut header = None;
-        let is_row = |item| match item {
-            Ok(Item::Table(next)) => {
-                header = is_table(Target::of(&next).table).then_some(next);
-                false
+        for item in Reader::new(&entry.changeset) {
+            match item {
+                Ok(Item::Table(next)) => header = is_table(Target::of(&next).table).then_some(next),
+                Ok(Item::Change(change)) => {
+                    if let Some(header) = &header
+                        && self
+                            .key
+                            .as_ref()
+                            .is_none_or(|key| key.matches(header, &change))
+                    {
+                        return true;
+                    }
+                }
+                Err(_) => return true,
             }
-            Ok(Item::Change(change)) => header.is_some_and(|header| {
-                self.key
-                    .as_ref()
-                    .is_none_or(|key| key.matches(&header, &change))
-            }),
-            Err(_) => true,
-        };
-        entry.derived || !entry.schema.is_empty() || Reader::new(&entry.changeset).any(is_row)
+        }
+        false
     }
 
     /// Reads the row in both snapshots. Returns `None` if neither has the table.
@@ -82,8 +91,9 @@ impl RowProbe {
         let mut older = Arc::new(part_of(from, [name])?);
         let mut newer = Arc::new(part_of(to, [name])?);
         if older.table(name).is_some() != newer.table(name).is_some() {
-            // The table may have been renamed.
-            (older, newer) = (sound_schema_of(from)?, sound_schema_of(to)?);
+            // The table may have been renamed, which only the whole schemas can show.
+            older = sound_schema_of(from)?;
+            newer = sound_schema_of(to)?;
         }
         let Some(table) = newer
             .table(name)
@@ -101,18 +111,18 @@ impl RowProbe {
         let Some(mut tables) = match_tables(&older, &newer).into_iter().find(has_table) else {
             return Ok(None);
         };
-        // A table that was replaced by one with another key has no matching columns.
-        tables.old = tables.old.or_else(|| older.table(name).cloned());
-        let key = self
-            .key
-            .take()
-            .map_or_else(|| RowKey::parse(&self.text, table), Ok)?;
-        let key = self.key.insert(key).clone();
-        let read = |snapshot, schema, table: &Option<Arc<Table>>| {
-            table
-                .as_ref()
-                .filter(|table| table.is_tracked())
-                .map_or(Ok(None), |table| read_row(snapshot, schema, table, &key))
+        // A table that was replaced by one with another key has no match, so find it by its name.
+        if tables.old.is_none() {
+            tables.old = older.table(name).cloned();
+        }
+
+        let key = match &self.key {
+            Some(key) => key.clone(),
+            None => self.key.insert(RowKey::parse(&self.text, table)?).clone(),
+        };
+        let read = |snapshot, schema, table: &Option<Arc<Table>>| match table {
+            Some(table) if table.is_tracked() => read_row(snapshot, schema, table, &key),
+            _ => Ok(None),
         };
         let old = read(from, &older, &tables.old)?;
         let new = read(to, &newer, &tables.new)?;
@@ -131,11 +141,10 @@ impl RowStep {
     /// table deletes its rows.
     pub(crate) fn change(&self) -> Option<TableRow> {
         let table = if self.new.is_some() {
-            &self.tables.new
+            self.tables.new.as_deref()?
         } else {
-            &self.tables.old
-        }
-        .as_deref()?;
+            self.tables.old.as_deref()?
+        };
         let name = |column: usize| table.columns[column].name.as_str();
         let rowid = (table.key.is_empty() || self.key.null_key)
             .then(|| (ROWID_COLUMN, self.key.values[0].clone()));
@@ -148,11 +157,13 @@ impl RowStep {
             )
         };
         let whole = |row| Some(object(row, rowid.clone(), &|_| true));
+
         let (op, row, [old, new]) = match (&self.old, &self.new) {
             (None, None) => return None,
             (None, Some(new)) => (Op::Insert, new, [None, whole(new)]),
             (Some(old), None) => (Op::Delete, old, [whole(old), None]),
             (Some(old), Some(new)) => {
+                // Give the old row the new columns. An added column had its default value.
                 let earlier = |(column, source): (usize, &Option<usize>)| match source {
                     Some(source) => old[*source].clone(),
                     None => new[column]
@@ -169,12 +180,10 @@ impl RowStep {
                 if old == *new {
                     return None;
                 }
-                (
-                    Op::Update,
-                    new,
-                    [&old, new]
-                        .map(|row| Some(object(row, None, &|column| old[column] != new[column]))),
-                )
+                let is_changed = |column: usize| old[column] != new[column];
+                let old_json = object(&old, None, &is_changed);
+                let new_json = object(new, None, &is_changed);
+                (Op::Update, new, [Some(old_json), Some(new_json)])
             }
         };
         let key = object(row, rowid.clone(), &|column| {
@@ -219,26 +228,30 @@ pub(crate) fn read_row(
         .iter()
         .flat_map(|part| [&part.collation, &table.columns[part.column].collation]);
     let has_unknown_order = collations.any(|collation| matches!(collation, Collation::Other(_)));
+
     let read = || -> Result<_, FormatError> {
         let Some(db) = Database::open(snapshot)? else {
             return Ok(None);
         };
-        let found = match key.values[..] {
+        let position = match key.values[..] {
             [Value::Integer(rowid)] if by_rowid && !table.without_rowid => {
                 db.seek(table.root, rowid)?
             }
             _ if by_rowid => None,
+            // We cannot seek by a key with an application's own collation, so scan the table.
             _ if has_unknown_order => {
                 let mut rows = Rows::new(&db, table, Selection::Changeset)?;
-                let mut rows =
-                    std::iter::from_fn(|| rows.next().map(|row| row.map(by_column)).transpose());
-                return rows
-                    .find(|row| row.as_ref().map_or(true, has_key))
-                    .transpose();
+                while let Some(row) = rows.next()? {
+                    let values = by_column(row);
+                    if has_key(&values) {
+                        return Ok(Some(values));
+                    }
+                }
+                return Ok(None);
             }
             _ => db.seek_row(schema, table, &key.values)?,
         };
-        let Some((page, index)) = found else {
+        let Some((page, index)) = position else {
             return Ok(None);
         };
         let cell = page.cell(index)?;
@@ -248,7 +261,8 @@ pub(crate) fn read_row(
             .parse(&payload)
             .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
         let layout = RowLayout::new(table, db.header().encoding, Selection::Changeset);
-        Ok(Some(by_column(layout.row(cell.rowid, &payload, &fields))).filter(has_key))
+        let values = by_column(layout.row(cell.rowid, &payload, &fields));
+        Ok(has_key(&values).then_some(values))
     };
     read().map_err(schema_failed(snapshot.version()))
 }

@@ -13,8 +13,14 @@ pub(crate) struct RowStatements<'a> {
     to: &'a Snapshot,
     schema: &'a Schema,
     table: &'a Table,
-    /// The quoted name of each field, and whether a unique constraint may depend on it.
-    fields: Vec<(String, bool)>,
+    fields: Vec<StatementField>,
+}
+
+/// A field of a changeset's records: the rowid or a column.
+struct StatementField {
+    quoted_name: String,
+    /// True if a unique constraint may depend on it.
+    may_be_unique: bool,
 }
 
 impl<'a> RowStatements<'a> {
@@ -25,35 +31,20 @@ impl<'a> RowStatements<'a> {
     ) -> Result<RowStatements<'a>, HistoryError> {
         let mut fields = Vec::new();
         if !table.without_rowid {
-            let is_free = |name: &&str| {
-                !table
-                    .columns
-                    .iter()
-                    .any(|column| column.name.eq_ignore_ascii_case(name))
-            };
-            let alias = table
-                .rowid_alias
-                .map(|column| quote_identifier(&table.columns[column].name));
-            let rowid = alias.or_else(|| {
-                ["rowid", "_rowid_", "oid"]
-                    .into_iter()
-                    .find(is_free)
-                    .map(str::to_owned)
+            fields.push(StatementField {
+                quoted_name: rowid_name(table)?,
+                may_be_unique: false,
             });
-            fields.push((
-                rowid.ok_or_else(|| HistoryError::HiddenRowid {
-                    table: table.name.clone(),
-                })?,
-                false,
-            ));
         }
         let unique = names_in_unique_constraints(schema, table);
-        let is_unique = |name| unique.iter().any(|known| known.eq_ignore_ascii_case(name));
-        fields.extend(
-            table
-                .changeset_columns()
-                .map(|(_, column)| (quote_identifier(&column.name), is_unique(&column.name))),
-        );
+        for (_, column) in table.changeset_columns() {
+            fields.push(StatementField {
+                quoted_name: quote_identifier(&column.name),
+                may_be_unique: unique
+                    .iter()
+                    .any(|word| word.eq_ignore_ascii_case(&column.name)),
+            });
+        }
         Ok(RowStatements {
             to,
             schema,
@@ -81,17 +72,23 @@ impl<'a> RowStatements<'a> {
         if change.old.is_none() {
             return Ok(self.whole_row("INSERT", new.values().flatten()));
         }
+
         let changed: Vec<_> = defined(new.values())
             .filter(|(field, _)| !header.is_key(*field))
             .collect();
-        if !changed.iter().any(|(field, _)| self.fields[*field].1) {
+        if !changed
+            .iter()
+            .any(|(field, _)| self.fields[*field].may_be_unique)
+        {
             return Ok(format!(
                 "UPDATE {name} SET {} WHERE {};",
                 self.equations(&changed, ", "),
                 self.equations(&key, " AND ")
             ));
         }
-        // Rows may exchange unique values. A row that REPLACE removes is replaced later itself.
+
+        // Rows may exchange unique values, on which an UPDATE would fail, so use REPLACE. A row
+        // that REPLACE removes is replaced later itself.
         let values = key
             .into_iter()
             .map(|(_, value)| value.into_owned())
@@ -105,25 +102,37 @@ impl<'a> RowStatements<'a> {
             version: self.to.version(),
         };
         let row = read_row(self.to, self.schema, self.table, &key)?.ok_or_else(missing)?;
-        let rowid = key.values.into_iter().filter(|_| key.null_key);
-        Ok(self.whole_row("REPLACE", rowid.chain(row.into_iter().flatten())))
+        let rowid = if self.table.without_rowid {
+            Vec::new()
+        } else {
+            key.values
+        };
+        Ok(self.whole_row(
+            "REPLACE",
+            rowid.into_iter().chain(row.into_iter().flatten()),
+        ))
     }
 
     fn equations(&self, values: &[(usize, Value<'_>)], separator: &str) -> String {
-        let equations = values
-            .iter()
-            .map(|(field, value)| format!("{} = {}", self.fields[*field].0, sql_literal(value)));
+        let equations = values.iter().map(|(field, value)| {
+            format!(
+                "{} = {}",
+                self.fields[*field].quoted_name,
+                sql_literal(value)
+            )
+        });
         equations.collect::<Vec<_>>().join(separator)
     }
 
     fn whole_row<'v>(&self, verb: &str, values: impl Iterator<Item = Value<'v>>) -> String {
+        // A rowid's alias is one of the columns too, so skip the field of the rowid.
         let fields = self
             .fields
             .iter()
             .zip(values)
             .skip(usize::from(self.table.rowid_alias.is_some()));
         let (names, values): (Vec<_>, Vec<_>) = fields
-            .map(|((name, _), value)| (&**name, sql_literal(&value)))
+            .map(|(field, value)| (field.quoted_name.as_str(), sql_literal(&value)))
             .unzip();
         format!(
             "{verb} INTO {}({}) VALUES ({});",
@@ -132,6 +141,25 @@ impl<'a> RowStatements<'a> {
             values.join(", ")
         )
     }
+}
+
+/// Returns a name by which SQL can refer to a table's rowid.
+fn rowid_name(table: &Table) -> Result<String, HistoryError> {
+    if let Some(alias) = table.rowid_alias {
+        return Ok(quote_identifier(&table.columns[alias].name));
+    }
+    for name in ["rowid", "_rowid_", "oid"] {
+        let is_taken = table
+            .columns
+            .iter()
+            .any(|column| column.name.eq_ignore_ascii_case(name));
+        if !is_taken {
+            return Ok(name.to_owned());
+        }
+    }
+    Err(HistoryError::HiddenRowid {
+        table: table.name.clone(),
+    })
 }
 
 fn defined<'v>(

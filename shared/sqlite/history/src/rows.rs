@@ -39,12 +39,14 @@ pub struct TableRows {
     schema: Arc<Schema>,
     /// If set, the rows of other tables are skipped.
     only: Option<String>,
+    /// The offset of the next item in `changeset`.
     at: usize,
     table: Option<CurrentTable>,
 }
 
 /// The table whose changes are being read.
 struct CurrentTable {
+    /// The offset of its header in the changeset.
     header: usize,
     name: String,
     columns: Vec<String>,
@@ -116,6 +118,7 @@ impl Iterator for TableRows {
 
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.read();
+        // The iteration ends after an error too.
         if !matches!(row, Ok(Some(_))) {
             self.restart(Vec::new());
         }
@@ -169,9 +172,9 @@ pub fn row(
         let values = record.values().enumerate().filter(|(n, _)| wanted(*n));
         json_object(values.filter_map(|(n, value)| Some((columns[n].as_str(), value?))))
     };
-    let all = change.op != Op::Update;
+    let has_whole_rows = change.op != Op::Update;
     let side = |record: Option<Record<'_>>| {
-        record.map(|record| object(record, &|n| all || !header.is_key(n)))
+        record.map(|record| object(record, &|n| has_whole_rows || !header.is_key(n)))
     };
     TableRow {
         table: table.to_owned(),
@@ -187,7 +190,9 @@ pub fn row(
 pub(crate) fn json_object<'v>(members: impl Iterator<Item = (&'v str, Value<'v>)>) -> String {
     let mut out = "{".to_owned();
     for (name, value) in members {
-        out.extend((out.len() > 1).then_some(','));
+        if out.len() > 1 {
+            out.push(',');
+        }
         push_json(&mut out, &Value::text(name));
         out.push(':');
         push_exact(&mut out, &value);

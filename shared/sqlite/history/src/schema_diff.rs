@@ -9,21 +9,20 @@ use maniac_sqlite_format::{Database, Schema, SchemaRow};
 use maniac_store::Snapshot;
 
 use crate::HistoryError;
+use crate::schemas::schema_failed;
 
 /// Reads the rows of `sqlite_schema` that have one of the rowids.
 pub(crate) fn schema_rows(
     snapshot: &Snapshot,
     rowids: &[i64],
 ) -> Result<Vec<Arc<SchemaRow>>, HistoryError> {
-    let part = Database::open(snapshot)
-        .and_then(|db| db.map(|db| Schema::read_part(&db, rowids, [])).transpose());
-    let part = part.map_err(|source| HistoryError::Schema {
-        version: snapshot.version(),
-        source,
-    })?;
+    let unreadable = schema_failed(snapshot.version());
+    let Some(db) = Database::open(snapshot).map_err(&unreadable)? else {
+        return Ok(Vec::new());
+    };
+    let part = Schema::read_part(&db, rowids, []).map_err(&unreadable)?;
     let rowids: HashSet<_> = rowids.iter().collect();
     Ok(part
-        .unwrap_or_default()
         .rows
         .into_iter()
         .filter(|row| rowids.contains(&row.rowid))
@@ -44,29 +43,24 @@ pub(crate) fn schema_diff(
         .iter()
         .map(|row| (unmatched.remove(&(&row.kind, &row.name)), &**row))
         .collect();
-    // A renamed object keeps its rowid.
+
+    // A renamed object keeps its rowid, so match the remaining objects by that.
     let mut dropped: BTreeMap<_, _> = unmatched
         .into_values()
         .map(|row| (row.rowid, row))
         .collect();
-    let mut changes: Vec<_> = by_name
-        .into_iter()
-        .filter(|(old, new)| {
-            old.is_none_or(|old| (&old.table_name, &old.sql) != (&new.table_name, &new.sql))
-        })
-        .map(|(old, new)| {
-            (
-                new.rowid,
-                old.or_else(|| dropped.remove(&new.rowid)),
-                Some(new),
-            )
-        })
-        .collect();
-    changes.extend(
-        dropped
-            .into_iter()
-            .map(|(rowid, row)| (rowid, Some(row), None)),
-    );
+    let mut changes = Vec::new();
+    for (old, new) in by_name {
+        let old = match old {
+            Some(old) if old.table_name == new.table_name && old.sql == new.sql => continue,
+            Some(old) => Some(old),
+            None => dropped.remove(&new.rowid),
+        };
+        changes.push((new.rowid, old, Some(new)));
+    }
+    for (rowid, row) in dropped {
+        changes.push((rowid, Some(row), None));
+    }
     changes.sort_by_key(|(rowid, _, new)| (*rowid, new.is_some()));
 
     let mut writer = Writer::new();
@@ -86,14 +80,13 @@ pub(crate) fn schema_diff(
 }
 
 fn record(rowid: i64, row: &SchemaRow) -> Vec<u8> {
-    let [kind, name, table] = [&row.kind, &row.name, &row.table_name].map(|text| Value::text(text));
     let sql = row.sql.as_deref().map_or(Value::Null, Value::text);
     let mut record = Vec::new();
     for value in [
         Value::Integer(rowid),
-        kind,
-        name,
-        table,
+        Value::text(&row.kind),
+        Value::text(&row.name),
+        Value::text(&row.table_name),
         Value::Integer(row.root.into()),
         sql,
     ] {

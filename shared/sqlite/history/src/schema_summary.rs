@@ -7,6 +7,12 @@ use maniac_diff::changed_rows;
 use maniac_sqlite_format::{Database, FormatError, RecordFields, full_payload};
 use maniac_store::Snapshot;
 
+// The positions of fields in a row of `sqlite_schema`.
+const TYPE_FIELD: usize = 0;
+const NAME_FIELD: usize = 1;
+const TABLE_FIELD: usize = 2;
+const SQL_FIELD: usize = 4;
+
 /// A change of one schema object.
 pub(crate) struct ObjectChange {
     /// The table or view that the object belongs to.
@@ -15,7 +21,7 @@ pub(crate) struct ObjectChange {
     pub summary: String,
 }
 
-struct Object {
+struct SchemaObject {
     rowid: i64,
     table: String,
     sql: String,
@@ -30,24 +36,26 @@ pub(crate) fn summarise(
     let mut old = objects(before, &rowids)?;
     let mut new = objects(after, &rowids)?;
     let mut changes = Vec::new();
-    let mut add = |object: &Object, summary| {
+    let mut add = |object: &SchemaObject, summary| {
         changes.push(ObjectChange {
             table: object.table.clone(),
             summary,
         })
     };
+
+    // Take out the objects that both snapshots have.
     new.retain(|id @ (kind, name), object| {
-        let earlier = old.remove(id);
-        if earlier
-            .as_ref()
-            .is_some_and(|earlier| earlier.sql != object.sql)
-        {
+        let Some(earlier) = old.remove(id) else {
+            return true;
+        };
+        if earlier.sql != object.sql {
             add(object, format!("alter {kind} {name}"));
         }
-        earlier.is_none()
+        false
     });
-    // A renamed table keeps its rowid and its columns.
-    let identity = |object: &Object| {
+
+    // A renamed table keeps its rowid and its columns, so recognize it by those.
+    let identity = |object: &SchemaObject| {
         (
             object.rowid,
             object.sql.split_once('(').map(|(_, rest)| rest.to_owned()),
@@ -55,15 +63,17 @@ pub(crate) fn summarise(
     };
     let created: HashMap<_, _> = new
         .iter()
-        .map(|(id, object)| (identity(object), id.1.clone()))
+        .map(|((_, name), object)| (identity(object), name.clone()))
         .collect();
     for ((kind, name), object) in &old {
-        match created.get(&identity(object)).filter(|_| kind == "table") {
-            Some(new_name) => add(object, format!("rename table {name} to {new_name}")),
-            None => add(object, format!("drop {kind} {name}")),
+        match created.get(&identity(object)) {
+            Some(new_name) if kind == "table" => {
+                add(object, format!("rename table {name} to {new_name}"))
+            }
+            _ => add(object, format!("drop {kind} {name}")),
         }
     }
-    for ((kind, name), object) in new.iter() {
+    for ((kind, name), object) in &new {
         add(object, format!("create {kind} {name}"));
     }
     Ok(changes)
@@ -74,7 +84,7 @@ pub(crate) fn summarise(
 fn objects(
     snapshot: &Snapshot,
     rowids: &[i64],
-) -> Result<BTreeMap<(String, String), Object>, FormatError> {
+) -> Result<BTreeMap<(String, String), SchemaObject>, FormatError> {
     let mut objects = BTreeMap::new();
     let mut fields = RecordFields::default();
     let Some(db) = Database::open(snapshot)? else {
@@ -89,7 +99,7 @@ fn objects(
         fields
             .parse(&payload)
             .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
-        let [kind, name, table, sql] = [0, 1, 2, 4].map(|field| {
+        let text_of = |field| {
             let value = fields
                 .get(field, &payload)
                 .map(|(serial, bytes)| serial.value(bytes, db.header().encoding, false));
@@ -98,9 +108,13 @@ fn objects(
                 .as_str()
                 .unwrap_or_default()
                 .to_owned()
-        });
+        };
+        let kind = text_of(TYPE_FIELD);
+        let name = text_of(NAME_FIELD);
+        let table = text_of(TABLE_FIELD);
+        let sql = text_of(SQL_FIELD);
         if !name.starts_with("sqlite_") {
-            objects.insert((kind, name), Object { rowid, table, sql });
+            objects.insert((kind, name), SchemaObject { rowid, table, sql });
         }
     }
     Ok(objects)

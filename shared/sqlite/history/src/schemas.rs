@@ -36,9 +36,9 @@ pub fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
 /// # Errors
 /// `Schema` if `sqlite_schema` itself is unreadable.
 pub fn sound_schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
-    let failed = schema_failed(snapshot.version());
-    let schema = match Database::open(snapshot).map_err(&failed)? {
-        Some(db) => Schema::read_valid(&db).map_err(&failed)?.0,
+    let unreadable = schema_failed(snapshot.version());
+    let schema = match Database::open(snapshot).map_err(&unreadable)? {
+        Some(db) => Schema::read_valid(&db).map_err(&unreadable)?.0,
         None => Schema::default(),
     };
     Ok(Arc::new(schema))
@@ -48,35 +48,45 @@ pub(crate) fn schema_failed(version: Version) -> impl Fn(FormatError) -> History
     move |source| HistoryError::Schema { version, source }
 }
 
-/// Schemas of a branch, each with the first and the last version that is known to have it.
+/// The recently used schemas of a branch, newest first.
 #[derive(Default)]
-pub(crate) struct SchemaCache(VecDeque<(Version, Version, Arc<Schema>)>);
+pub(crate) struct SchemaCache(VecDeque<CachedSchema>);
+
+/// A schema, with the first and the last version that is known to have it.
+struct CachedSchema {
+    first: Version,
+    last: Version,
+    schema: Arc<Schema>,
+}
+
+impl CachedSchema {
+    fn covers(&self, version: Version) -> bool {
+        (self.first..=self.last).contains(&version)
+    }
+}
 
 /// The cache holds the schemas before and after a batch, and one for a concurrent reader.
 const CAPACITY: usize = 3;
 
 impl SchemaCache {
     pub(crate) fn at(&self, version: Version) -> Option<Arc<Schema>> {
-        let known = self
-            .0
-            .iter()
-            .find(|(first, last, _)| (*first..=*last).contains(&version));
-        known.map(|(.., schema)| schema.clone())
+        let cached = self.0.iter().find(|cached| cached.covers(version))?;
+        Some(cached.schema.clone())
     }
 
     pub(crate) fn add(&mut self, version: Version, schema: &Arc<Schema>) {
         self.0.truncate(CAPACITY - 1);
-        self.0.push_front((version, version, schema.clone()));
+        self.0.push_front(CachedSchema {
+            first: version,
+            last: version,
+            schema: schema.clone(),
+        });
     }
 
     /// Records that `version` has the same schema as `base`.
     pub(crate) fn extend(&mut self, base: Version, version: Version) {
-        if let Some((_, last, _)) = self
-            .0
-            .iter_mut()
-            .find(|(first, last, _)| (*first..=*last).contains(&base))
-        {
-            *last = version.max(*last);
+        if let Some(cached) = self.0.iter_mut().find(|cached| cached.covers(base)) {
+            cached.last = cached.last.max(version);
         }
     }
 }

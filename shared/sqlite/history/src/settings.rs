@@ -55,12 +55,12 @@ impl Settings {
             }
             settings.header.insert(name, i32::from_be_bytes(bytes));
         }
-        let rows = counters
-            .map(|table| whole_table(snapshot, table))
-            .transpose();
-        let rows = rows
-            .map_err(|source| HistoryError::Diff { version, source })?
-            .unwrap_or_default();
+
+        let Some(counters) = counters else {
+            return Ok(settings);
+        };
+        let rows = whole_table(snapshot, counters)
+            .map_err(|source| HistoryError::Diff { version, source })?;
         for item in Reader::new(&rows) {
             let item = item.map_err(|source| HistoryError::Changeset { version, source })?;
             let Item::Change(change) = item else { continue };
@@ -68,11 +68,11 @@ impl Settings {
             // ignored.
             let values: Vec<Value<'_>> = change.keyed().values().flatten().skip(1).collect();
             if let [Value::Text(name), Value::Integer(counter)] = &values[..] {
-                let known = settings
+                let highest = settings
                     .sequences
                     .entry(String::from_utf8_lossy(name).into_owned())
                     .or_insert(*counter);
-                *known = (*known).max(*counter);
+                *highest = (*highest).max(*counter);
             }
         }
         Ok(settings)
@@ -87,6 +87,7 @@ impl Settings {
                 rows.push(number(name, *old, new));
             }
         }
+
         let names = self.sequences.keys().chain(
             to.sequences
                 .keys()
@@ -145,6 +146,8 @@ fn row(table: &str, op: Op, name: &str, old: Option<String>, new: Option<String>
 
 fn object<'v>(fields: impl Iterator<Item = (&'static str, Value<'v>)>) -> String {
     let mut object = JsonObject::default();
-    fields.for_each(|(name, value)| object.add(name, &value));
+    for (name, value) in fields {
+        object.add(name, &value);
+    }
     object.finish()
 }

@@ -16,10 +16,10 @@ use maniac_sqlite_format::Database;
 use maniac_store::Snapshot;
 
 /// The fixed cost of reading an entry. The unit of cost is the time to read one byte of log.
-const ENTRY: u64 = 4 << 10;
+const ENTRY_COST: u64 = 4 << 10;
 /// The cost of a full comparison per schema object, and per page.
-const TABLE: u64 = 16 << 10;
-const PAGE: u64 = 64;
+const TABLE_COST: u64 = 16 << 10;
+const PAGE_COST: u64 = 64;
 
 /// The schema objects and tables in which two snapshots can differ.
 #[derive(Debug, Default)]
@@ -37,18 +37,20 @@ impl Span {
         if from.is_draft() || to.is_draft() {
             return None;
         }
-        let parted = from.fork_point(to);
+        let fork_point = from.fork_point(to);
+        // The highest rowid of `sqlite_schema` estimates the number of objects.
         let objects = Database::open(from).ok()??.last_rowid(PageNo(1)).ok()??;
-        let mut left = TABLE * objects.unsigned_abs() + PAGE * u64::from(from.page_count());
+        let mut budget =
+            TABLE_COST * objects.unsigned_abs() + PAGE_COST * u64::from(from.page_count());
         let mut span = Span::default();
         for snapshot in [from, to] {
-            span.add(snapshot, parted, &mut left)?;
+            span.add(snapshot, fork_point, &mut budget)?;
         }
         Some(span)
     }
 
-    /// Adds the changes between `since` and the snapshot, and deducts their cost from `left`.
-    fn add(&mut self, snapshot: &Snapshot, since: Version, left: &mut u64) -> Option<()> {
+    /// Adds the changes between `since` and the snapshot, and deducts their cost from `budget`.
+    fn add(&mut self, snapshot: &Snapshot, since: Version, budget: &mut u64) -> Option<()> {
         let mut at = since;
         if snapshot.version() <= since {
             return Some(());
@@ -60,7 +62,7 @@ impl Span {
             .up_to(snapshot.version());
         for entry in entries.transactions() {
             let entry = entry.ok()?;
-            *left = left.checked_sub(ENTRY + entry.bytes)?;
+            *budget = budget.checked_sub(ENTRY_COST + entry.bytes)?;
             if entry.base > at || (entry.derived && entry.references.is_none()) {
                 return None;
             }
@@ -76,7 +78,8 @@ impl Span {
                 }
             }
         }
-        // The snapshot may include commits that are not visible yet, which `entries` omits.
+        // The snapshot may include commits that are not visible yet, which `entries` omits. The
+        // span is then incomplete.
         (at == snapshot.version()).then_some(())
     }
 }

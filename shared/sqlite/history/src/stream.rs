@@ -106,7 +106,7 @@ impl Stream {
                 }
                 header => header?,
             };
-            since = since.or(Some(header.time_ms));
+            since.get_or_insert(header.time_ms);
             count += 1;
         }
         Ok((count, since))
@@ -130,8 +130,8 @@ impl Stream {
     /// # Errors
     /// `Store` if the version is unavailable. `Schema` if `sqlite_schema` itself is unreadable.
     pub fn schema(&self, at: Version) -> Result<Arc<Schema>, HistoryError> {
-        if let Some(known) = self.schemas.lock().at(at) {
-            return Ok(known);
+        if let Some(cached) = self.schemas.lock().at(at) {
+            return Ok(cached);
         }
         let schema = sound_schema_of(&self.snapshot(at)?)?;
         self.schemas.lock().add(at, &schema);
@@ -176,7 +176,7 @@ impl Stream {
         let after = match Database::open(&snapshot).map_err(schema_failed(at))? {
             Some(database) => match before.with_changes(&database, &changed_rows(&entry.schema)) {
                 Ok(schema) => schema,
-                // One of the changed objects is unreadable.
+                // One of the changed objects is unreadable, so read all the valid ones instead.
                 Err(_) => {
                     let (mut schema, _) =
                         Schema::read_valid(&database).map_err(schema_failed(at))?;

@@ -9,20 +9,21 @@ use maniac_sqlite_format::Table;
 use super::position::Origin;
 use super::publication::Publication;
 use super::rows::{Change, ChangeKind, ChangesetRows};
-use super::scan::{State, TableScan};
+use super::scan::{DatabaseVersion, TableScan};
 use super::selection::TableSelection;
 use super::table::EventTable;
 use crate::HistoryError;
 use crate::pieces::Pieces;
 
-enum Part {
+/// A source of changes within a step.
+enum ChangeSource {
     One(Change),
     Scan(TableScan),
     Changeset(ChangesetRows),
 }
 
-fn schema_change(table: &Arc<EventTable>, members: String) -> Part {
-    Part::One(Change {
+fn schema_change(table: &Arc<EventTable>, members: String) -> ChangeSource {
+    ChangeSource::One(Change {
         table: table.clone(),
         kind: ChangeKind::Schema(members),
     })
@@ -32,14 +33,14 @@ fn schema_change(table: &Arc<EventTable>, members: String) -> Part {
 #[derive(Default)]
 pub(crate) struct Changes {
     ready: VecDeque<Change>,
-    parts: VecDeque<Part>,
+    parts: VecDeque<ChangeSource>,
 }
 
 impl Changes {
     /// Returns the definitions of all tables, and then their rows.
     pub(crate) fn of_snapshot(
         publication: &mut Publication,
-        state: &State,
+        state: &DatabaseVersion,
         origin: &Origin,
     ) -> Changes {
         let tables: Vec<_> = state
@@ -52,7 +53,13 @@ impl Changes {
             .iter()
             .map(|table| schema_change(table, table.defined(None)))
             .collect();
-        for table in tables.iter().filter(|_| *origin != Origin::Schema) {
+        // A snapshot of the schema alone has no rows.
+        let tables_with_rows = if *origin == Origin::Schema {
+            &[]
+        } else {
+            &tables[..]
+        };
+        for table in tables_with_rows {
             if *origin == Origin::Replacement {
                 let kind = ChangeKind::Data {
                     op: "t",
@@ -60,12 +67,12 @@ impl Changes {
                     before: None,
                     after: None,
                 };
-                parts.push_back(Part::One(Change {
+                parts.push_back(ChangeSource::One(Change {
                     table: table.clone(),
                     kind,
                 }));
             }
-            parts.push_back(Part::Scan(TableScan::new(state, table, "r")));
+            parts.push_back(ChangeSource::Scan(TableScan::new(state, table, "r")));
         }
         Changes {
             parts,
@@ -76,7 +83,7 @@ impl Changes {
     /// Drops the tables that only the `previous` selection has, and creates those that it lacks.
     pub(crate) fn of_selection(
         publication: &Publication,
-        state: &State,
+        state: &DatabaseVersion,
         previous: &TableSelection,
         has_rows: bool,
     ) -> Changes {
@@ -88,13 +95,17 @@ impl Changes {
             .iter()
             .filter(|table| is_selected(table) != previous.includes(&table.name));
         for table in changed.filter_map(|table| publication.describe(table)) {
-            let scan = |op| has_rows.then(|| Part::Scan(TableScan::new(state, &table, op)));
-            let both = if is_selected(&table.definition) {
-                [Some(schema_change(&table, table.defined(None))), scan("r")]
+            if is_selected(&table.definition) {
+                parts.push_back(schema_change(&table, table.defined(None)));
+                if has_rows {
+                    parts.push_back(ChangeSource::Scan(TableScan::new(state, &table, "r")));
+                }
             } else {
-                [scan("d"), Some(schema_change(&table, table.dropped()))]
-            };
-            parts.extend(both.into_iter().flatten());
+                if has_rows {
+                    parts.push_back(ChangeSource::Scan(TableScan::new(state, &table, "d")));
+                }
+                parts.push_back(schema_change(&table, table.dropped()));
+            }
         }
         Changes {
             parts,
@@ -108,53 +119,53 @@ impl Changes {
     /// moves to another topic or to other keys is dropped and created with all its rows.
     pub(crate) fn of_transaction(
         publication: &mut Publication,
-        before: Option<&State>,
-        after: State,
+        before: Option<&DatabaseVersion>,
+        after: DatabaseVersion,
         mut pieces: Pieces,
     ) -> Changes {
+        // The order is: deletions and drops, new definitions, scanned rows, and the changeset.
         let mut parts = VecDeque::new();
         let mut definitions = Vec::new();
         let mut scans = Vec::new();
         let mut skipped = Vec::new();
-        let pairs = before.into_iter().flat_map(|before| {
-            match_changed(&before.schema, &after.schema)
-                .into_iter()
-                .map(move |pair| (before, pair))
-        });
-        for (before, pair) in pairs {
-            let mut published = |table: &Option<Arc<Table>>| {
-                table.as_ref().and_then(|table| publication.table(table))
-            };
-            let old = published(&pair.old);
-            let new = published(&pair.new);
-            if let (Some(old), Some(new)) = (&old, &new)
-                && new.continues(old, &pair)
-            {
-                if old.definition.sql != new.definition.sql {
-                    definitions.push(schema_change(new, new.defined(Some(&pair))));
+        if let Some(before) = before {
+            for pair in match_changed(&before.schema, &after.schema) {
+                let mut published = |table: &Option<Arc<Table>>| {
+                    table.as_ref().and_then(|table| publication.table(table))
+                };
+                let old = published(&pair.old);
+                let new = published(&pair.new);
+                if let (Some(old), Some(new)) = (&old, &new)
+                    && new.continues(old, &pair)
+                {
+                    if old.definition.sql != new.definition.sql {
+                        definitions.push(schema_change(new, new.defined(Some(&pair))));
+                    }
+                    if new.reshapes(old) {
+                        parts.push_back(ChangeSource::Scan(
+                            TableScan::new(before, old, "d").except(&after, new),
+                        ));
+                        scans.push(ChangeSource::Scan(
+                            TableScan::new(&after, new, "c").except(before, old),
+                        ));
+                        skipped.push(new.definition.name.clone());
+                    }
+                    continue;
                 }
-                if new.reshapes(old) {
-                    parts.push_back(Part::Scan(
-                        TableScan::new(before, old, "d").except(&after, new),
-                    ));
-                    scans.push(Part::Scan(
-                        TableScan::new(&after, new, "c").except(before, old),
-                    ));
+                if let Some(old) = &old {
+                    parts.push_back(ChangeSource::Scan(TableScan::new(before, old, "d")));
+                    parts.push_back(schema_change(old, old.dropped()));
+                }
+                if let Some(new) = &new {
+                    definitions.push(schema_change(new, new.defined(None)));
+                    scans.push(ChangeSource::Scan(TableScan::new(&after, new, "c")));
                     skipped.push(new.definition.name.clone());
                 }
-                continue;
-            }
-            if let Some(old) = &old {
-                parts.push_back(Part::Scan(TableScan::new(before, old, "d")));
-                parts.push_back(schema_change(old, old.dropped()));
-            }
-            if let Some(new) = &new {
-                definitions.push(schema_change(new, new.defined(None)));
-                scans.push(Part::Scan(TableScan::new(&after, new, "c")));
-                skipped.push(new.definition.name.clone());
             }
         }
         parts.extend(definitions.into_iter().chain(scans));
+
+        // Leave out the rows of tables that are scanned, or are not published.
         pieces.narrow(|name| {
             !skipped.iter().any(|skipped| skipped == name)
                 && after
@@ -162,7 +173,7 @@ impl Changes {
                     .table(name)
                     .is_none_or(|table| publication.table(table).is_some())
         });
-        parts.push_back(Part::Changeset(ChangesetRows::new(
+        parts.push_back(ChangeSource::Changeset(ChangesetRows::new(
             pieces,
             after.snapshot,
             after.schema,
@@ -179,12 +190,15 @@ impl Changes {
         while self.ready.is_empty() {
             let has_more = match self.parts.front_mut() {
                 None => return Ok(false),
-                Some(Part::One(_)) => false,
-                Some(Part::Scan(scan)) => scan.read(&mut self.ready)?,
-                Some(Part::Changeset(rows)) => rows.read(publication, &mut self.ready)?,
+                Some(ChangeSource::One(_)) => false,
+                Some(ChangeSource::Scan(scan)) => scan.read(&mut self.ready)?,
+                Some(ChangeSource::Changeset(rows)) => rows.read(publication, &mut self.ready)?,
             };
-            if !has_more && let Some(Part::One(change)) = self.parts.pop_front() {
-                self.ready.push_back(change);
+            if !has_more {
+                let finished = self.parts.pop_front();
+                if let Some(ChangeSource::One(change)) = finished {
+                    self.ready.push_back(change);
+                }
             }
         }
         Ok(true)

@@ -40,24 +40,19 @@ impl Form {
 
     pub(crate) fn of(column: &Column, encoding: Encoding) -> Form {
         let declared = &column.declared_type;
-        let holds_numbers = column.affinity != Affinity::Text;
-        if encoding.is_typed() {
-            match ColumnType::of_declared(declared).physical() {
-                ColumnType::Vector(_) => Form::Declared {
-                    kind: ColumnType::Blob,
-                    holds_numbers,
-                    unit: encoding.time_unit,
-                },
-                kind => Form::Declared {
-                    kind,
-                    holds_numbers,
-                    unit: encoding.time_unit,
-                },
-            }
-        } else {
-            Form::Stored {
+        if !encoding.is_typed() {
+            return Form::Stored {
                 is_blob: declared.to_ascii_uppercase().contains("BLOB"),
-            }
+            };
+        }
+        let kind = match ColumnType::of_declared(declared).physical() {
+            ColumnType::Vector(_) => ColumnType::Blob,
+            kind => kind,
+        };
+        Form::Declared {
+            kind,
+            holds_numbers: column.affinity != Affinity::Text,
+            unit: encoding.time_unit,
         }
     }
 
@@ -76,13 +71,15 @@ impl Form {
     /// Appends a value. Returns false, and appends nothing, if it does not fit.
     pub(crate) fn push(self, out: &mut String, value: &Value<'_>) -> bool {
         match self {
-            Form::Stored { is_blob } => push_value(out, value, is_blob),
-            Form::Declared { kind, unit, .. } => {
-                return fit_in_unit(value, kind, unit)
-                    .is_some_and(|it| push_cell(out, it.cell(), kind));
+            Form::Stored { is_blob } => {
+                push_value(out, value, is_blob);
+                true
             }
+            Form::Declared { kind, unit, .. } => match fit_in_unit(value, kind, unit) {
+                Some(fitted) => push_cell(out, fitted.cell(), kind),
+                None => false,
+            },
         }
-        true
     }
 
     /// Returns true for at most one of the values that fit and are written alike.
@@ -116,6 +113,7 @@ impl EventColumn {
     }
 }
 
+/// Appends a converted value. Returns false, and appends nothing, if JSON has no form for it.
 fn push_cell(out: &mut String, cell: Cell<'_>, kind: ColumnType) -> bool {
     match (cell, kind) {
         (Cell::Null, _) => out.push_str("null"),
@@ -143,7 +141,7 @@ fn push_cell(out: &mut String, cell: Cell<'_>, kind: ColumnType) -> bool {
                 "\"",
             ]);
         }
-        // JSON has no infinities.
+        // JSON has no infinities, so they do not fit.
         (Cell::Double(number), _) if number.is_finite() => {
             push_value(out, &Value::Real(number), false)
         }

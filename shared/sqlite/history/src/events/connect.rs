@@ -22,7 +22,7 @@ pub(crate) fn wrap(kind: &str, payload: &str) -> String {
     .concat()
 }
 
-/// `name` is a JSON string.
+/// Returns the schema of one field of a structure. `name` is a JSON string.
 pub(crate) fn field(name: &str, kind: &str, is_optional: bool) -> String {
     format!(r#"{{{kind},"optional":{is_optional},"field":{name}}}"#)
 }
@@ -74,28 +74,18 @@ pub(crate) fn column(kind: ColumnType) -> String {
 }
 
 static SOURCE: ProcessLocal<String> = ProcessLocal::new(|| {
-    let names = [
-        "version",
-        "connector",
-        "name",
-        "ts_ms",
-        "db",
-        "schema",
-        "branch",
-        "txId",
-        "snapshot",
-        "table",
+    let fields = [
+        ("version", STRING),
+        ("connector", STRING),
+        ("name", STRING),
+        ("ts_ms", INT64),
+        ("db", STRING),
+        ("schema", STRING),
+        ("branch", STRING),
+        ("txId", INT64),
+        ("snapshot", STRING),
+        ("table", STRING),
     ];
-    let fields = names.map(|name| {
-        (
-            name,
-            if matches!(name, "ts_ms" | "txId") {
-                INT64
-            } else {
-                STRING
-            },
-        )
-    });
     record("io.debezium.connector.maniac.Source", &fields)
 });
 
@@ -109,19 +99,13 @@ static METADATA: ProcessLocal<String> = ProcessLocal::new(|| {
             ("data_collection_order", INT64),
         ],
     );
-    let required = [
+    let fields = [
         field(r#""source""#, &SOURCE, false),
         field(r#""op""#, STRING, false),
+        field(r#""ts_ms""#, INT64, true),
+        field(r#""transaction""#, &block, true),
     ];
-    [
-        required,
-        [
-            field(r#""ts_ms""#, INT64, true),
-            field(r#""transaction""#, &block, true),
-        ],
-    ]
-    .concat()
-    .join(",")
+    fields.join(",")
 });
 
 /// Returns a data event with its schema, given the types of its rows.
@@ -143,23 +127,24 @@ pub(crate) fn wrap_envelope(topic: &str, before: &str, after: &str, payload: &st
 }
 
 /// The types of a topic's keys and values.
-pub(crate) type TopicTypes = ProcessLocal<[String; 2]>;
+pub(crate) struct TopicTypes {
+    pub key: String,
+    pub value: String,
+}
 
-pub(crate) static HEARTBEAT: TopicTypes = ProcessLocal::new(|| {
+pub(crate) static HEARTBEAT: ProcessLocal<TopicTypes> = ProcessLocal::new(|| {
     let key = record(
         "io.debezium.connector.common.ServerNameKey",
         &[("serverName", STRING)],
     );
-    [
-        key,
-        record(
-            "io.debezium.connector.common.Heartbeat",
-            &[("ts_ms", INT64)],
-        ),
-    ]
+    let value = record(
+        "io.debezium.connector.common.Heartbeat",
+        &[("ts_ms", INT64)],
+    );
+    TopicTypes { key, value }
 });
 
-pub(crate) static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
+pub(crate) static TRANSACTION: ProcessLocal<TopicTypes> = ProcessLocal::new(|| {
     let collections = array(&record(
         "event.collection",
         &[("data_collection", STRING), ("event_count", INT64)],
@@ -176,16 +161,14 @@ pub(crate) static TRANSACTION: TopicTypes = ProcessLocal::new(|| {
         "io.debezium.connector.common.TransactionMetadataKey",
         &[("id", STRING)],
     );
-    [
-        key,
-        record(
-            "io.debezium.connector.common.TransactionMetadataValue",
-            &fields,
-        ),
-    ]
+    let value = record(
+        "io.debezium.connector.common.TransactionMetadataValue",
+        &fields,
+    );
+    TopicTypes { key, value }
 });
 
-pub(crate) static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
+pub(crate) static SCHEMA_CHANGE: ProcessLocal<TopicTypes> = ProcessLocal::new(|| {
     let column = [
         ("name", STRING),
         ("typeName", STRING),
@@ -215,8 +198,6 @@ pub(crate) static SCHEMA_CHANGE: TopicTypes = ProcessLocal::new(|| {
         "io.debezium.connector.maniac.SchemaChangeKey",
         &[("databaseName", STRING)],
     );
-    [
-        key,
-        record("io.debezium.connector.maniac.SchemaChangeValue", &fields),
-    ]
+    let value = record("io.debezium.connector.maniac.SchemaChangeValue", &fields);
+    TopicTypes { key, value }
 });

@@ -13,7 +13,8 @@ use super::table::EventTable;
 /// The number of cells after the previous row that are tried before a seek from the root.
 const NEARBY_CELLS: usize = 4;
 
-/// Remembers its leaf, because a changeset lists its updates in the order of the b-tree.
+/// Looks up rows of a table. It remembers its leaf, because a changeset lists its updates in the
+/// order of the b-tree.
 pub(crate) struct RowCursor<'s> {
     pub database: Database<'s>,
     table: Arc<EventTable>,
@@ -30,14 +31,14 @@ impl<'s> RowCursor<'s> {
         snapshot: &'s Snapshot,
         table: &Arc<EventTable>,
     ) -> Result<Option<RowCursor<'s>>, FormatError> {
-        Ok(Database::open(snapshot)?.map(|database| RowCursor {
+        let Some(database) = Database::open(snapshot)? else {
+            return Ok(None);
+        };
+        let encoding = database.header().encoding;
+        Ok(Some(RowCursor {
             database,
             table: table.clone(),
-            layout: RowLayout::new(
-                &table.definition,
-                database.header().encoding,
-                Selection::Changeset,
-            ),
+            layout: RowLayout::new(&table.definition, encoding, Selection::Changeset),
             previous: None,
             payload: Vec::new(),
             fields: RecordFields::default(),
@@ -55,20 +56,18 @@ impl<'s> RowCursor<'s> {
         let EventTable {
             definition, key, ..
         } = &*self.table;
-        let rowid = rowid.or_else(|| {
-            definition
-                .rowid_alias
-                .and_then(|_| keyed[key[0]].as_integer())
-        });
+        let rowid = match rowid {
+            None if definition.rowid_alias.is_some() => keyed[key[0]].as_integer(),
+            rowid => rowid,
+        };
         self.previous = match rowid {
-            Some(rowid) => match self
-                .previous
-                .take()
-                .and_then(|previous| nearby(previous, rowid))
-            {
-                None => self.database.seek(definition.root, rowid)?,
-                found => found,
-            },
+            Some(rowid) => {
+                let previous = self.previous.take();
+                match previous.and_then(|previous| nearby(previous, rowid)) {
+                    Some(cell) => Some(cell),
+                    None => self.database.seek(definition.root, rowid)?,
+                }
+            }
             None => {
                 let key: Vec<_> = key
                     .iter()
@@ -80,6 +79,7 @@ impl<'s> RowCursor<'s> {
         let Some((page, index)) = &self.previous else {
             return Ok(None);
         };
+
         let cell = page.cell(*index)?;
         self.payload.clear();
         self.payload
@@ -92,13 +92,12 @@ impl<'s> RowCursor<'s> {
             .row(cell.rowid, &self.payload, &self.fields)
             .values()
             .collect();
-        Ok(
-            (rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index]))
-                .then_some(row),
-        )
+        let is_match = rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index]);
+        Ok(is_match.then_some(row))
     }
 }
 
+/// Looks for a rowid in the few cells that follow the cell `previous` of a leaf.
 fn nearby((page, previous): (TreePage<'_>, usize), rowid: i64) -> Option<(TreePage<'_>, usize)> {
     let mut candidates = (previous + 1..page.cell_count()).take(NEARBY_CELLS);
     let index = candidates.find(|index| page.cell(*index).is_ok_and(|cell| cell.rowid == rowid))?;

@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 
 use maniac_base::{Checksum, Version};
+use maniac_disk::os::ProcessLocal;
 
 use super::changes::Changes;
 use super::connect::{self, TopicTypes};
 use super::format::Format;
 use super::json::{push_integer, quoted};
-use super::position::{Origin, Progress, StepId};
+use super::position::{Origin, StepId, StepProgress};
 use super::publication::Publication;
 use super::rows::{Change, ChangeKind};
 use super::table::EventTable;
@@ -30,6 +31,7 @@ pub(crate) struct Event {
     pub position: String,
 }
 
+/// The kind of event that a step yields next.
 enum Phase {
     Begin,
     Changes,
@@ -39,7 +41,7 @@ enum Phase {
 }
 
 /// Yields the events of one transaction or snapshot.
-pub(crate) struct Step {
+pub(crate) struct EventStep {
     version: Version,
     /// Milliseconds since the Unix epoch.
     time_ms: i64,
@@ -63,7 +65,7 @@ pub(crate) struct Step {
     latest: usize,
 }
 
-impl Step {
+impl EventStep {
     /// `time_ms` is the time that the events show.
     pub(crate) fn new(
         publication: &Publication,
@@ -71,7 +73,7 @@ impl Step {
         time_ms: i64,
         origin: Origin,
         changes: Changes,
-    ) -> Step {
+    ) -> EventStep {
         let name = &publication.name;
         let branch = quoted(&publication.branch);
         let version = id.version.0;
@@ -79,7 +81,7 @@ impl Step {
             r#""source":{{"version":"{}","connector":"maniac","name":"{name}","ts_ms":{time_ms},"db":"{name}","schema":"main","branch":{branch},"txId":{version}"#,
             env!("CARGO_PKG_VERSION")
         );
-        Step {
+        EventStep {
             version: id.version,
             time_ms,
             position: id.text(),
@@ -101,8 +103,8 @@ impl Step {
     }
 
     /// Returns what the events so far amount to.
-    pub(crate) fn progress(&self) -> Progress {
-        Progress {
+    pub(crate) fn progress(&self) -> StepProgress {
+        StepProgress {
             origin: self.origin.clone(),
             events: self.events,
             checksum: self.checksum.value() & u64::from(u32::MAX),
@@ -128,7 +130,8 @@ impl Step {
                     "begin",
                     r#""event_count":null,"data_collections":null"#,
                 ),
-            // The consumer's position must advance, or the retention would overtake it.
+            // The transaction has no published change. The consumer's position must still advance,
+            // or the retention would overtake it, so send a heartbeat.
             Phase::Begin => {
                 self.phase = Phase::Done;
                 let name = &publication.name;
@@ -178,7 +181,7 @@ impl Step {
         &mut self,
         op: &'static str,
         topic: String,
-        types: &TopicTypes,
+        types: &ProcessLocal<TopicTypes>,
         key: String,
         value: String,
     ) -> Event {
@@ -186,14 +189,15 @@ impl Step {
             self.event(
                 op,
                 topic,
-                connect::wrap(&types[0], &key),
-                Some(connect::wrap(&types[1], &value)),
+                connect::wrap(&types.key, &key),
+                Some(connect::wrap(&types.value, &value)),
             )
         } else {
             self.event(op, topic, key, Some(value))
         }
     }
 
+    /// Returns the event that begins or ends the step.
     fn boundary(&mut self, publication: &Publication, op: &'static str, counts: &str) -> Event {
         let status = op.to_ascii_uppercase();
         let version = self.version.0;
@@ -233,16 +237,22 @@ impl Step {
         self.boundary(publication, "end", &counts)
     }
 
+    /// Returns the event for a change of a row or of a table's definition.
     fn changed(
         &mut self,
         publication: &mut Publication,
         Change { table, kind }: Change,
     ) -> Result<Event, HistoryError> {
-        let snapshot = match self.is_snapshot() {
-            true if self.changes.has_next(publication)? => "true",
-            true => "last",
-            false if matches!(kind, ChangeKind::Data { op: "r", .. }) => "incremental",
-            false => "false",
+        let snapshot = if self.is_snapshot() {
+            if self.changes.has_next(publication)? {
+                "true"
+            } else {
+                "last"
+            }
+        } else if matches!(kind, ChangeKind::Data { op: "r", .. }) {
+            "incremental"
+        } else {
+            "false"
         };
         let source = [
             &self.source,
@@ -277,10 +287,12 @@ impl Step {
                 ));
             }
         };
-        let kinds =
-            [&before, &after].map(|row| row.as_ref().map_or(&table.row_kind, |row| &row.kind));
-        let [before, after] =
-            [&before, &after].map(|row| row.as_ref().map_or("null", |row| &row.json));
+
+        // Write the envelope. Only its rows go into the position's checksum.
+        let before_kind = before.as_ref().map_or(&table.row_kind, |row| &row.kind);
+        let after_kind = after.as_ref().map_or(&table.row_kind, |row| &row.kind);
+        let before = before.as_ref().map_or("null", |row| &row.json);
+        let after = after.as_ref().map_or("null", |row| &row.json);
         let mut value = String::with_capacity(
             before.len() + after.len() + self.source.len() + table.name.len() + 200,
         );
@@ -295,9 +307,12 @@ impl Step {
         value.push_str(r#","data_collection_order":"#);
         push_integer(&mut value, order);
         value.push_str("}}");
-        if let [Some(before), Some(after)] = kinds {
-            value = connect::wrap_envelope(&table.topic, before, after, &value);
+        if let Some(before_kind) = before_kind
+            && let Some(after_kind) = after_kind
+        {
+            value = connect::wrap_envelope(&table.topic, before_kind, after_kind, &value);
         }
+
         if op == "d" {
             self.phase = Phase::Tombstone(table.topic.clone(), key.clone());
         }
@@ -306,11 +321,8 @@ impl Step {
 
     /// Counts a data event, and returns its number among those of its table, from 1.
     fn count(&mut self, table: &EventTable) -> u64 {
-        if self
-            .counts
-            .get(self.latest)
-            .is_none_or(|(name, _)| *name != table.name)
-        {
+        let latest = self.counts.get(self.latest);
+        if latest.is_none_or(|(name, _)| *name != table.name) {
             self.latest = *self
                 .indexes
                 .entry(table.name.clone())

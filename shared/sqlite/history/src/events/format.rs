@@ -66,36 +66,35 @@ pub(crate) fn choose<T: Copy>(
     text: &str,
     choices: &[(&str, T)],
 ) -> Result<T, HistoryError> {
-    choices
-        .iter()
-        .find(|(name, _)| *name == text)
-        .map(|(_, choice)| *choice)
-        .ok_or_else(|| {
-            let mut names = Vec::from_iter(choices.iter().map(|(name, _)| *name));
-            let last = names.pop().unwrap_or_default();
-            let others = names.join("', '");
-            HistoryError::BadEventOption(format!(
-                "{option} must be '{others}' or '{last}'; got '{text}'"
-            ))
-        })
+    if let Some((_, choice)) = choices.iter().find(|(name, _)| *name == text) {
+        return Ok(*choice);
+    }
+    let mut names = Vec::from_iter(choices.iter().map(|(name, _)| *name));
+    let last = names.pop().unwrap_or_default();
+    let others = names.join("', '");
+    Err(HistoryError::BadEventOption(format!(
+        "{option} must be '{others}' or '{last}'; got '{text}'"
+    )))
 }
 
 impl Encoding {
     /// Replaces the options that are given. Fails with `BadEventOption` for an unknown value.
     pub(crate) fn with(
-        self,
+        mut self,
         format: Option<&str>,
         on_mismatch: Option<&str>,
         time_unit: Option<&str>,
     ) -> Result<Encoding, HistoryError> {
-        Ok(Encoding {
-            format: format.map_or(Ok(self.format), |text| choose("format", text, &FORMATS))?,
-            on_mismatch: on_mismatch.map_or(Ok(self.on_mismatch), |text| {
-                choose("on_mismatch", text, &POLICIES)
-            })?,
-            time_unit: time_unit
-                .map_or(Ok(self.time_unit), |text| choose("time_unit", text, &UNITS))?,
-        })
+        if let Some(text) = format {
+            self.format = choose("format", text, &FORMATS)?;
+        }
+        if let Some(text) = on_mismatch {
+            self.on_mismatch = choose("on_mismatch", text, &POLICIES)?;
+        }
+        if let Some(text) = time_unit {
+            self.time_unit = choose("time_unit", text, &UNITS)?;
+        }
+        Ok(self)
     }
 
     pub(crate) fn is_typed(self) -> bool {
@@ -104,10 +103,13 @@ impl Encoding {
 
     /// Returns true if each row that `earlier` has written is the same message in this encoding.
     pub(crate) fn continues(self, earlier: Encoding) -> bool {
-        (self.format, self.time_unit) == (earlier.format, earlier.time_unit)
-            && [self.on_mismatch, OnMismatch::Error].contains(&earlier.on_mismatch)
+        // With `Error`, no value that does not fit has been written, so any policy continues it.
+        self.format == earlier.format
+            && self.time_unit == earlier.time_unit
+            && (earlier.on_mismatch == self.on_mismatch || earlier.on_mismatch == OnMismatch::Error)
     }
 
+    /// Returns the letters that stand for the encoding in a position.
     pub(crate) fn letters(self) -> String {
         let unit = match self.time_unit {
             TimeUnit::Auto => None,

@@ -37,8 +37,8 @@ pub(crate) fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bo
 
 fn needs_escapes(text: &str) -> bool {
     // Without an early exit, the compiler vectorises the loop.
-    text.bytes().fold(false, |found, byte| {
-        found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
+    text.bytes().fold(false, |is_needed, byte| {
+        is_needed | (byte < b' ') | (byte == b'"') | (byte == b'\\')
     })
 }
 

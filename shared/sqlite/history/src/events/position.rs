@@ -45,7 +45,7 @@ pub(crate) struct StepId {
 
 /// How much of a step has been delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct StepProgress {
     pub origin: Origin,
     pub events: u64,
     /// The checksum of the changes in these events.
@@ -57,7 +57,7 @@ pub(crate) struct Progress {
 pub(crate) struct Position {
     pub step: StepId,
     /// `None` after the step's last event.
-    pub progress: Option<Progress>,
+    pub progress: Option<StepProgress>,
 }
 
 impl Position {
@@ -82,7 +82,7 @@ impl Position {
                     },
                     version => Origin::Version(Version(version.parse().ok()?)),
                 };
-                Some(Progress {
+                Some(StepProgress {
                     origin,
                     events: events.parse().ok()?,
                     checksum: checksum.parse().ok()?,
@@ -90,6 +90,7 @@ impl Position {
             }
             _ => return None,
         };
+
         let (source, options) = publication.split_once('-')?;
         let (encoding, selection) = Encoding::of_letters(options)?;
         let selection = TableSelection::parse(selection)?;
@@ -130,7 +131,7 @@ impl StepId {
     }
 }
 
-impl Progress {
+impl StepProgress {
     /// Returns the position, given the text of its step.
     pub(crate) fn text(&self, step: &str) -> String {
         let mut text = String::with_capacity(step.len() + 40);

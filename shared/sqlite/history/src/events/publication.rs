@@ -34,7 +34,8 @@ fn is_allowed(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '_' | '-')
 }
 
-/// Returns the source's file name up to its first dot, followed by the branch unless that is `main`.
+/// Returns the source's file name up to its first dot, followed by the branch unless that is
+/// `main`.
 fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError> {
     let file = SourceName::parse(source)
         .map_err(HistoryError::BadEventOption)?
@@ -58,13 +59,15 @@ fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError>
 }
 
 fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
-    let invalid =
-        || format!("tables must be a JSON array of names, such as '[\"orders\"]'; got '{json}'");
-    let names = serde_json::from_str::<Vec<String>>(json)
-        .ok()
-        .filter(|names| !names.is_empty());
-    let mut names = names.ok_or_else(|| HistoryError::BadEventOption(invalid()))?;
-    for name in names.iter_mut() {
+    let mut names = match serde_json::from_str::<Vec<String>>(json) {
+        Ok(names) if !names.is_empty() => names,
+        _ => {
+            return Err(HistoryError::BadEventOption(format!(
+                "tables must be a JSON array of names, such as '[\"orders\"]'; got '{json}'"
+            )));
+        }
+    };
+    for name in &mut names {
         name.make_ascii_lowercase();
     }
     names.sort();
@@ -83,14 +86,21 @@ impl Publication {
     ) -> Result<Publication, HistoryError> {
         let branch_name = store.refs().branch_by_id(branch)?.name;
         let source = url.unwrap_or_else(|| store.path().to_string_lossy().into_owned());
-        let name = name.map_or_else(|| default_name(&source, &branch_name), Ok)?;
+        let name = match name {
+            Some(name) => name,
+            None => default_name(&source, &branch_name)?,
+        };
         if name.is_empty() || !name.chars().all(is_allowed) {
             let message = format!(
                 "the name \"{name}\" cannot start a topic: use only ASCII letters, digits, _ and -"
             );
             return Err(HistoryError::BadEventOption(message));
         }
-        let requested = tables.map(parse_tables).transpose()?.unwrap_or_default();
+        let requested = match tables {
+            Some(json) => parse_tables(json)?,
+            None => Vec::new(),
+        };
+
         let [first, second] = store.id().halves();
         let identity: Vec<u8> = [first, second, branch.0.into()]
             .into_iter()
@@ -139,12 +149,12 @@ impl Publication {
     }
 
     /// Fails if a requested table is missing from the schema at `version`, or cannot be published.
-    /// The tables that `known` names may have been dropped.
+    /// The tables that `already_selected` names may have been dropped.
     pub(crate) fn check_selection(
         &self,
         schema: &Schema,
         version: Version,
-        known: &TableSelection,
+        already_selected: &TableSelection,
     ) -> Result<(), HistoryError> {
         let is_ordinary = |name: &&String| {
             schema
@@ -154,7 +164,7 @@ impl Publication {
         let Some(name) = self
             .requested
             .iter()
-            .find(|name| !known.names(name) && !is_ordinary(name))
+            .find(|name| !already_selected.names(name) && !is_ordinary(name))
         else {
             return Ok(());
         };
@@ -170,18 +180,18 @@ impl Publication {
 
     /// Like `table`, regardless of the selection.
     pub(crate) fn describe(&self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
-        (table.kind == TableKind::Ordinary)
-            .then(|| Arc::new(EventTable::new(&self.name, table, self.encoding)))
+        if table.kind != TableKind::Ordinary {
+            return None;
+        }
+        Some(Arc::new(EventTable::new(&self.name, table, self.encoding)))
     }
 
     /// Returns the form of a table's events, or `None` if the table is not published.
     pub(crate) fn table(&mut self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
-        if let Some(known) = self
-            .tables
-            .get(&table.name)
-            .filter(|known| Arc::ptr_eq(&known.definition, table))
+        if let Some(cached) = self.tables.get(&table.name)
+            && Arc::ptr_eq(&cached.definition, table)
         {
-            return Some(known.clone());
+            return Some(cached.clone());
         }
         if !self.selection.includes(&table.name) {
             return None;

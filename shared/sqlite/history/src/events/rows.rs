@@ -46,8 +46,12 @@ pub(crate) fn push(
     [before, after]: [Option<(&Arc<EventTable>, &[Value<'_>])>; 2],
 ) -> Result<usize, HistoryError> {
     let (table, keyed) = after.or(before).expect("a change has a row");
-    let [before, after] =
-        [before, after].map(|side| side.map(|(table, row)| table.image(rowid, row)).transpose());
+    let image_of = |side: Option<(&Arc<EventTable>, &[Value<'_>])>| match side {
+        Some((table, row)) => table.image(rowid, row).map(Some),
+        None => Ok(None),
+    };
+    let before = image_of(before);
+    let after = image_of(after);
     let key = table.key_json(rowid, keyed);
     let before = before?;
     let after = after?;
@@ -57,6 +61,7 @@ pub(crate) fn push(
             .chain(&after)
             .map(|image| image.json.len())
             .sum::<usize>();
+    // An update that leaves the row's JSON unchanged has no event.
     if before != after {
         out.push_back(Change {
             table: table.clone(),
@@ -125,13 +130,14 @@ impl ChangesetRows {
         out: &mut VecDeque<Change>,
     ) -> Result<bool, HistoryError> {
         if self.at == self.changeset.len() {
-            let Some(piece) = self.pieces.next().transpose()? else {
+            let Some(piece) = self.pieces.next() else {
                 return Ok(false);
             };
-            self.changeset = piece;
+            self.changeset = piece?;
             self.header = None;
             self.at = 0;
         }
+
         let version = self.snapshot.version();
         let malformed = |source| HistoryError::Changeset { version, source };
         let mut reader =
@@ -153,23 +159,21 @@ impl ChangesetRows {
                         .schema
                         .table(name)
                         .ok_or_else(|| mismatch("the schema lacks the table"))?;
-                    let table = publication
-                        .table(table)
-                        .filter(|_| !self.skipped.contains(&table.name));
-                    let section = table.map(|table| {
-                        let has_rowid = null_key || table.key.is_empty();
-                        Section {
-                            table,
-                            has_rowid,
-                            units: UnitCheck::default(),
-                            scanned: None,
+                    let section = match publication.table(table) {
+                        Some(published) if !self.skipped.contains(&table.name) => {
+                            let has_rowid = null_key || published.key.is_empty();
+                            if published.width() + usize::from(has_rowid) != header.columns() {
+                                return Err(mismatch("the table has other columns in the schema"));
+                            }
+                            Some(Section {
+                                table: published,
+                                has_rowid,
+                                units: UnitCheck::default(),
+                                scanned: None,
+                            })
                         }
-                    });
-                    if section.as_ref().is_some_and(|it| {
-                        it.table.width() + usize::from(it.has_rowid) != header.columns()
-                    }) {
-                        return Err(mismatch("the table has other columns in the schema"));
-                    }
+                        _ => None,
+                    };
                     self.header = Some(offset);
                     self.section = section;
                     cursor = None;
@@ -179,9 +183,11 @@ impl ChangesetRows {
             let Some(section) = &mut self.section else {
                 continue;
             };
+
             let (rowid, mut row) = section.split(change.keyed());
             bytes += match (change.op, change.new) {
                 (Op::Update, Some(new)) => {
+                    // Read the whole new row, and take the old row's unchanged columns from it.
                     if cursor.is_none() {
                         cursor = RowCursor::open(&self.snapshot, &section.table)
                             .map_err(schema_failed(version))?;
@@ -228,12 +234,12 @@ impl Section {
     /// Returns a record's rowid and its row, in which undefined values are NULL.
     fn split<'c>(&self, record: Record<'c>) -> (Option<i64>, Vec<Value<'c>>) {
         let mut values = record.values().map(Option::unwrap_or_default);
-        let rowid = self.has_rowid.then(|| {
-            values
-                .next()
-                .and_then(|rowid| rowid.as_integer())
-                .unwrap_or(0)
-        });
+        let rowid = if self.has_rowid {
+            let first = values.next();
+            Some(first.and_then(|rowid| rowid.as_integer()).unwrap_or(0))
+        } else {
+            None
+        };
         let mut row = Vec::with_capacity(self.table.width());
         row.extend(values);
         (rowid, row)
@@ -257,11 +263,9 @@ impl Section {
             self.scanned = Some(self.scan(&database, rest())?);
         }
         let key = self.table.key_json(rowid, keyed);
-        Ok(self
-            .scanned
-            .as_mut()
-            .and_then(|rows| rows.remove(&key))
-            .filter(|row| !row.is_empty()))
+        let row = self.scanned.as_mut().and_then(|rows| rows.remove(&key));
+        // The row is empty if the scan has not found its key.
+        Ok(row.filter(|row| !row.is_empty()))
     }
 
     /// Reads the rows that the remaining changes update, in one pass over the table.
@@ -270,12 +274,9 @@ impl Section {
         database: &Database<'_>,
         rest: impl Iterator<Item = Result<Item<'c>, ChangesetError>>,
     ) -> Result<HashMap<String, Vec<Value<'static>>>, FormatError> {
-        let changes = rest.map_while(|item| {
-            if let Ok(Item::Change(change)) = item {
-                Some(change)
-            } else {
-                None
-            }
+        let changes = rest.map_while(|item| match item {
+            Ok(Item::Change(change)) => Some(change),
+            _ => None,
         });
         let key = |change: changeset::Change<'_>| {
             let (rowid, row) = self.split(change.keyed());
@@ -285,15 +286,13 @@ impl Section {
             .filter(|change| change.op == Op::Update)
             .map(key)
             .collect();
+
         let mut rows = Rows::new(database, &self.table.definition, Selection::Changeset)?;
         while let Some(row) = rows.next()? {
             let values: Vec<Value<'_>> = row.values().collect();
-            if let Some(found) = updated.get_mut(
-                &self
-                    .table
-                    .key_json(self.has_rowid.then_some(row.rowid), &values),
-            ) {
-                *found = values.into_iter().map(Value::into_owned).collect();
+            let rowid = self.has_rowid.then_some(row.rowid);
+            if let Some(updated_row) = updated.get_mut(&self.table.key_json(rowid, &values)) {
+                *updated_row = values.into_iter().map(Value::into_owned).collect();
             }
         }
         Ok(updated)

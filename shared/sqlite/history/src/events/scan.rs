@@ -17,27 +17,31 @@ use crate::schemas::schema_failed;
 /// A scan releases the mapped pages after this many chunks.
 const CHUNKS_PER_RELEASE: usize = 512;
 
-/// A version of the database.
+/// A version of the database, with its schema.
 #[derive(Clone)]
-pub(crate) struct State {
+pub(crate) struct DatabaseVersion {
     pub snapshot: Arc<Snapshot>,
     pub schema: Arc<Schema>,
 }
 
 /// Reports each row of a table as read, created or deleted.
 pub(crate) struct TableScan {
-    state: State,
+    state: DatabaseVersion,
     table: Arc<EventTable>,
     op: &'static str,
     /// The table on the other side of a change of its columns.
-    counterpart: Option<(State, Arc<EventTable>)>,
+    counterpart: Option<(DatabaseVersion, Arc<EventTable>)>,
     position: Option<WalkPosition>,
     chunks: usize,
     units: UnitCheck,
 }
 
 impl TableScan {
-    pub(crate) fn new(state: &State, table: &Arc<EventTable>, op: &'static str) -> TableScan {
+    pub(crate) fn new(
+        state: &DatabaseVersion,
+        table: &Arc<EventTable>,
+        op: &'static str,
+    ) -> TableScan {
         TableScan {
             state: state.clone(),
             table: table.clone(),
@@ -51,7 +55,7 @@ impl TableScan {
 
     /// Excepts the rows that are also in a table with the same key. A scan that deletes skips
     /// them, and one that creates reports them as updated.
-    pub(crate) fn except(self, state: &State, table: &Arc<EventTable>) -> TableScan {
+    pub(crate) fn except(self, state: &DatabaseVersion, table: &Arc<EventTable>) -> TableScan {
         TableScan {
             counterpart: Some((state.clone(), table.clone())),
             ..self
@@ -65,27 +69,31 @@ impl TableScan {
         self.chunks += 1;
         if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
             snapshot.release();
-            for (state, _) in self.counterpart.iter() {
+            if let Some((state, _)) = &self.counterpart {
                 state.snapshot.release();
             }
         }
-        let failed = |error| schema_failed(snapshot.version())(error);
-        let Some(database) = Database::open(snapshot).map_err(failed)? else {
+
+        // Continue where the previous chunk has ended.
+        let unreadable = |error| schema_failed(snapshot.version())(error);
+        let Some(database) = Database::open(snapshot).map_err(unreadable)? else {
             return Ok(false);
         };
         let mut rows =
-            Rows::new(&database, &table.definition, Selection::Changeset).map_err(failed)?;
+            Rows::new(&database, &table.definition, Selection::Changeset).map_err(unreadable)?;
         if let Some(position) = &self.position {
-            rows.resume(position).map_err(failed)?;
+            rows.resume(position).map_err(unreadable)?;
         }
-        let mut bytes = 0;
         let mut cursors = None;
         if let Some((state, other)) = &self.counterpart {
-            let own = RowCursor::open(snapshot, table).map_err(failed)?;
-            cursors = own.zip(RowCursor::open(&state.snapshot, other).map_err(failed)?);
+            let scanned = RowCursor::open(snapshot, table).map_err(unreadable)?;
+            let counterpart = RowCursor::open(&state.snapshot, other).map_err(unreadable)?;
+            cursors = scanned.zip(counterpart);
         }
+
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES {
-            let Some(row) = rows.next().map_err(failed)? else {
+            let Some(row) = rows.next().map_err(unreadable)? else {
                 return Ok(false);
             };
             let values: Vec<Value<'_>> = row.values().collect();
@@ -93,20 +101,19 @@ impl TableScan {
                 self.units.check(snapshot, table, &values)?;
             }
             let rowid = table.needs_rowid(&values).then_some(row.rowid);
-            let own = Some((table, &values[..]));
-            let found = cursors
-                .as_mut()
-                .map_or(Ok(None), |cursors| self.find(cursors, rowid, &values));
-            bytes += match (
-                self.op,
-                found.map_err(failed)?.zip(self.counterpart.as_ref()),
-            ) {
+            let scanned = Some((table, &values[..]));
+            let shared_row = match &mut cursors {
+                Some(cursors) => self.find(cursors, rowid, &values).map_err(unreadable)?,
+                None => None,
+            };
+            bytes += match (self.op, shared_row.zip(self.counterpart.as_ref())) {
+                // The other table's scan reports this row. It still counts towards the chunk.
                 ("d", Some(_)) => size_of_val(&values[..]),
-                ("d", None) => push(out, "d", rowid, [own, None])?,
+                ("d", None) => push(out, "d", rowid, [scanned, None])?,
                 (_, Some((before, (_, old)))) => {
-                    push(out, "u", rowid, [Some((old, &before)), own])?
+                    push(out, "u", rowid, [Some((old, &before)), scanned])?
                 }
-                (op, None) => push(out, op, rowid, [None, own])?,
+                (op, None) => push(out, op, rowid, [None, scanned])?,
             };
         }
         self.position = rows.position();
@@ -117,21 +124,21 @@ impl TableScan {
     /// in both tables. Then the scans of the two tables agree on the rows that they share.
     fn find<'c>(
         &self,
-        (own, theirs): &'c mut (RowCursor<'_>, RowCursor<'_>),
+        (scanned, counterpart): &'c mut (RowCursor<'_>, RowCursor<'_>),
         rowid: Option<i64>,
         row: &[Value<'_>],
     ) -> Result<Option<Vec<Value<'c>>>, FormatError> {
-        let (Some((state, other)), Some(_)) =
-            (&self.counterpart, own.seek(&self.state.schema, rowid, row)?)
-        else {
+        if scanned.seek(&self.state.schema, rowid, row)?.is_none() {
+            return Ok(None);
+        }
+        let Some((state, other)) = &self.counterpart else {
             return Ok(None);
         };
         let mut keyed = vec![Value::Null; other.width()];
         for (to, from) in other.key.iter().zip(&self.table.key) {
             keyed[*to] = row[*from].clone();
         }
-        Ok(theirs
-            .seek(&state.schema, rowid, &keyed)?
-            .filter(|found| other.needs_rowid(found) == rowid.is_some()))
+        let other_row = counterpart.seek(&state.schema, rowid, &keyed)?;
+        Ok(other_row.filter(|other_row| other.needs_rowid(other_row) == rowid.is_some()))
     }
 }

@@ -7,11 +7,11 @@ use maniac_base::{Presence, Version};
 use maniac_store::{Entry, Snapshot, StoreError};
 
 use super::changes::Changes;
-use super::envelope::{Event, Step};
+use super::envelope::{Event, EventStep};
 use super::format::{Encoding, choose};
 use super::position::{Origin, Position, StepId};
 use super::publication::Publication;
-use super::scan::State;
+use super::scan::DatabaseVersion;
 use super::selection::TableSelection;
 use crate::difference::difference_in_pieces;
 use crate::pieces::Pieces;
@@ -69,11 +69,12 @@ pub(crate) enum ReplaceBy {
 impl ReplaceBy {
     /// Only the format `stored` truncates by default, because Debezium's consumers do not read it.
     pub(crate) fn parse(text: Option<&str>, encoding: Encoding) -> Result<ReplaceBy, HistoryError> {
-        let text = text.unwrap_or(if encoding.is_typed() {
+        let default = if encoding.is_typed() {
             "delete"
         } else {
             "truncate"
-        });
+        };
+        let text = text.unwrap_or(default);
         choose(
             "replace_by",
             text,
@@ -87,7 +88,7 @@ impl ReplaceBy {
 
 /// A step that precedes the next transaction.
 #[derive(PartialEq)]
-enum Planned {
+enum PlannedStep {
     Selection(TableSelection),
     Snapshot,
 }
@@ -114,10 +115,10 @@ pub(crate) struct Events {
     end: Arc<Snapshot>,
     /// The version that the consumer has after `step`.
     version: Version,
-    step: Option<Step>,
+    step: Option<EventStep>,
     /// If present, it yields the transactions after `version`.
     reader: Option<StreamReader>,
-    planned: VecDeque<Planned>,
+    planned: VecDeque<PlannedStep>,
     has_failed: bool,
 }
 
@@ -139,10 +140,10 @@ impl Events {
         replace_by: ReplaceBy,
     ) -> Result<Events, HistoryError> {
         let (store, branch) = stream.source();
-        let snapshot = end.map_or_else(
-            || Ok(store.newest_snapshot(branch)?.1),
-            |end| store.snapshot(branch, end),
-        )?;
+        let snapshot = match end {
+            Some(end) => store.snapshot(branch, end)?,
+            None => store.newest_snapshot(branch)?.1,
+        };
         let mut events = Events {
             stream: stream.clone(),
             encoding: publication.encoding,
@@ -156,19 +157,25 @@ impl Events {
             planned: VecDeque::new(),
             has_failed: false,
         };
+
+        // Check the tables that the consumer has not received before.
         let last = events.end.version();
-        let known = match &start {
+        let already_selected = match &start {
             Start::Position(position) => events
                 .publication
                 .selection_of(&position.step)
                 .unwrap_or_default(),
             _ => TableSelection::default(),
         };
-        if known != *events.publication.selection() {
-            events
-                .publication
-                .check_selection(&*events.stream.schema(last)?, last, &known)?;
+        if already_selected != *events.publication.selection() {
+            events.publication.check_selection(
+                &*events.stream.schema(last)?,
+                last,
+                &already_selected,
+            )?;
         }
+
+        // Prepare the first step.
         match (start, mode) {
             (_, SnapshotMode::Always) if replace_by == ReplaceBy::Truncate => {
                 events.restart(Origin::Replacement)?
@@ -192,15 +199,15 @@ impl Events {
             }
             (Start::Position(position), _) => {
                 events.version = position.step.version;
-                events
-                    .resume(position)
-                    .or_else(|error| events.recover(error))?;
+                if let Err(error) = events.resume(position) {
+                    events.recover(error)?;
+                }
             }
         }
         Ok(events)
     }
 
-    fn lost(&self, reason: &'static str) -> HistoryError {
+    fn position_lost(&self, reason: &'static str) -> HistoryError {
         let remedy = if self.replace_by == ReplaceBy::Truncate {
             REPLACE
         } else {
@@ -213,12 +220,13 @@ impl Events {
         }
     }
 
+    /// Plans to delete all of the consumer's rows, and then to send a new snapshot.
     fn plan_replacement(&mut self) {
         if *self.publication.selection() != TableSelection::none() {
             self.planned
-                .push_back(Planned::Selection(TableSelection::none()));
+                .push_back(PlannedStep::Selection(TableSelection::none()));
         }
-        self.planned.push_back(Planned::Snapshot);
+        self.planned.push_back(PlannedStep::Snapshot);
     }
 
     /// Starts a snapshot of the last version, with the requested tables and encoding.
@@ -231,16 +239,17 @@ impl Events {
 
     /// Starts a new snapshot if the error is a lost position and the mode allows it.
     fn recover(&mut self, error: HistoryError) -> Result<(), HistoryError> {
-        match if is_pruned(&error) {
-            self.lost(PRUNED)
+        let error = if is_pruned(&error) {
+            self.position_lost(PRUNED)
         } else {
             error
-        } {
+        };
+        let may_truncate =
+            self.mode == SnapshotMode::WhenNeeded && self.replace_by == ReplaceBy::Truncate;
+        match error {
             HistoryError::PositionLost {
                 version, reason, ..
-            } if (self.mode, self.replace_by)
-                == (SnapshotMode::WhenNeeded, ReplaceBy::Truncate) =>
-            {
+            } if may_truncate => {
                 tracing::warn!(
                     version = version.0,
                     reason,
@@ -249,24 +258,27 @@ impl Events {
                 self.restart(Origin::Replacement)
             }
             HistoryError::EventMismatch { .. } | HistoryError::EventTimeUnit { .. }
-                if self.planned.contains(&Planned::Snapshot) =>
+                if self.planned.contains(&PlannedStep::Snapshot) =>
             {
-                Err(self.lost(INCOMPLETE))
+                Err(self.position_lost(INCOMPLETE))
             }
             error => Err(error),
         }
     }
 
-    /// Checks that the position belongs to this history, and skips the delivered events of its step.
+    /// Checks that the position belongs to this history, and skips the delivered events of its
+    /// step.
     fn resume(&mut self, Position { step: id, progress }: Position) -> Result<(), HistoryError> {
         let selection = self
             .publication
             .selection_of(&id)
-            .ok_or_else(|| self.lost(FOREIGN))?;
+            .ok_or_else(|| self.position_lost(FOREIGN))?;
+
+        // Take up the consumer's tables and encoding, and plan the change to the requested ones.
         let mut replaces = self.mode == SnapshotMode::Always || selection == TableSelection::none();
         if !self.encoding.continues(id.encoding) {
             replaces |=
-                (self.mode, self.replace_by) == (SnapshotMode::WhenNeeded, ReplaceBy::Delete);
+                self.mode == SnapshotMode::WhenNeeded && self.replace_by == ReplaceBy::Delete;
             if !replaces {
                 let version = self.version;
                 return Err(HistoryError::PositionLost {
@@ -281,14 +293,17 @@ impl Events {
         if replaces {
             self.plan_replacement();
         } else if requested != *self.publication.selection() {
-            self.planned.push_back(Planned::Selection(requested));
+            self.planned.push_back(PlannedStep::Selection(requested));
         }
+
         if id.version > self.end.version() || self.has_diverged(&id)? {
-            return Err(self.lost(DIVERGED));
+            return Err(self.position_lost(DIVERGED));
         }
         let Some(progress) = progress else {
             return Ok(());
         };
+
+        // The consumer has a part of the step, so generate that part again, and compare checksums.
         match progress.origin.clone() {
             Origin::Version(from) => {
                 self.version = from;
@@ -296,34 +311,34 @@ impl Events {
             }
             origin => self.begin_snapshot(self.snapshot(id.version)?, origin)?,
         }
-        if let Some(step) = self.step.as_mut().filter(|_| self.version == id.version) {
-            while step.progress().events < progress.events
-                && step.next(&mut self.publication)?.is_some()
-            {}
+        if let Some(step) = &mut self.step
+            && self.version == id.version
+        {
+            while step.progress().events < progress.events {
+                if step.next(&mut self.publication)?.is_none() {
+                    break;
+                }
+            }
             if step.progress() == progress {
                 return Ok(());
             }
         }
-        Err(self.lost("the delivered part of its transaction differs from the store's"))
+        Err(self.position_lost("the delivered part of its transaction differs from the store's"))
     }
 
     /// Returns true if the branch has another transaction at the step's version, or none.
     fn has_diverged(&self, id: &StepId) -> Result<bool, HistoryError> {
         let (store, branch) = self.stream.source();
-        let time_ms = Some(id.time_ms).filter(|time_ms| *time_ms != 0);
-        Ok(
-            match (Bookmark {
-                store: store.id(),
-                branch,
-                version: id.version,
-                time_ms,
-            })
-            .find_in(store)?
-            {
-                Presence::Unknown => self.snapshot(id.version)?.version() != id.version,
-                presence => presence != Presence::Present,
-            },
-        )
+        let bookmark = Bookmark {
+            store: store.id(),
+            branch,
+            version: id.version,
+            time_ms: (id.time_ms != 0).then_some(id.time_ms),
+        };
+        match bookmark.find_in(store)? {
+            Presence::Unknown => Ok(self.snapshot(id.version)?.version() != id.version),
+            presence => Ok(presence != Presence::Present),
+        }
     }
 
     fn commit_time(&self, version: Version) -> Result<Option<i64>, HistoryError> {
@@ -342,7 +357,13 @@ impl Events {
     fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
         let id = self.publication.step_id(version, time_ms.unwrap_or(0));
         let time_ms = time_ms.unwrap_or_else(|| self.end.store().now_ms());
-        self.step = Some(Step::new(&self.publication, &id, time_ms, origin, changes));
+        self.step = Some(EventStep::new(
+            &self.publication,
+            &id,
+            time_ms,
+            origin,
+            changes,
+        ));
         self.version = version;
     }
 
@@ -353,7 +374,7 @@ impl Events {
     ) -> Result<(), HistoryError> {
         let version = snapshot.version();
         let schema = schema_of(&snapshot)?;
-        let state = State { snapshot, schema };
+        let state = DatabaseVersion { snapshot, schema };
         let changes = match &origin {
             Origin::Selection { previous, has_rows } => {
                 Changes::of_selection(&self.publication, &state, previous, *has_rows)
@@ -390,13 +411,14 @@ impl Events {
                 Some(Ok((entry, pieces))) if entry.version <= limit.version() => (entry, pieces),
                 Some(Err(error)) if is_pruned(&error) => return self.begin_difference(limit),
                 Some(Err(error)) => return Err(error),
-                _ => return Err(deferred.unwrap_or_else(|| self.lost(DIVERGED))),
+                _ => return Err(deferred.unwrap_or_else(|| self.position_lost(DIVERGED))),
             };
             if let Some(unreadable) = entry.unreadable.first() {
-                let what = unreadable
-                    .table
-                    .as_ref()
-                    .map_or("the database".into(), |name| format!("table {name}"));
+                // Skip the transaction. It is an error only if no later one repairs the table.
+                let what = match &unreadable.table {
+                    Some(name) => format!("table {name}"),
+                    None => "the database".into(),
+                };
                 let version = entry.version;
                 let reason = unreadable.reason.clone();
                 deferred.get_or_insert(HistoryError::EventsDeferred {
@@ -417,7 +439,7 @@ impl Events {
     fn begin_entry(&mut self, entry: &Entry, pieces: Pieces) -> Result<(), HistoryError> {
         let (before, schema) = match self.stream.schema_change(entry)? {
             Some(change) => (
-                Some(State {
+                Some(DatabaseVersion {
                     snapshot: self.snapshot(self.version)?,
                     schema: change.before,
                 }),
@@ -425,7 +447,7 @@ impl Events {
             ),
             None => (None, self.stream.schema(entry.version)?),
         };
-        let after = State {
+        let after = DatabaseVersion {
             snapshot: self.snapshot(entry.version)?,
             schema,
         };
@@ -440,9 +462,11 @@ impl Events {
         Ok(())
     }
 
+    /// Starts one transaction with the net changes from the consumer's version to `newer`.
     fn begin_difference(&mut self, newer: Arc<Snapshot>) -> Result<(), HistoryError> {
-        let state =
-            |snapshot: Arc<Snapshot>| schema_of(&snapshot).map(|schema| State { snapshot, schema });
+        let state = |snapshot: Arc<Snapshot>| {
+            schema_of(&snapshot).map(|schema| DatabaseVersion { snapshot, schema })
+        };
         let version = newer.version();
         let before = state(self.snapshot(self.version)?)?;
         let after = state(newer)?;
@@ -459,21 +483,23 @@ impl Events {
 
     fn read(&mut self) -> Result<Option<Event>, HistoryError> {
         loop {
-            let begun = match self
-                .step
-                .as_mut()
-                .map_or(Ok(None), |step| step.next(&mut self.publication))
-            {
+            let next = match &mut self.step {
+                Some(step) => step.next(&mut self.publication),
+                None => Ok(None),
+            };
+            let begun = match next {
                 Ok(Some(event)) => return Ok(Some(event)),
                 Err(error) => Err(error),
                 Ok(None) => match self.planned.pop_front() {
-                    Some(Planned::Selection(requested)) => self.begin_selection(requested),
-                    Some(Planned::Snapshot) => self.restart(Origin::Snapshot),
+                    Some(PlannedStep::Selection(requested)) => self.begin_selection(requested),
+                    Some(PlannedStep::Snapshot) => self.restart(Origin::Snapshot),
                     None if self.version >= self.end.version() => return Ok(None),
                     None => self.begin_transaction(self.end.clone()),
                 },
             };
-            begun.or_else(|error| self.recover(error))?;
+            if let Err(error) = begun {
+                self.recover(error)?;
+            }
         }
     }
 }
@@ -485,8 +511,8 @@ impl Iterator for Events {
         if self.has_failed {
             return None;
         }
-        self.read()
-            .inspect_err(|_| self.has_failed = true)
-            .transpose()
+        let event = self.read();
+        self.has_failed = event.is_err();
+        event.transpose()
     }
 }

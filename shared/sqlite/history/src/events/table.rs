@@ -80,7 +80,7 @@ impl EventTable {
                 .changeset_columns()
                 .position(|(index, _)| index == column)
         };
-        let mut new = EventTable {
+        let mut published = EventTable {
             definition: table.clone(),
             topic: topic(prefix, &table.name),
             name: quoted(&table.name),
@@ -95,19 +95,13 @@ impl EventTable {
             row_kind: None,
         };
         if encoding.format == Format::Connect {
-            new.key_kind = Some(new.kind(
-                "Key",
-                &new.fields(new.key.is_empty(), new.key.iter().copied(), &[]),
-            ));
-            new.row_kind = Some(
-                new.kind(
-                    "Value",
-                    &new.fields(new.key.is_empty(), 0..new.width(), &[]),
-                )
-                .into(),
-            );
+            let has_rowid = published.key.is_empty();
+            let key_fields = published.fields(has_rowid, published.key.iter().copied(), &[]);
+            let row_fields = published.fields(has_rowid, 0..published.width(), &[]);
+            published.key_kind = Some(published.kind("Key", &key_fields));
+            published.row_kind = Some(published.kind("Value", &row_fields).into());
         }
-        new
+        published
     }
 
     /// Returns the number of values in a row.
@@ -124,6 +118,9 @@ impl EventTable {
     pub(crate) fn key_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
         let key = if rowid.is_some() { &[][..] } else { &self.key };
         let (mut json, texts) = self.object(rowid, key.iter().copied(), row, 32);
+
+        // Distinct keys must stay distinct, so a key whose JSON may be shared also gets its stored
+        // values, as SQL literals.
         let is_canonical = texts.is_empty()
             && key
                 .iter()
@@ -134,6 +131,7 @@ impl EventTable {
             json.pop();
             json.extend([",", name, ":", &quoted(&literals.join(",")), "}"]);
         }
+
         match &self.key_kind {
             None => json,
             Some(kind) if is_canonical && key.len() == self.key.len() => connect::wrap(kind, &json),
@@ -181,16 +179,14 @@ impl EventTable {
             if texts.is_empty() && rowid.is_some() == self.key.is_empty() {
                 kind.clone()
             } else {
-                self.kind(
-                    "Value",
-                    &self.fields(rowid.is_some(), 0..self.width(), &texts),
-                )
-                .into()
+                let fields = self.fields(rowid.is_some(), 0..self.width(), &texts);
+                self.kind("Value", &fields).into()
             }
         });
         Ok(Image { json, kind })
     }
 
+    /// Returns the type in Kafka Connect of a structure with these fields.
     fn kind(&self, suffix: &str, fields: &[String]) -> String {
         connect::structure(&format!("{}.{suffix}", self.topic), fields)
     }
@@ -239,7 +235,9 @@ impl EventTable {
             out.push(':');
             if column.form.push(&mut out, &row[index]) {
                 continue;
-            } else if self.encoding.on_mismatch == OnMismatch::Null && !self.key.contains(&index) {
+            }
+            // The value does not fit. A key column never becomes NULL, so that keys stay distinct.
+            if self.encoding.on_mismatch == OnMismatch::Null && !self.key.contains(&index) {
                 out.push_str("null");
             } else {
                 Form::TEXT.push(&mut out, &row[index]);
@@ -297,23 +295,27 @@ impl EventTable {
                 self.rowid
             ));
         }
-        for (n, ((index, column), own)) in table.changeset_columns().zip(&self.columns).enumerate()
-        {
-            let previous =
-                pair.and_then(|pair| Some(&pair.old.as_ref()?.columns[pair.columns[index]?].name));
+        let published_columns = table.changeset_columns().zip(&self.columns);
+        for (n, ((index, column), published)) in published_columns.enumerate() {
+            let previous = pair.and_then(|pair| {
+                let old_table = pair.old.as_ref()?;
+                let old_index = pair.columns[index]?;
+                Some(&old_table.columns[old_index].name)
+            });
             let mut default = String::new();
-            if !own.form.push(&mut default, &column.default_value()) {
+            if !published.form.push(&mut default, &column.default_value()) {
                 default.push_str("null");
             }
             columns.push(format!(
                 r#"{{"name":{},"typeName":{},"position":{},"optional":{},"defaultValue":{default},"previousName":{}}}"#,
-                own.name,
+                published.name,
                 quoted(&column.declared_type),
                 n + 1,
                 !column.not_null && table.rowid_alias != Some(index),
                 previous.map_or_else(|| "null".to_owned(), |name| quoted(name)),
             ));
         }
+
         let key: Vec<&str> = self
             .key
             .iter()

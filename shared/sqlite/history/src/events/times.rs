@@ -13,9 +13,12 @@ const MIN_MILLISECONDS: i64 = 86_400_000;
 /// Returns the unit that a number's size suggests. Zero is the same time in both units.
 pub(crate) fn apparent_unit(value: &Value<'_>) -> Option<TimeUnit> {
     let number = value.as_integer()?;
-    match timestamp_of_number(number as f64) {
-        Some(_) => Some(TimeUnit::Seconds),
-        None => (!(0..MIN_MILLISECONDS).contains(&number)).then_some(TimeUnit::Milliseconds),
+    if timestamp_of_number(number as f64).is_some() {
+        Some(TimeUnit::Seconds)
+    } else if (0..MIN_MILLISECONDS).contains(&number) {
+        None
+    } else {
+        Some(TimeUnit::Milliseconds)
     }
 }
 
@@ -35,12 +38,16 @@ pub(crate) fn fit_in_unit<'a>(
         }
         _ => return fit(value, kind),
     };
+
     let micros = milliseconds.checked_mul(1000)?;
-    let day =
-        Some(micros.div_euclid(MICROS_PER_DAY)).filter(|day| (YEAR_1..YEAR_10000).contains(day))?;
+    let day = micros.div_euclid(MICROS_PER_DAY);
+    if !(YEAR_1..YEAR_10000).contains(&day) {
+        return None;
+    }
     let number = match kind {
-        Date => (micros % MICROS_PER_DAY == 0).then_some(day)?,
-        Time => (day == 0).then_some(micros)?,
+        Date if micros % MICROS_PER_DAY != 0 => return None,
+        Date => day,
+        Time if day != 0 => return None,
         _ => micros,
     };
     Some(Fitted::Cell(Cell::Integer(number)))

@@ -17,12 +17,20 @@ const SAMPLE_ROWS: usize = 32;
 /// of the months around 1970-01-01 look like seconds, which only their neighbours can reveal.
 #[derive(Default)]
 pub(crate) struct UnitCheck {
-    /// For each of `EventTable::guessed_times`, whether it has had seconds and milliseconds. It is
-    /// empty until the first number.
-    seen: Vec<[bool; 2]>,
+    /// An element for each of `EventTable::guessed_times`. It is empty until the first number.
+    seen: Vec<SeenUnits>,
+}
+
+/// The units that the numbers of one column have seemed to have.
+#[derive(Clone, Copy, Default)]
+struct SeenUnits {
+    seconds: bool,
+    milliseconds: bool,
 }
 
 impl UnitCheck {
+    /// Records the units of a row's numbers.
+    ///
     /// # Errors
     /// `EventTimeUnit` if the row has a number in a column that seems to have both units.
     pub(crate) fn check(
@@ -43,13 +51,19 @@ impl UnitCheck {
                 .map_err(schema_failed(snapshot.version()))?;
         }
         self.record(table, row);
-        let mixed = self.seen.iter().position(|seen| *seen == [true; 2]);
-        match mixed.and_then(|at| {
-            table
-                .definition
-                .changeset_columns()
-                .nth(table.guessed_times[at])
-        }) {
+
+        let Some(mixed) = self
+            .seen
+            .iter()
+            .position(|seen| seen.seconds && seen.milliseconds)
+        else {
+            return Ok(());
+        };
+        match table
+            .definition
+            .changeset_columns()
+            .nth(table.guessed_times[mixed])
+        {
             Some((_, column)) => Err(HistoryError::EventTimeUnit {
                 table: table.definition.name.clone(),
                 column: column.name.clone(),
@@ -60,14 +74,16 @@ impl UnitCheck {
 
     fn record(&mut self, table: &EventTable, row: &[Value<'_>]) {
         for (seen, index) in self.seen.iter_mut().zip(&table.guessed_times) {
-            if let Some(unit) = apparent_unit(&row[*index]) {
-                seen[usize::from(unit == TimeUnit::Milliseconds)] = true;
+            match apparent_unit(&row[*index]) {
+                Some(TimeUnit::Milliseconds) => seen.milliseconds = true,
+                Some(_) => seen.seconds = true,
+                None => (),
             }
         }
     }
 
     fn sample(&mut self, snapshot: &Snapshot, table: &EventTable) -> Result<(), FormatError> {
-        self.seen = vec![[false; 2]; table.guessed_times.len()];
+        self.seen = vec![SeenUnits::default(); table.guessed_times.len()];
         let Some(database) = Database::open(snapshot)? else {
             return Ok(());
         };

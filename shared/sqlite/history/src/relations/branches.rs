@@ -29,10 +29,10 @@ pub const BRANCHES: Relation = Relation {
 pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let branches = store.refs().all_branches()?;
     let name_of = |id| {
-        branches
+        let index = branches
             .binary_search_by_key(&id, |branch| branch.id)
-            .ok()
-            .map(|n| branches[n].name.clone())
+            .ok()?;
+        Some(branches[index].name.clone())
     };
     let row = |branch: &maniac_store::Branch| {
         Ok(vec![

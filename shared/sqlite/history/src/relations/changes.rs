@@ -44,18 +44,22 @@ pub struct ChangesOf {
 /// # Errors
 /// Fails if a bound is invalid or the log cannot be read.
 pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Rows, HistoryError> {
-    let from = of
-        .from
-        .map_or(Ok(Version(0)), |point| point.version(store, branch))?;
-    let to = of
-        .to
-        .map_or_else(|| Ok(store.head()), |point| point.version(store, branch))?;
+    let from = match of.from {
+        Some(point) => point.version(store, branch)?,
+        None => Version(0),
+    };
+    let to = match of.to {
+        Some(point) => point.version(store, branch)?,
+        None => store.head(),
+    };
+    // Fail if the branch does not reach the upper bound.
     store.refs().resolve(branch, VersionRef::Version(to))?;
     if from > to {
         // A start after the head is reported as a future version.
         store.refs().resolve(branch, VersionRef::Version(from))?;
         return Err(HistoryError::Backwards { from, to });
     }
+
     let (after, up_to) = of.within;
     let reader = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));
@@ -63,7 +67,7 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
         reader: reader.up_to(to),
         to,
         table: of.table,
-        at: None,
+        current: None,
         unreadable: VecDeque::new(),
     }))
 }
@@ -72,10 +76,16 @@ struct Changes {
     reader: StreamReader,
     to: Version,
     table: Option<String>,
-    /// The version, the time and the remaining rows of the current transaction.
-    at: Option<(Version, i64, PieceRows)>,
+    current: Option<CurrentTransaction>,
     /// The pending reports of the current transaction's unreadable tables.
     unreadable: VecDeque<Row>,
+}
+
+/// The transaction whose rows are being returned.
+struct CurrentTransaction {
+    version: Version,
+    time_ms: i64,
+    remaining_rows: PieceRows,
 }
 
 impl Iterator for Changes {
@@ -86,39 +96,38 @@ impl Iterator for Changes {
             if let Some(unreadable) = self.unreadable.pop_front() {
                 return Some(Ok(unreadable));
             }
-            if let Some((version, time_ms, rows)) = &mut self.at
-                && let Some(row) = rows.next()
+            if let Some(current) = &mut self.current
+                && let Some(row) = current.remaining_rows.next()
             {
-                return Some(row.map(|row| changed(*version, *time_ms, row)));
+                return Some(row.map(|row| changed(current.version, current.time_ms, row)));
             }
-            self.at = None;
-            match self.reader.next_in_pieces()? {
-                Ok((entry, _)) if entry.version > self.to => return None,
-                Ok((entry, pieces)) => {
-                    let tables = entry
-                        .unreadable
-                        .iter()
-                        .filter(|unreadable| is_asked(&self.table, unreadable));
-                    self.unreadable = tables.map(|table| unreadable(&entry, table)).collect();
-                    if pieces.is_empty() {
-                        continue;
-                    }
-                    let Entry {
-                        version, time_ms, ..
-                    } = entry;
-                    match self.reader.stream().schema(version) {
-                        Ok(schema) => {
-                            self.at = Some((
-                                version,
-                                time_ms,
-                                pieces.rows(version, schema, self.table.clone()),
-                            ))
-                        }
-                        Err(error) => return Some(Err(error)),
-                    }
-                }
+
+            // Move on to the next transaction.
+            self.current = None;
+            let (entry, pieces) = match self.reader.next_in_pieces()? {
+                Ok(next) => next,
                 Err(error) => return Some(Err(error)),
+            };
+            if entry.version > self.to {
+                return None;
             }
+            let tables = entry
+                .unreadable
+                .iter()
+                .filter(|unreadable| is_asked(&self.table, unreadable));
+            self.unreadable = tables.map(|table| unreadable(&entry, table)).collect();
+            if pieces.is_empty() {
+                continue;
+            }
+            let schema = match self.reader.stream().schema(entry.version) {
+                Ok(schema) => schema,
+                Err(error) => return Some(Err(error)),
+            };
+            self.current = Some(CurrentTransaction {
+                version: entry.version,
+                time_ms: entry.time_ms,
+                remaining_rows: pieces.rows(entry.version, schema, self.table.clone()),
+            });
         }
     }
 }

@@ -57,28 +57,28 @@ impl Point {
     pub fn snapshot(&self, store: &Arc<Store>, branch: BranchId) -> Result<Snapshot, HistoryError> {
         let at = match self {
             Point::Version(version) => VersionRef::parse(&version.to_string())?,
-            Point::Text(text) => match store
-                .refs()
-                .all_branches()?
-                .into_iter()
-                .find(|branch| branch.name == *text)
-            {
-                Some(branch) => return Ok(store.newest_snapshot(branch.id)?.1),
-                None => match VersionRef::parse(text) {
-                    Ok(VersionRef::Tag(name)) => match store
-                        .refs()
-                        .tags()?
-                        .into_iter()
-                        .find(|tag| tag.name == name)
-                    {
-                        Some(tag) => return Ok(store.snapshot(tag.branch, tag.version)?),
-                        None => return Err(HistoryError::BadPoint { asked: name }),
-                    },
-                    at => at.map_err(|_| HistoryError::BadPoint {
-                        asked: text.clone(),
-                    })?,
-                },
-            },
+            Point::Text(text) => {
+                let branches = store.refs().all_branches()?;
+                if let Some(named) = branches.iter().find(|branch| branch.name == *text) {
+                    return Ok(store.newest_snapshot(named.id)?.1);
+                }
+                match VersionRef::parse(text) {
+                    // A tag may be on any branch, so it is not resolved on the caller's.
+                    Ok(VersionRef::Tag(name)) => {
+                        let tags = store.refs().tags()?;
+                        let Some(tag) = tags.iter().find(|tag| tag.name == name) else {
+                            return Err(HistoryError::BadPoint { asked: name });
+                        };
+                        return Ok(store.snapshot(tag.branch, tag.version)?);
+                    }
+                    Ok(at) => at,
+                    Err(_) => {
+                        return Err(HistoryError::BadPoint {
+                            asked: text.clone(),
+                        });
+                    }
+                }
+            }
         };
         let version = store.refs().resolve(branch, at)?;
         Ok(store.snapshot(branch, version)?)
@@ -116,11 +116,8 @@ pub fn row_diff(
     table: Option<String>,
     key: String,
 ) -> Result<Rows, HistoryError> {
-    let mut probe = RowProbe::new(
-        to,
-        table.ok_or(HistoryError::BadFilter("a key needs a table"))?,
-        key,
-    )?;
+    let table = table.ok_or(HistoryError::BadFilter("a key needs a table"))?;
+    let mut probe = RowProbe::new(to, table, key)?;
     match probe.compare(from, to)? {
         Some(step) => Ok(Box::new(step.change().map(fields).into_iter().map(Ok))),
         None => Err(HistoryError::NoSuchTable {
@@ -131,16 +128,15 @@ pub fn row_diff(
     }
 }
 
-fn fields(
-    TableRow {
+fn fields(row: TableRow) -> Row {
+    let TableRow {
         table,
         op,
         key,
         old,
         new,
         shadow_of,
-    }: TableRow,
-) -> Row {
+    } = row;
     vec![
         Field::Text(table),
         Field::text(op.name()),
@@ -152,7 +148,8 @@ fn fields(
 }
 
 fn has_table(snapshot: &Snapshot, name: &str) -> Result<bool, HistoryError> {
-    // A diff reports the schema, the header and the counters under names with SQLite's own prefix.
+    // A diff reports the schema, the header and the counters under names with SQLite's own prefix,
+    // so those always count as tables.
     let is_internal = name.to_ascii_lowercase().starts_with("sqlite_");
     Ok(is_internal
         || sound_schema_of(snapshot)?

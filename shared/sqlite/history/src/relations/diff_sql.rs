@@ -39,25 +39,36 @@ pub fn diff_sql(
     let newer = schema_of(to)?;
     let old = objects(&older, only.as_deref());
     let new = objects(&newer, only.as_deref());
-    if let Some(name) = only.clone().filter(|_| old.is_empty() && new.is_empty()) {
+    if let Some(name) = &only
+        && old.is_empty()
+        && new.is_empty()
+    {
         return Err(HistoryError::NoSuchTable {
-            name,
+            name: name.clone(),
             from: from.version(),
             to: to.version(),
         });
     }
+
+    // A table is kept if both snapshots have its definition, and is otherwise created.
     let definitions = |rows: &[&SchemaRow]| {
         rows.iter()
             .map(|row| row.sql.clone())
             .collect::<HashSet<_>>()
     };
     let common = &definitions(&old) & &definitions(&new);
-    let [kept, created] = [true, false].map(|is_kept| -> HashSet<_> {
-        let tables = new
-            .iter()
-            .filter(|row| is_relation(row) && common.contains(&row.sql) == is_kept);
-        tables.map(|row| row.name.to_ascii_lowercase()).collect()
-    });
+    let mut kept = HashSet::new();
+    let mut created = HashSet::new();
+    for row in new.iter().filter(|row| is_relation(row)) {
+        let name = row.name.to_ascii_lowercase();
+        if common.contains(&row.sql) {
+            kept.insert(name);
+        } else {
+            created.insert(name);
+        }
+    }
+
+    // List the changed rows of the kept tables, and all rows of the created ones.
     let list = |source: &dyn PageSource, pages: &[PageNo], tables: &HashSet<String>| {
         let is_wanted: TableFilter<'_> =
             &mut |table, _| tables.contains(&table.name.to_ascii_lowercase());
@@ -76,27 +87,33 @@ pub fn diff_sql(
         &from.differing_pages(to)?,
         &kept,
     )?;
-    let contents = (!created.is_empty())
-        .then(|| list(&EmptyDatabase, &[], &created))
-        .transpose()?;
+    let contents = if created.is_empty() {
+        None
+    } else {
+        Some(list(&EmptyDatabase, &[], &created)?)
+    };
     let written: HashSet<_> = changes
         .counts()
         .map(|(table, _)| table.to_ascii_lowercase())
         .chain(created)
         .collect();
+
+    // The triggers of a written table are dropped and created again, so that they do not fire.
     let is_replaced = |row: &&SchemaRow| {
         let table = row.table_name.to_ascii_lowercase();
         !common.contains(&row.sql)
             || !kept.contains(&table)
             || (row.kind == "trigger" && written.contains(&table))
     };
-    let [(old_tables, old_others), (new_tables, new_others)] =
-        [old, new].map(|rows| -> (Vec<_>, Vec<_>) {
-            rows.into_iter()
-                .filter(is_replaced)
-                .partition(|row| is_relation(row))
-        });
+    let replaced = |rows: Vec<_>| -> (Vec<_>, Vec<_>) {
+        rows.into_iter()
+            .filter(is_replaced)
+            .partition(|row| is_relation(row))
+    };
+    let (old_tables, old_others) = replaced(old);
+    let (new_tables, new_others) = replaced(new);
 
+    // Write the statements that come before and after those for the rows.
     let mut start = vec!["PRAGMA foreign_keys = OFF;".to_owned(), "BEGIN;".to_owned()];
     start.extend(
         old_others
@@ -114,6 +131,7 @@ pub fn diff_sql(
     ));
     end.push("COMMIT;".to_owned());
 
+    // The statements for the rows are written on demand, one piece at a time.
     let snapshots = [from.clone(), to.clone()];
     let to = to.clone();
     let pieces = [changes]
@@ -167,6 +185,7 @@ fn edit_schema(statement: String) -> Vec<String> {
     ]
 }
 
+/// Returns the statements that drop an object. A table without a root page is a virtual table.
 fn drop_object(row: &SchemaRow) -> Vec<String> {
     match (&*row.kind, row.root) {
         ("table", 0) => edit_schema(format!(
@@ -184,7 +203,7 @@ fn drop_object(row: &SchemaRow) -> Vec<String> {
 fn create_object(row: &SchemaRow) -> Vec<String> {
     let name = text(&row.name);
     let sql = row.sql.as_deref().unwrap_or_default();
-    // A trailing comment would swallow the semicolon.
+    // A trailing comment would swallow the semicolon, so end the statement at its last token.
     let end = tokens(sql)
         .and_then(|tokens| Some(tokens.last()?.end()))
         .unwrap_or(sql.len());
@@ -211,23 +230,19 @@ fn settings(
     let mut statements: Vec<_> = header
         .map(|(name, value)| format!("PRAGMA {name} = {value};"))
         .collect();
-    for table in old
-        .sequences
-        .keys()
-        .chain(new.sequences.keys())
-        .collect::<BTreeSet<_>>()
-    {
+    let tables: BTreeSet<_> = old.sequences.keys().chain(new.sequences.keys()).collect();
+    for table in tables {
         let name = text(table);
         let counter = new.sequences.get(table);
         if written.contains(&table.to_ascii_lowercase())
             || (is_whole && old.sequences.get(table) != counter)
         {
             statements.push(format!("DELETE FROM sqlite_sequence WHERE name = {name};"));
-            statements.extend(
-                counter.map(|counter| {
-                    format!("INSERT INTO sqlite_sequence VALUES ({name}, {counter});")
-                }),
-            );
+            if let Some(counter) = counter {
+                statements.push(format!(
+                    "INSERT INTO sqlite_sequence VALUES ({name}, {counter});"
+                ));
+            }
         }
     }
     statements
@@ -237,10 +252,11 @@ fn statements(piece: &[u8], to: &Snapshot, schema: &Schema) -> Result<Vec<String
     let mut statements = Vec::new();
     let mut current = None;
     for item in Reader::new(piece) {
-        match item.map_err(|source| HistoryError::Changeset {
+        let item = item.map_err(|source| HistoryError::Changeset {
             version: to.version(),
             source,
-        })? {
+        })?;
+        match item {
             Item::Table(header) => {
                 let table = schema
                     .table(header.name)

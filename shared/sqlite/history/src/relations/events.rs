@@ -2,7 +2,7 @@
 
 use maniac_store::VersionRef;
 
-use super::{Field, Point, Relation, Rows, Type};
+use super::{Field, Point, Relation, Row, Rows, Type};
 use crate::events::{
     Encoding, Event, Events, Position, Publication, ReplaceBy, SnapshotMode, Start,
 };
@@ -56,10 +56,10 @@ pub struct EventsOf {
 /// or `EventTimeUnit`.
 pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
     let (store, branch) = stream.source();
-    let mode = of
-        .snapshot
-        .as_deref()
-        .map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
+    let mode = match &of.snapshot {
+        Some(text) => SnapshotMode::parse(text)?,
+        None => SnapshotMode::Initial,
+    };
     let resolve = |point: Point| {
         let version = point.version(store, branch)?;
         Ok::<_, HistoryError>(store.refs().resolve(branch, VersionRef::Version(version))?)
@@ -70,6 +70,8 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
         Some(Point::Text(text)) if Position::is_meant(&text) => Start::Position(text.parse()?),
         Some(point) => Start::Version(resolve(point)?),
     };
+
+    // An option that is not given keeps the value that the position records.
     let earlier = if let Start::Position(position) = &start {
         position.step.encoding
     } else {
@@ -88,28 +90,17 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
         of.tables.as_deref(),
         encoding,
     )?;
-    let row = |Event {
-                   version,
-                   op,
-                   topic,
-                   key,
-                   value,
-                   position,
-               }| {
-        let topic = Field::Text(topic);
-        let key = Field::Text(key);
-        let position = Field::Text(position);
-        vec![
-            Field::count(version.0),
-            Field::text(op),
-            topic,
-            key,
-            value.into(),
-            position,
-        ]
-    };
-    Ok(Box::new(
-        Events::new(stream, publication, start, to, mode, replace_by)?
-            .map(move |event| event.map(row)),
-    ))
+    let events = Events::new(stream, publication, start, to, mode, replace_by)?;
+    Ok(Box::new(events.map(|event| event.map(row))))
+}
+
+fn row(event: Event) -> Row {
+    vec![
+        Field::count(event.version.0),
+        Field::text(event.op),
+        Field::Text(event.topic),
+        Field::Text(event.key),
+        event.value.into(),
+        Field::Text(event.position),
+    ]
 }

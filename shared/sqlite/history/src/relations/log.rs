@@ -55,30 +55,29 @@ pub struct LogOf {
 /// exist, or the log cannot be read.
 pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, HistoryError> {
     let search = LogSearch::new(store, branch, of.table, of.op.as_deref())?;
-    let since = match of
-        .since
-        .map(|point| bound(store, branch, &point, 1))
-        .transpose()
-    {
-        Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => None,
-        since => since?,
+    // `since` includes its time, so the log starts after the version of the millisecond before.
+    let since = match &of.since {
+        Some(point) => match bound(store, branch, point, 1) {
+            Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => None,
+            since => Some(since?),
+        },
+        None => None,
     };
-    let until = of
-        .until
-        .map(|point| bound(store, branch, &point, 0))
-        .transpose()?;
-    let mut after = since.max(of.within.0).unwrap_or(Version(0));
-    let up_to = until
-        .into_iter()
-        .chain(of.within.1)
-        .min()
-        .unwrap_or(Version(u64::MAX));
+    let until = match &of.until {
+        Some(point) => bound(store, branch, point, 0)?,
+        None => Version(u64::MAX),
+    };
+    let (within_after, within_up_to) = of.within;
+    let mut after = since.max(within_after).unwrap_or(Version(0));
+    let up_to = within_up_to.map_or(until, |up_to| up_to.min(until));
+
+    // If the start has been pruned, search again from the oldest retained version.
     loop {
-        let mut found = match of.key.clone() {
+        let mut summaries = match of.key.clone() {
             Some(key) => search.clone().by_key(key, after, up_to)?,
             None => search.clone().by_table(after, up_to)?,
         };
-        match found.next() {
+        match summaries.next() {
             Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. })))
                 if oldest > after =>
             {
@@ -88,7 +87,7 @@ pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, Hist
                 return Ok(Box::new(
                     first
                         .into_iter()
-                        .chain(found)
+                        .chain(summaries)
                         .map(|summary| Ok(row(&summary?))),
                 ));
             }
@@ -120,11 +119,10 @@ fn bound(
 }
 
 /// Returns the changes by table, such as `{"t":{"delete":2,"schema":["drop index i"]}}`.
-fn operations(
-    Summary {
+fn operations(summary: &Summary) -> String {
+    let Summary {
         counts, objects, ..
-    }: &Summary,
-) -> String {
+    } = summary;
     let mut tables = json!({});
     for (table, rows) in &counts.tables {
         let counted = ROW_OPERATIONS
@@ -138,18 +136,17 @@ fn operations(
             absent => *absent = json!([object.summary]),
         }
     }
-    // The order must not depend on the features with which a host has built serde_json.
+    // The order must not depend on the features with which a host has built serde_json, so sort.
     tables.sort_all_objects();
     tables.to_string()
 }
 
-fn row(
-    summary @ Summary {
+fn row(summary: &Summary) -> Row {
+    let Summary {
         entry,
         counts,
         objects,
-    }: &Summary,
-) -> Row {
+    } = summary;
     let kind = match (entry.kind, entry.schema.is_empty()) {
         (EntryKind::Transaction, _) if !entry.unreadable.is_empty() => "unreadable",
         (EntryKind::Transaction, _) if entry.is_resync => "resync",
@@ -167,6 +164,7 @@ fn row(
         (EntryKind::Membership, _) => "membership",
         (EntryKind::Blank, _) => "blank",
     };
+
     let sums = ROW_OPERATIONS.map(|(_, op)| {
         counts
             .tables
@@ -182,8 +180,9 @@ fn row(
         }
     };
     let [inserts, updates, deletes] = sums.map(count);
+
     let mut tables = JsonObject::default();
-    for (table, rows) in counts.tables.iter() {
+    for (table, rows) in &counts.tables {
         tables.add(table, &Value::Integer(rows.total() as i64));
     }
     // The number of changed rows is unknown for an unreadable table.
@@ -191,12 +190,14 @@ fn row(
     for table in unreadable().filter_map(|unreadable| unreadable.table.as_ref()) {
         tables.add(table, &Value::Null);
     }
-    let none = counts.is_estimate || unreadable().any(|unreadable| unreadable.table.is_none());
+    let are_tables_unknown =
+        counts.is_estimate || unreadable().any(|unreadable| unreadable.table.is_none());
+
     vec![
         Field::count(entry.version.0),
         Field::Time(entry.time_ms),
         Field::text(kind),
-        if none {
+        if are_tables_unknown {
             Field::Null
         } else {
             Field::Text(tables.finish())

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maniac_store::Store;
+use maniac_store::{Snapshot, Store};
 
 use super::{Field, Relation, Row, Rows, Type};
 use crate::migration::{MigrationState, Record};
@@ -38,18 +38,20 @@ pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
+/// Returns the number of the source's transactions that `work` lacks, and the time of the first.
+/// They are unknown if a part of the source's log has been pruned.
+fn lag_of(record: &Record, work: &Snapshot) -> Option<(usize, Option<i64>)> {
+    let replayed = record.replayed(work).ok()?;
+    let stream = Stream::new(&record.store, record.source);
+    stream.pending(replayed.version(), usize::MAX).ok()
+}
+
 fn row(record: Record) -> Result<Row, HistoryError> {
     let integer = |number: Option<i64>| number.map_or(Field::Null, Field::Integer);
-    // The lag is unknown if a part of the source's log has been pruned.
-    let replayed = record
-        .migrated()?
-        .filter(|_| record.state < MigrationState::Completed)
-        .and_then(|work| record.replayed(&work).ok());
-    let lag = replayed.and_then(|replayed| {
-        Stream::new(&record.store, record.source)
-            .pending(replayed.version(), usize::MAX)
-            .ok()
-    });
+    let lag = match record.migrated()? {
+        Some(work) if record.state < MigrationState::Completed => lag_of(&record, &work),
+        _ => None,
+    };
     Ok(vec![
         Field::text(&record.name),
         Field::Text(record.store.refs().branch_by_id(record.source)?.name),
@@ -62,8 +64,10 @@ fn row(record: Record) -> Result<Row, HistoryError> {
         integer(record.cutover_version()?.map(|version| version.0 as i64)),
         record.error.into(),
         Field::Text(record.script),
-        (!record.warnings.is_empty())
-            .then(|| record.warnings.join("\n"))
-            .into(),
+        if record.warnings.is_empty() {
+            Field::Null
+        } else {
+            Field::Text(record.warnings.join("\n"))
+        },
     ])
 }

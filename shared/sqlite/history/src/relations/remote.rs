@@ -43,28 +43,24 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         return Ok(Box::new(std::iter::empty()));
     };
     let head = store.refresh()?;
-    let shipped = store.upload_state().progress()?;
-    let versions = head.0.saturating_sub(shipped.version.0);
+    let progress = store.upload_state().progress()?;
+    let versions = head.0.saturating_sub(progress.version.0);
+
     // The lag is the age of the oldest commit not yet uploaded, or else an upper bound of it.
-    let oldest = store
-        .replication_source()
-        .end_of(shipped.version.next())
-        .ok()
-        .flatten();
-    // The first entries of a cluster that was founded empty have no time.
-    let oldest_ms = oldest
-        .filter(|(_, time_ms)| *time_ms != 0)
-        .map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| {
-            time_ms
-        });
-    let ms = if versions == 0 {
+    let oldest_ms = match store.replication_source().end_of(progress.version.next()) {
+        // The first entries of a cluster that was founded empty have no time.
+        Ok(Some((_, time_ms))) if time_ms != 0 => time_ms,
+        _ => progress.time_ms.max(store.created_ms()),
+    };
+    let lag_ms = if versions == 0 {
         0
     } else {
         store.now_ms() - oldest_ms
     };
     let is_idle =
         || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
-    let stopped = (ms > OVERDUE_MS + shipped.interval_ms as i64 && is_idle()).then(|| {
+    let is_overdue = lag_ms > OVERDUE_MS + progress.interval_ms as i64;
+    let stopped = (is_overdue && is_idle()).then(|| {
         let advice = if store.is_replica() {
             "See maniac_remote on the leader"
         } else {
@@ -72,41 +68,47 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         };
         format!(
             "a commit from {} s ago is not in the bucket. {advice}",
-            ms / 1000
+            lag_ms / 1000
         )
     });
+
     // A checkpoint may be pruned while it is read, which must not fail the status.
     let pack_bytes = if versions == 0 {
         0
     } else {
-        bulk_bytes(store, shipped.version, head).unwrap_or(0)
+        bulk_bytes(store, progress.version, head).unwrap_or(0)
     };
-    let store_corruption = shipped.error.clone().filter(|_| shipped.is_store_corrupt);
-    let warning = shipped
+    let store_corruption = if progress.is_store_corrupt {
+        progress.error.clone()
+    } else {
+        None
+    };
+    let warning = progress
         .gc_error
         .iter()
-        .chain(&shipped.warning)
+        .chain(&progress.warning)
         .cloned()
         .reduce(|one, other| format!("{one}; {other}"));
+
     let row = vec![
         Field::Text(remote.url),
-        Field::count(shipped.version.0),
-        if shipped.time_ms == 0 {
+        Field::count(progress.version.0),
+        if progress.time_ms == 0 {
             Field::Null
         } else {
-            Field::Time(shipped.time_ms)
+            Field::Time(progress.time_ms)
         },
         Field::count(versions),
-        Field::count(store.upload_state().bytes_behind(&shipped)? + pack_bytes),
-        Field::Integer(ms.max(0)),
-        Field::count(shipped.requests),
-        Field::count(shipped.bytes),
-        Field::count(shipped.failures),
-        shipped.corruption.or(shipped.error).or(stopped).into(),
-        if shipped.interval_ms == 0 {
+        Field::count(store.upload_state().bytes_behind(&progress)? + pack_bytes),
+        Field::Integer(lag_ms.max(0)),
+        Field::count(progress.requests),
+        Field::count(progress.bytes),
+        Field::count(progress.failures),
+        progress.corruption.or(progress.error).or(stopped).into(),
+        if progress.interval_ms == 0 {
             Field::Null
         } else {
-            Field::count(shipped.interval_ms)
+            Field::count(progress.interval_ms)
         },
         store_corruption.into(),
         warning.into(),
@@ -117,7 +119,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
 
 /// Returns the size of the packs that the bulk transactions after `uploaded` have added.
 fn bulk_bytes(store: &Store, uploaded: Version, head: Version) -> Result<u64, StoreError> {
-    // The checkpoint of a bulk transaction precedes its entry.
+    // The checkpoint of a bulk transaction precedes its entry, so look one version earlier.
     let before = |version: Version| LogPosition {
         version: Version(version.0.saturating_sub(1)),
         segment: head.next(),

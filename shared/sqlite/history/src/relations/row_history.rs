@@ -46,11 +46,16 @@ pub fn row_history(
         oldest: after,
         ..Trail::new(at, RowProbe::new(at, table, key)?)
     };
-    let row =
-        |(version, time_ms, step): (_, _, RowStep)| Some(changed(version, time_ms, step.change()?));
+    let steps = std::iter::from_fn(move || trail.previous().transpose());
+    let row = |commit: RowCommit| {
+        Some(changed(
+            commit.version,
+            commit.time_ms,
+            commit.step.change()?,
+        ))
+    };
     Ok(Box::new(
-        std::iter::from_fn(move || trail.previous().transpose())
-            .filter_map(move |step| step.map(row).transpose()),
+        steps.filter_map(move |commit| commit.map(row).transpose()),
     ))
 }
 
@@ -69,6 +74,7 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
             version: at.version(),
         });
     };
+
     // A pending row has the index of its column at the version that the search has reached.
     let mut rows = Vec::new();
     let mut pending = Vec::new();
@@ -83,38 +89,43 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
             Field::Text(json),
         ]);
     }
+
+    // Walk back through the history. A column stays pending while its value is unchanged.
     let mut trail = Trail::new(at, probe);
     while !pending.is_empty()
-        && let Some((
-            version,
-            time_ms,
-            RowStep {
-                tables, old, new, ..
-            },
-        )) = trail.previous()?
+        && let Some(commit) = trail.previous()?
     {
+        let RowStep {
+            tables, old, new, ..
+        } = &commit.step;
         pending.retain_mut(|(row, column)| {
-            let is_same = |source: &usize| {
-                old.iter()
-                    .zip(&new)
-                    .any(|(old, new)| old[*source] == new[*column])
-            };
-            let source = tables
-                .columns
-                .get(*column)
-                .copied()
-                .flatten()
-                .filter(is_same);
-            match source {
-                Some(source) => *column = source,
-                None => {
-                    (rows[*row][1], rows[*row][2]) = (Field::count(version.0), Field::Time(time_ms))
-                }
+            if let Some(&Some(source)) = tables.columns.get(*column)
+                && let (Some(old), Some(new)) = (old, new)
+                && old[source] == new[*column]
+            {
+                *column = source;
+                return true;
             }
-            source.is_some()
+            rows[*row][1] = Field::count(commit.version.0);
+            rows[*row][2] = Field::Time(commit.time_ms);
+            false
         });
     }
     Ok(Box::new(rows.into_iter().map(Ok)))
+}
+
+/// A transaction that may have changed the row.
+struct Candidate {
+    base: Version,
+    version: Version,
+    time_ms: i64,
+}
+
+/// A transaction, with the row before and after it.
+struct RowCommit {
+    version: Version,
+    time_ms: i64,
+    step: RowStep,
 }
 
 /// The transactions that may have changed a row, newest first.
@@ -125,8 +136,8 @@ struct Trail {
     oldest: Version,
     up_to: Version,
     span: u64,
-    /// The base, the version and the time of the remaining transactions after `up_to`.
-    candidates: Vec<(Version, Version, i64)>,
+    /// The remaining transactions after `up_to`, oldest first.
+    candidates: Vec<Candidate>,
 }
 
 impl Trail {
@@ -141,7 +152,7 @@ impl Trail {
         }
     }
 
-    fn previous(&mut self) -> Result<Option<(Version, i64, RowStep)>, HistoryError> {
+    fn previous(&mut self) -> Result<Option<RowCommit>, HistoryError> {
         loop {
             while self.candidates.is_empty() && self.up_to > self.oldest {
                 match self.read_range() {
@@ -151,45 +162,53 @@ impl Trail {
                     result => result?,
                 }
             }
-            let Some((base, version, time_ms)) = self.candidates.pop() else {
+            let Some(Candidate {
+                base,
+                version,
+                time_ms,
+            }) = self.candidates.pop()
+            else {
                 return Ok(None);
             };
             let snapshot = |version| self.at.store().snapshot(self.at.branch(), version);
             let Some(step) = self.probe.compare(&snapshot(base)?, &snapshot(version)?)? else {
                 continue;
             };
-            if let Some(old) = step
-                .tables
-                .old
-                .as_ref()
-                .filter(|old| !old.name.eq_ignore_ascii_case(&self.probe.table))
+
+            // The table was renamed, so the older candidates must be chosen again, by its old name.
+            if let Some(old) = &step.tables.old
+                && !old.name.eq_ignore_ascii_case(&self.probe.table)
             {
                 self.probe.table = old.name.clone();
                 self.up_to = base;
                 self.candidates = Vec::new();
             }
-            return Ok(Some((version, time_ms, step)));
+            return Ok(Some(RowCommit {
+                version,
+                time_ms,
+                step,
+            }));
         }
     }
 
+    /// Reads the candidates in the range of versions that ends with `up_to`.
     fn read_range(&mut self) -> Result<(), StoreError> {
         let after = Version(self.up_to.0.saturating_sub(self.span)).max(self.oldest);
-        let mut found = Vec::new();
-        for entry in self
-            .at
-            .store()
-            .entries(self.at.branch(), after)?
-            .up_to(self.up_to)
-            .transactions()
-        {
+        let entries = self.at.store().entries(self.at.branch(), after)?;
+        let mut candidates = Vec::new();
+        for entry in entries.up_to(self.up_to).transactions() {
             let entry = entry?;
-            found.extend(self.probe.may_change(&entry).then_some((
-                entry.base,
-                entry.version,
-                entry.time_ms,
-            )));
+            if self.probe.may_change(&entry) {
+                candidates.push(Candidate {
+                    base: entry.base,
+                    version: entry.version,
+                    time_ms: entry.time_ms,
+                });
+            }
         }
-        (self.candidates, self.up_to, self.span) = (found, after, MAX_SPAN.min(2 * self.span));
+        self.candidates = candidates;
+        self.up_to = after;
+        self.span = MAX_SPAN.min(2 * self.span);
         Ok(())
     }
 }
