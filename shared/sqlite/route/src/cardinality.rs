@@ -21,7 +21,7 @@ pub(crate) struct Tree<'a> {
 }
 
 /// The leaf cell at which a descent has ended.
-struct Position<'a> {
+struct LeafPosition<'a> {
     leaf: TreePage<'a>,
     cell: usize,
     /// The share of the tree's rows that precede the cell.
@@ -31,11 +31,10 @@ struct Position<'a> {
 }
 
 impl<'a> Tree<'a> {
+    /// Returns the number of rows, going by the fanouts on the path to the middle row.
     pub(crate) fn rows(&self) -> Option<f64> {
-        Some(
-            self.descend(|_, count| Some(count.saturating_sub(1) / 2))?
-                .rows,
-        )
+        let middle = self.descend(|_, count| Some(count.saturating_sub(1) / 2))?;
+        Some(middle.rows)
     }
 
     /// Returns the share of the rows that precede `key`, or with `is_after` do not follow it.
@@ -64,21 +63,19 @@ impl<'a> Tree<'a> {
         }
         // The sample is near the end, because NULL sorts first and never matches.
         let sample = self.descend(|page, count| {
-            Some(if page.no() == self.root {
-                count * 3 / 4
-            } else {
-                count / 2
-            })
+            let is_root = page.no() == self.root;
+            Some(if is_root { count * 3 / 4 } else { count / 2 })
         })?;
         let key = self.key_at(&sample.leaf, sample.cell, columns)?;
         Some(self.fraction(&key, true)? - self.fraction(&key, false)?)
     }
 
-    /// `choose` gets each page with its number of children or rows, and selects one of them.
+    /// Follows one path from the root to a leaf. `choose` gets each page with its number of
+    /// children or rows, and selects one of them.
     fn descend(
         &self,
         choose: impl Fn(&TreePage<'_>, usize) -> Option<usize>,
-    ) -> Option<Position<'a>> {
+    ) -> Option<LeafPosition<'a>> {
         let mut number = self.root;
         let mut fraction = 0.0;
         let mut rows = 1.0;
@@ -93,7 +90,7 @@ impl<'a> Tree<'a> {
             rows *= count as f64;
             fraction += cell as f64 / f64::max(rows, 1.0);
             if page.kind().is_leaf() {
-                return Some(Position {
+                return Some(LeafPosition {
                     leaf: page,
                     cell,
                     fraction,
@@ -112,43 +109,37 @@ impl<'a> Tree<'a> {
         cell: usize,
         columns: usize,
     ) -> Option<Vec<Value<'p>>> {
+        if cell >= page.cell_count() {
+            return None;
+        }
         match page.kind() {
-            _ if cell >= page.cell_count() => None,
             PageKind::InteriorTable => Some(vec![Value::Integer(page.interior_rowid(cell).ok()?)]),
             kind if kind.is_table() => Some(vec![Value::Integer(page.cell(cell).ok()?.rowid)]),
             _ => {
                 let mut reader = FieldReader::new(page.cell(cell).ok()?.local).ok()?;
                 let fields = std::iter::from_fn(|| reader.next_field().ok()?).take(columns);
-                Some(
-                    fields
-                        .map(|(serial, bytes)| {
-                            serial.value(bytes, self.database.header().encoding, false)
-                        })
-                        .collect(),
-                )
+                let encoding = self.database.header().encoding;
+                let values = fields.map(|(serial, bytes)| serial.value(bytes, encoding, false));
+                Some(values.collect())
             }
         }
     }
 
     fn compare(&self, stored: &[Value<'_>], key: &[Value<'_>]) -> Ordering {
-        let orders = stored
-            .iter()
-            .zip(key)
-            .enumerate()
-            .map(|(column, (stored, key))| {
-                let order = sort_key(stored)
-                    .partial_cmp(&sort_key(key))
-                    .unwrap_or(Ordering::Equal);
-                if self.directions.get(column) == Some(&true) {
-                    order.reverse()
-                } else {
-                    order
-                }
-            });
-        orders.fold(Ordering::Equal, Ordering::then)
+        for (column, (stored, key)) in stored.iter().zip(key).enumerate() {
+            let order = sort_key(stored)
+                .partial_cmp(&sort_key(key))
+                .unwrap_or(Ordering::Equal);
+            if order.is_ne() {
+                let descends = self.directions.get(column) == Some(&true);
+                return if descends { order.reverse() } else { order };
+            }
+        }
+        Ordering::Equal
     }
 }
 
+/// Returns a key that sorts as SQLite does: by storage class, and then by number or by bytes.
 fn sort_key<'v>(value: &'v Value<'_>) -> (u8, f64, &'v [u8]) {
     match value {
         Value::Null => (0, 0.0, &[]),

@@ -20,8 +20,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy)]
 pub struct MirrorClient {
     address: Address,
-    /// The last known state, and the time at which it expires.
-    cached: (Option<Tier>, Instant),
+    /// The tier of the mirror that was last known to be up, if any.
+    tier: Option<Tier>,
+    /// The time until which `tier` is used without another look for a mirror.
+    valid_until: Instant,
 }
 
 impl MirrorClient {
@@ -29,19 +31,21 @@ impl MirrorClient {
     pub fn new(address: Address) -> MirrorClient {
         MirrorClient {
             address,
-            cached: (None, Instant::now()),
+            tier: None,
+            valid_until: Instant::now(),
         }
     }
 
     /// Returns the tier of the fastest mirror that is up.
     pub fn tier(&mut self) -> Option<Tier> {
-        if Instant::now() >= self.cached.1 {
+        if Instant::now() >= self.valid_until {
             let tier = Tier::ALL
                 .into_iter()
                 .find(|tier| connect_local(&self.address.socket(*tier)).is_ok())?;
-            self.cached = (Some(tier), Instant::now() + PROBE_INTERVAL);
+            self.tier = Some(tier);
+            self.valid_until = Instant::now() + PROBE_INTERVAL;
         }
-        self.cached.0
+        self.tier
     }
 
     /// Runs a request. It calls `should_continue` at each heartbeat, and cancels the query if that
@@ -58,30 +62,27 @@ impl MirrorClient {
     ) -> Result<Answer, Refusal> {
         let mut on_progress =
             |progress: Progress<'_>| progress == Progress::Heartbeat && should_continue();
-        let interrupted = || Err(Refusal::Unsupported("it was interrupted".into()));
         let outcome = exchange(
             &self.address.socket(tier),
             request,
             SILENCE_TIMEOUT,
             &mut on_progress,
         );
-        outcome
-            .map(|outcome| outcome.unwrap_or_else(interrupted))
-            .unwrap_or_else(|error| {
-                let is_silent = is_timeout(&error);
-                self.cached = (
-                    None,
-                    Instant::now() + if is_silent { BACKOFF } else { Duration::ZERO },
-                );
-                Err(Refusal::Unavailable(
-                    if is_silent {
-                        "the mirror does not respond"
-                    } else {
-                        "the mirror is down"
-                    }
-                    .into(),
-                ))
-            })
+        let error = match outcome {
+            Ok(Some(outcome)) => return outcome,
+            Ok(None) => return Err(Refusal::Unsupported("it was interrupted".into())),
+            Err(error) => error,
+        };
+
+        // Each request to a silent mirror would cost the timeout, so leave it alone for a while.
+        self.tier = None;
+        if is_timeout(&error) {
+            self.valid_until = Instant::now() + BACKOFF;
+            Err(Refusal::Unavailable("the mirror does not respond".into()))
+        } else {
+            self.valid_until = Instant::now();
+            Err(Refusal::Unavailable("the mirror is down".into()))
+        }
     }
 }
 

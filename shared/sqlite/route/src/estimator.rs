@@ -28,7 +28,11 @@ pub enum Stage {
 impl Stage {
     /// Returns the name that users see.
     pub fn name(self) -> &'static str {
-        ["rule", "cost", "model"][self as usize]
+        match self {
+            Stage::Rule => "rule",
+            Stage::Cost => "cost",
+            Stage::Model => "model",
+        }
     }
 }
 
@@ -59,7 +63,7 @@ impl Choice {
 
 /// The runs of one shape of query at one size.
 #[derive(Clone, Copy, Default)]
-struct History {
+struct RunHistory {
     /// For each engine, the moving average of the observed time over the formula's.
     ratios: [Option<f64>; 2],
     runs: u64,
@@ -68,7 +72,7 @@ struct History {
 /// The observed times of one connection's queries, and the models that were learned from them.
 pub struct Estimator {
     tier: Tier,
-    histories: LruCache<(u64, i32), History>,
+    histories: LruCache<(u64, i32), RunHistory>,
     models: [Model; 2],
 }
 
@@ -91,28 +95,33 @@ impl Estimator {
 
     /// Compares the costs of a query. `shape` is that of [`crate::StatementText::shape`].
     pub fn choose(&self, shape: u64, work: &Work) -> Choice {
-        let History { ratios, runs } = self
+        let RunHistory { ratios, runs } = self
             .histories
             .peek(&key(shape, work))
             .copied()
             .unwrap_or_default();
+
+        // Correct each formula by the best evidence: this query's own times, then the learned
+        // model, and then the engine's average error.
         let mut costs = self.formulas(work);
         let mut stage = Stage::Cost;
         for ((cost, observed), model) in costs.iter_mut().zip(ratios).zip(&self.models) {
-            let learned = || {
-                model
-                    .learned(work.features())
-                    .inspect(|_| stage = Stage::Model)
+            *cost *= if let Some(observed) = observed {
+                observed
+            } else if let Some(learned) = model.learned(work.features()) {
+                stage = Stage::Model;
+                learned
+            } else {
+                model.calibration()
             };
-            *cost *= observed
-                .or_else(learned)
-                .unwrap_or_else(|| model.calibration());
         }
-        let [faster, slower] = if costs[1] < costs[0] {
-            [Engine::Mirror, Engine::Store]
+
+        let (faster, slower) = if costs[Engine::Mirror as usize] < costs[Engine::Store as usize] {
+            (Engine::Mirror, Engine::Store)
         } else {
-            [Engine::Store, Engine::Mirror]
+            (Engine::Store, Engine::Mirror)
         };
+        // The estimate may be wrong, so try the slower engine at ever longer intervals.
         let is_close = costs[slower as usize] < EXPLORATION_FACTOR * costs[faster as usize];
         let (engine, reason) = match ratios {
             _ if is_close && runs > 1 && runs.is_power_of_two() => {
@@ -134,12 +143,12 @@ impl Estimator {
         let ratio = elapsed_ms.max(1e-3) / self.formulas(work)[engine as usize];
         let history = self
             .histories
-            .get_or_insert_mut(key(shape, work), History::default);
+            .get_or_insert_mut(key(shape, work), RunHistory::default);
         history.runs += 1;
         match &mut history.ratios[engine as usize] {
             // A geometric mean is less sensitive to a single stall.
             Some(average) => *average *= (ratio / *average).powf(SMOOTHING),
-            // The luck of one filter says nothing about other queries.
+            // The luck of one filter says nothing about other queries, so the model does not learn.
             unseen if work.is_speculative() => *unseen = Some(ratio),
             unseen => {
                 *unseen = Some(ratio);
@@ -150,12 +159,13 @@ impl Estimator {
 
     /// Takes SQLite's time over the formula's from another connection, unless this one has its own.
     pub fn adopt(&mut self, shape: u64, work: &Work, ratio: f64) {
-        self.histories
-            .get_or_insert_mut(key(shape, work), History::default)
-            .ratios[Engine::Store as usize]
-            .get_or_insert(ratio);
+        let history = self
+            .histories
+            .get_or_insert_mut(key(shape, work), RunHistory::default);
+        history.ratios[Engine::Store as usize].get_or_insert(ratio);
     }
 
+    /// Returns the uncorrected cost in milliseconds, indexed by `Engine`.
     fn formulas(&self, work: &Work) -> [f64; 2] {
         [work.store_ms(), work.mirror_ms(self.tier)]
     }

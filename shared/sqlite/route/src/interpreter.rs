@@ -35,17 +35,21 @@ pub fn estimate_work<'a>(
         frequency: 1.0,
         ..Interpreter::default()
     };
-    // The first instruction jumps to the end of the program, where the constants are loaded.
+
+    // The first instruction jumps to the end of the program, where the constants are loaded, so
+    // load those first.
     for instruction in code.iter().skip(code.first().map_or(0, |init| init.p2)) {
         interpreter.load(instruction);
     }
-    let loops: Vec<usize> = (0..code.len())
+
+    // A loop ends with a jump back to its start. Outer loops end later, and are entered first.
+    let loop_ends: Vec<usize> = (0..code.len())
         .rev()
         .filter(|end| code[*end].ends_loop() && code[*end].p2 < *end)
         .collect();
     for (address, instruction) in code.iter().enumerate() {
         interpreter.change_scopes(address);
-        for end in loops.iter().filter(|end| code[**end].p2 == address) {
+        for end in loop_ends.iter().filter(|end| code[**end].p2 == address) {
             interpreter.enter_loop(address, *end);
         }
         interpreter.frequencies.push(interpreter.frequency);
@@ -82,23 +86,19 @@ impl Cursor<'_> {
             .iter()
             .all(|bound| bound.known.len() == bound.columns)
         {
-            let fraction = |is_lower, default| {
-                let bound = bounds.iter().find(|bound| bound.is_lower == is_lower);
-                bound.map_or(Some(default), |bound| {
-                    tree.fraction(&bound.known, is_lower != bound.is_inclusive)
-                })
-            };
-            return Some((fraction(false, 1.0)? - fraction(true, 0.0)?).abs());
+            let fraction =
+                |is_lower, default| match bounds.iter().find(|bound| bound.is_lower == is_lower) {
+                    Some(bound) => tree.fraction(&bound.known, is_lower != bound.is_inclusive),
+                    None => Some(default),
+                };
+            let up_to_upper = fraction(false, 1.0)?;
+            let up_to_lower = fraction(true, 0.0)?;
+            return Some((up_to_upper - up_to_lower).abs());
         }
-        Some(
-            tree.selectivity(
-                bounds
-                    .iter()
-                    .map(|bound| bound.columns)
-                    .max()?
-                    .saturating_sub(1),
-            )? * UNKNOWN_RANGE,
-        )
+
+        // Assume that the last column has a range, and that the others are searched for equality.
+        let columns = bounds.iter().map(|bound| bound.columns).max()?;
+        Some(tree.selectivity(columns.saturating_sub(1))? * UNKNOWN_RANGE)
     }
 }
 
@@ -139,6 +139,7 @@ impl<'a> Interpreter<'a> {
         self.frequency = frequency.min(MAX_FREQUENCY);
     }
 
+    /// Leaves the scopes that end before `address`, and enters the subroutine that starts there.
     fn change_scopes(&mut self, address: usize) {
         while let Some(scope) = self.scopes.pop_if(|scope| scope.end < address) {
             self.frequency = scope.outer_frequency;
@@ -146,7 +147,8 @@ impl<'a> Interpreter<'a> {
         if let Some(calls) = self.calls.remove(&address) {
             let end =
                 (address + 2..self.code.len()).find(|end| self.code[*end].opcode == Opcode::Return);
-            // The subroutine that emits groups begins with this test. Their number is unknown.
+            // The subroutine that emits groups begins with this test. Their number is unknown, so
+            // assume the square root of the number of calls.
             let is_group = self.code[address].opcode == Opcode::IfPositive;
             self.enter(
                 (address, end.unwrap_or(address)),
@@ -156,31 +158,10 @@ impl<'a> Interpreter<'a> {
         }
     }
 
+    /// Multiplies the frequency by the rows that the loop from `start` to `end` visits.
     fn enter_loop(&mut self, start: usize, end: usize) {
-        let first = &self.code[start];
         let number = self.code[end].p1;
-        let last = match (&first.opcode, &self.code[start + 1]) {
-            (
-                &Opcode::RangeEnd {
-                    columns,
-                    is_lower,
-                    is_inclusive,
-                },
-                _,
-            ) => Some(self.bound(first.p3, columns, is_lower, is_inclusive)),
-            (
-                Opcode::Rowid,
-                Instruction {
-                    opcode: Opcode::Filter(_),
-                    p1,
-                    p2,
-                    ..
-                },
-            ) if *p2 > end => {
-                Some(self.bound(*p1, 1, self.code[end].opcode == Opcode::Previous, true))
-            }
-            _ => None,
-        };
+        let last = self.end_of_range(start, end);
         // In a search for equal keys, no instruction loads another value between the two bounds.
         let equal_columns = match (&self.code[start.saturating_sub(1)].opcode, &last) {
             (Opcode::Seek { columns, .. }, Some(last))
@@ -190,6 +171,8 @@ impl<'a> Interpreter<'a> {
             }
             _ => None,
         };
+
+        // Estimate the rows within the bounds.
         let cursor = self.cursors.entry(number).or_default();
         cursor.bounds.extend(last);
         let selectivity = match equal_columns {
@@ -205,6 +188,8 @@ impl<'a> Interpreter<'a> {
         if cursor.tree.is_some_and(|tree| tree.directions.is_empty()) && self.frequency <= 1.0 {
             cursor.scanned_rows = rows;
         }
+
+        // Count the pairs that a mirror would compare, if it cannot join this loop by hashing.
         let has_key =
             equal_columns.is_some() || cursor.bounds.iter().any(|bound| bound.columns > 1);
         cursor.bounds.clear();
@@ -217,15 +202,32 @@ impl<'a> Interpreter<'a> {
             self.compare_all(self.frequency, number);
         } else if cursor.tree.is_none() && rows >= 1.0 {
             // A search for each value of `IN (a.x, a.y)` follows the two instructions that read it.
-            let search = self
-                .code
-                .get(start + 2)
-                .filter(|next| matches!(next.opcode, Opcode::Seek { .. } | Opcode::Lookup));
-            for search in search {
+            if let Some(search) = self.code.get(start + 2)
+                && matches!(search.opcode, Opcode::Seek { .. } | Opcode::Lookup)
+            {
                 self.compare_all(self.frequency, search.p1);
             }
         }
         self.enter((start, end), self.frequency * rows.max(1.0), true);
+    }
+
+    /// Returns the bound at which a loop stops, if its first instructions test for one.
+    fn end_of_range(&self, start: usize, end: usize) -> Option<Bound<'a>> {
+        let first = &self.code[start];
+        let second = &self.code[start + 1];
+        match first.opcode {
+            Opcode::RangeEnd {
+                columns,
+                is_lower,
+                is_inclusive,
+            } => Some(self.bound(first.p3, columns, is_lower, is_inclusive)),
+            // A range of rowids ends with a comparison that jumps out of the loop.
+            Opcode::Rowid if matches!(second.opcode, Opcode::Filter(_)) && second.p2 > end => {
+                let is_lower = self.code[end].opcode == Opcode::Previous;
+                Some(self.bound(second.p1, 1, is_lower, true))
+            }
+            _ => None,
+        }
     }
 
     /// Records that a mirror would compare each of `outer_rows` with all of a cursor's.
@@ -233,6 +235,7 @@ impl<'a> Interpreter<'a> {
         self.compared_pairs += (outer_rows - 1.0).max(0.0) * self.rows(cursor);
     }
 
+    /// Returns the bound whose key is in the `columns` registers from `register` on.
     fn bound(
         &self,
         register: usize,
@@ -263,15 +266,20 @@ impl<'a> Interpreter<'a> {
                 let sum = integer(p1)
                     .zip(integer(p3))
                     .map(|(limit, offset)| Value::Integer(limit.saturating_add(offset)));
-                self.registers.extend(sum.clone().map(|sum| (*p2, sum)));
+                if let Some(sum) = &sum {
+                    self.registers.insert(*p2, sum.clone());
+                }
                 (p1, sum)
             }
             _ => return,
         };
-        self.registers.remove(register);
-        self.registers.extend(value.map(|value| (*register, value)));
+        match value {
+            Some(value) => self.registers.insert(*register, value),
+            None => self.registers.remove(register),
+        };
     }
 
+    /// Applies the effect of one instruction on cursors, registers and the frequency.
     fn execute(
         &mut self,
         address: usize,
@@ -336,12 +344,13 @@ impl<'a> Interpreter<'a> {
                 }
             }
             Opcode::Limit => {
-                if let limit @ 0.. = self
+                let limit = self
                     .registers
                     .get(&p1)
                     .and_then(Value::as_integer)
-                    .unwrap_or(UNKNOWN_LIMIT)
-                {
+                    .unwrap_or(UNKNOWN_LIMIT);
+                // A negative LIMIT means that there is none.
+                if limit >= 0 {
                     self.limit(limit as f64, p2);
                 }
             }
@@ -380,7 +389,7 @@ impl<'a> Interpreter<'a> {
                 .copied()
                 .filter(|rows| *rows > self.frequency);
             self.rows_without_limit = unfiltered.fold(self.rows_without_limit, f64::max);
-            for frequency in self.frequencies[scope.start..].iter_mut() {
+            for frequency in &mut self.frequencies[scope.start..] {
                 *frequency *= share;
             }
         }
@@ -391,15 +400,16 @@ impl<'a> Interpreter<'a> {
         self.cursors.get(&cursor).map_or(0.0, |cursor| cursor.rows)
     }
 
+    /// Sums up the work of all instructions, weighted by their frequencies.
     fn total(&self) -> Work {
         let mut work = Work {
             program_length: self.code.len() as f64,
             ..Work::default()
         };
+        // A mirror scans each column once, however often SQLite reads it.
         let mut columns = BTreeMap::new();
-        for (instruction @ Instruction { opcode, p1, p2, .. }, frequency) in
-            self.code.iter().zip(&self.frequencies)
-        {
+        for (instruction, frequency) in self.code.iter().zip(&self.frequencies) {
+            let Instruction { opcode, p1, p2, .. } = instruction;
             work.instructions += frequency;
             let scanned = || {
                 self.cursors
@@ -414,7 +424,9 @@ impl<'a> Interpreter<'a> {
                     work.searched_pages += frequency * (self.rows(*p1) + 1.0).log(FANOUT).max(1.0);
                     columns.insert((p1, None), scanned());
                 }
-                Opcode::Column => drop(columns.insert((p1, Some(p2)), scanned())),
+                Opcode::Column => {
+                    columns.insert((p1, Some(p2)), scanned());
+                }
                 Opcode::Insert => work.sorted_rows += frequency,
                 Opcode::Function(extra_ns) => {
                     work.calls += frequency;

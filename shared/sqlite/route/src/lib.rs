@@ -9,7 +9,30 @@
 //!   MirrorClient ── protocol ── the server in the DuckDB extension
 //! ```
 //!
-//! This crate calls neither SQLite nor DuckDB. See docs/design/routing.md#the-router.
+//! Start from [`Estimator`], which compares the two engines for the [`Work`] that
+//! [`estimate_work`] predicts. [`MirrorClient`] then runs the query in a mirror.
+//!
+//! This crate calls neither SQLite nor DuckDB: the SQLite extension supplies the bytecode, and the
+//! DuckDB extension answers the [`protocol`]. See docs/design/routing.md#the-router.
+//!
+//! # Example
+//! A small scan stays in SQLite, and a large one goes to the mirror:
+//!
+//! ```
+//! use maniac_route::protocol::Tier;
+//! use maniac_route::{Engine, Estimator, StatementText, Work};
+//!
+//! let shape = StatementText::new("SELECT sum(amount) FROM orders").shape();
+//! let scan = |rows: f64| Work {
+//!     visited_rows: rows,
+//!     column_values: rows,
+//!     ..Work::default()
+//! };
+//!
+//! let estimator = Estimator::new(Tier::Native);
+//! assert_eq!(estimator.choose(shape, &scan(1e3)).engine, Engine::Store);
+//! assert_eq!(estimator.choose(shape, &scan(1e7)).engine, Engine::Mirror);
+//! ```
 
 #![warn(missing_docs)]
 

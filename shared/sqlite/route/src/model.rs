@@ -32,8 +32,15 @@ pub(crate) struct Model {
     /// The median of the samples' errors.
     calibration: f64,
     tree: Option<DecisionTreeRegressor<f64, f64, DenseMatrix<f64>, Vec<f64>>>,
-    /// The absolute errors of the calibration and of the tree on unseen queries.
-    scores: VecDeque<(f64, f64)>,
+    /// The errors on unseen queries, newest first.
+    scores: VecDeque<Score>,
+}
+
+/// The absolute logarithmic errors of the two corrections.
+#[derive(Default)]
+struct Score {
+    calibration: f64,
+    tree: f64,
 }
 
 impl Model {
@@ -44,37 +51,51 @@ impl Model {
 
     /// Returns the tree's factor for a query, if the tree has beaten the calibration.
     pub(crate) fn learned(&self, features: Vec<f64>) -> Option<f64> {
-        self.errors()
-            .filter(|(costs, tree)| *tree < MAX_RELATIVE_ERROR * costs)?;
-        self.predict(features).map(f64::exp)
+        let mean = self.mean_score()?;
+        if mean.tree < MAX_RELATIVE_ERROR * mean.calibration {
+            self.predict(features).map(f64::exp)
+        } else {
+            None
+        }
     }
 
-    /// Returns the mean absolute logarithmic errors of the calibration and of the tree.
-    fn errors(&self) -> Option<(f64, f64)> {
-        let count = Some(self.scores.len()).filter(|count| *count >= MIN_SCORES)? as f64;
-        Some(self.scores.iter().fold((0.0, 0.0), |sum, score| {
-            (sum.0 + score.0 / count, sum.1 + score.1 / count)
-        }))
+    /// Returns the mean errors, once there are enough scores to compare them.
+    fn mean_score(&self) -> Option<Score> {
+        if self.scores.len() < MIN_SCORES {
+            return None;
+        }
+        let count = self.scores.len() as f64;
+        let mut mean = Score::default();
+        for score in &self.scores {
+            mean.calibration += score.calibration / count;
+            mean.tree += score.tree / count;
+        }
+        Some(mean)
     }
 
     /// Learns from a query that has not been seen, whose time was `ratio` times the formula's.
     pub(crate) fn learn(&mut self, features: Vec<f64>, ratio: f64) {
         let error = ratio.ln();
         if let Some(predicted) = self.predict(features.clone()) {
-            self.scores
-                .push_front(((self.calibration - error).abs(), (predicted - error).abs()));
+            self.scores.push_front(Score {
+                calibration: (self.calibration - error).abs(),
+                tree: (predicted - error).abs(),
+            });
             self.scores.truncate(MAX_SCORES);
         }
+
         self.samples.push_front((features, error));
         self.samples.truncate(MAX_SAMPLES);
         let mut errors: Vec<f64> = self
             .samples
             .iter()
-            .map(|sample| sample.1)
+            .map(|(_, error)| *error)
             .chain([0.0; PRIOR_SAMPLES])
             .collect();
         let middle = errors.len() / 2;
-        self.calibration = *errors.select_nth_unstable_by(middle, f64::total_cmp).1;
+        let (_, median, _) = errors.select_nth_unstable_by(middle, f64::total_cmp);
+        self.calibration = *median;
+
         self.untrained_samples = (self.untrained_samples + 1) % TRAINING_INTERVAL;
         if self.untrained_samples == 0 {
             self.train();
@@ -92,11 +113,9 @@ impl Model {
     }
 
     fn predict(&self, features: Vec<f64>) -> Option<f64> {
-        self.tree
-            .as_ref()?
-            .predict(&DenseMatrix::from_2d_vec(&vec![features]).ok()?)
-            .ok()?
-            .pop()
+        let tree = self.tree.as_ref()?;
+        let inputs = DenseMatrix::from_2d_vec(&vec![features]).ok()?;
+        tree.predict(&inputs).ok()?.pop()
     }
 }
 

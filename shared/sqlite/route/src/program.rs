@@ -72,14 +72,10 @@ pub struct Instruction {
 impl Instruction {
     /// Takes an opcode's name and its operands. An unknown opcode counts as a plain instruction.
     pub fn new<'r>(name: &str, [p1, p2, p3]: [i64; 3], p4: impl Fn() -> &'r str) -> Instruction {
+        // The operand `p4` of an index looks like `k(2,-,)`: a minus marks a descending column.
         let directions = || {
-            Some(
-                p4().strip_prefix("k(")?
-                    .split(',')
-                    .skip(1)
-                    .map(|key| key.starts_with('-'))
-                    .collect(),
-            )
+            let keys = p4().strip_prefix("k(")?.split(',').skip(1);
+            Some(keys.map(|key| key.starts_with('-')).collect())
         };
         let columns = || p4().parse().unwrap_or(1);
         let opcode = match name {
@@ -144,10 +140,11 @@ impl Instruction {
     }
 }
 
-/// `function` is a name and its number of arguments, such as `date(-1)`.
+/// Returns the assumed time of a call, beyond that of a simple function. `function` is a name and
+/// its number of arguments, such as `date(-1)`.
 fn extra_nanoseconds(function: &str) -> f64 {
     match function.split('(').next().unwrap_or_default() {
-        // Django and peewee define these in Python.
+        // Django and peewee define these in Python, which makes them slow.
         name if name.starts_with("django_") => 2000.0,
         "date_part" | "date_trunc" => 800.0,
         name if name.starts_with("json") || name == "->>" || TIME_FUNCTIONS.contains(&name) => {
@@ -185,45 +182,60 @@ impl Program {
 
     /// Returns the order in which the plan produces rows, if it is one of the recognized forms.
     pub fn input_order(&self) -> InputOrder {
-        let all = || self.0.iter().enumerate();
+        let instructions = self.0.iter().enumerate();
+        let mut groupings =
+            instructions.filter_map(|(address, instruction)| match &instruction.opcode {
+                Opcode::Compare(directions) => Some((address, directions)),
+                _ => None,
+            });
+        match (groupings.next(), groupings.next()) {
+            (Some((address, directions)), None) => self.order_of_groups(address, directions),
+            (None, _) if self.scans_by_rowid() && !self.has(&Opcode::Gosub) => InputOrder::Rowid,
+            _ => InputOrder::Unknown,
+        }
+    }
+
+    /// Returns the order of the plan's only GROUP BY, whose keys are compared at `address`.
+    fn order_of_groups(&self, address: usize, directions: &[bool]) -> InputOrder {
+        if self.has(&Opcode::Previous) {
+            return InputOrder::Unknown;
+        }
+        // The last instruction of each loop around the comparison, innermost first.
+        let mut loops = self.0.iter().enumerate().filter_map(|(end, next)| {
+            (next.ends_loop() && (next.p2..end).contains(&address)).then_some(next)
+        });
+        let Some(innermost) = loops.clone().next() else {
+            return InputOrder::Unknown;
+        };
+        if innermost.opcode == Opcode::SorterNext {
+            return InputOrder::Groups(directions.to_vec());
+        }
+
         let tree_of = |cursor| {
             self.0.iter().find_map(|open| match &open.opcode {
                 Opcode::OpenRead(directions) if open.p1 == cursor => Some(directions),
                 _ => None,
             })
         };
-        let mut groupings = all().filter_map(|(address, instruction)| match &instruction.opcode {
-            Opcode::Compare(directions) => Some((address, directions)),
-            _ => None,
-        });
-        match (groupings.next(), groupings.next()) {
-            (Some((address, directions)), None) => {
-                let loops = all()
-                    .filter(|(end, next)| next.ends_loop() && (next.p2..*end).contains(&address));
-                let ascends = |tree: &Option<Vec<bool>>| {
-                    tree.as_ref().is_none_or(|keys| !keys.contains(&true))
-                };
-                match loops.clone().next().map(|(_, next)| &next.opcode) {
-                    _ if self.has(&Opcode::Previous) => InputOrder::Unknown,
-                    Some(Opcode::SorterNext) => InputOrder::Groups(directions.clone()),
-                    // An index may visit several keys in any order of precedence.
-                    Some(_)
-                        if loops
-                            .clone()
-                            .all(|(_, next)| tree_of(next.p1).is_some_and(ascends))
-                            && (directions.len() == 1
-                                || loops.clone().next_back().is_some_and(|(_, outermost)| {
-                                    tree_of(outermost.p1) == Some(&None)
-                                        && self.groups_by_row(address, outermost.p1)
-                                })) =>
-                    {
-                        InputOrder::Groups(vec![false; directions.len()])
-                    }
-                    _ => InputOrder::Unknown,
-                }
-            }
-            (None, _) if self.scans_by_rowid() && !self.has(&Opcode::Gosub) => InputOrder::Rowid,
-            _ => InputOrder::Unknown,
+        let ascends =
+            |tree: &Option<Vec<bool>>| tree.as_ref().is_none_or(|keys| !keys.contains(&true));
+        if !loops
+            .clone()
+            .all(|next| tree_of(next.p1).is_some_and(ascends))
+        {
+            return InputOrder::Unknown;
+        }
+
+        // An index may visit several keys in any order of precedence, so their order is known only
+        // if they begin with the rowid of the outermost table.
+        let is_known = directions.len() == 1
+            || loops.next_back().is_some_and(|outermost| {
+                tree_of(outermost.p1) == Some(&None) && self.groups_by_row(address, outermost.p1)
+            });
+        if is_known {
+            InputOrder::Groups(vec![false; directions.len()])
+        } else {
+            InputOrder::Unknown
         }
     }
 
@@ -233,18 +245,14 @@ impl Program {
             .0
             .iter()
             .filter(|open| matches!(open.opcode, Opcode::OpenRead(_)));
-        let (
-            Some(Instruction {
-                opcode: Opcode::OpenRead(None),
-                p1: table,
-                ..
-            }),
-            None,
-        ) = (opened.next(), opened.next())
-        else {
+        let Some(table) = opened.next() else {
             return false;
         };
-        // A plan for OR visits several ranges, and removes the duplicates.
+        if table.opcode != Opcode::OpenRead(None) || opened.next().is_some() {
+            return false;
+        }
+
+        // A plan for OR visits several ranges, and removes the duplicates, which also reorders.
         let is_reordered = [
             Opcode::Previous,
             Opcode::Deduplicate,
@@ -252,13 +260,11 @@ impl Program {
         ]
         .iter()
         .any(|opcode| self.has(opcode));
-        !is_reordered
-            && self
-                .0
-                .iter()
-                .filter(|next| next.ends_loop() && next.p1 == *table)
-                .count()
-                == 1
+        let loops = self
+            .0
+            .iter()
+            .filter(|next| next.ends_loop() && next.p1 == table.p1);
+        !is_reordered && loops.count() == 1
     }
 
     /// Returns true if the keys that `address` compares are the rowid of `cursor`, and then only

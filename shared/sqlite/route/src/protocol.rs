@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 
 /// The protocol's version. It is part of the socket's name, so other versions never connect.
 const VERSION: u32 = 3;
+/// The size of the length with which each message begins.
+const LENGTH_BYTES: usize = 4;
 
 /// The maximum length of a message in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -42,7 +44,11 @@ impl Tier {
 
     /// Returns the name that users see.
     pub fn name(self) -> &'static str {
-        ["native", "tiered", "lake"][self as usize]
+        match self {
+            Tier::Native => "native",
+            Tier::Tiered => "tiered",
+            Tier::Lake => "lake",
+        }
     }
 }
 
@@ -258,10 +264,10 @@ pub enum Reply<Outcome = QueryOutcome> {
 /// # Errors
 /// Fails if the stream does, or with `InvalidData` if the message is too long.
 pub fn send(mut stream: impl Write, message: &impl Serialize) -> io::Result<()> {
-    let mut frame =
-        postcard::to_extend(message, vec![0; 4]).map_err(|_| io::ErrorKind::InvalidData)?;
-    let length = check_length(frame.len() - 4)? as u32;
-    frame[..4].copy_from_slice(&length.to_le_bytes());
+    let mut frame = postcard::to_extend(message, vec![0; LENGTH_BYTES])
+        .map_err(|_| io::ErrorKind::InvalidData)?;
+    let length = check_length(frame.len() - LENGTH_BYTES)? as u32;
+    frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     stream.write_all(&frame)
 }
 
@@ -270,7 +276,7 @@ pub fn send(mut stream: impl Write, message: &impl Serialize) -> io::Result<()> 
 /// # Errors
 /// Fails if the stream does, or with `InvalidData` if the message is too long or malformed.
 pub fn receive<T: DeserializeOwned>(mut stream: impl Read) -> io::Result<T> {
-    let mut length = [0; 4];
+    let mut length = [0; LENGTH_BYTES];
     stream.read_exact(&mut length)?;
     let mut body = vec![0; check_length(u32::from_le_bytes(length) as usize)?];
     stream.read_exact(&mut body)?;

@@ -48,16 +48,24 @@ impl<'t> StatementText<'t> {
 
     /// Returns the engine that the comment `/*+ store */` or `/*+ mirror */` asks for.
     pub fn hint(&self) -> Option<Engine> {
-        self.sql.match_indices("/*+").find_map(|(start, _)| {
+        for (start, opening) in self.sql.match_indices("/*+") {
+            // A comment is no token, so this text is inside a string or a quoted name.
             let is_quoted = self
                 .tokens
                 .iter()
                 .any(|token| (token.start..token.end()).contains(&start));
-            let word = self.sql[start + 3..].split("*/").next()?.trim();
-            [Engine::Store, Engine::Mirror]
-                .into_iter()
-                .find(|engine| !is_quoted && word.eq_ignore_ascii_case(engine.name()))
-        })
+            if is_quoted {
+                continue;
+            }
+            let rest = &self.sql[start + opening.len()..];
+            let word = rest.split("*/").next().unwrap_or_default().trim();
+            for engine in [Engine::Store, Engine::Mirror] {
+                if word.eq_ignore_ascii_case(engine.name()) {
+                    return Some(engine);
+                }
+            }
+        }
+        None
     }
 
     /// Returns the reason why the text alone keeps the statement in SQLite.
@@ -80,8 +88,10 @@ impl<'t> StatementText<'t> {
             next.is_sign("(") && name.unquoted().to_ascii_lowercase().starts_with("maniac_")
         }) {
             Some("it calls a function of Maniac")
+        } else if self.hint() == Some(Engine::Store) {
+            Some("a hint asks for the store")
         } else {
-            (self.hint() == Some(Engine::Store)).then_some("a hint asks for the store")
+            None
         }
     }
 
@@ -124,6 +134,7 @@ impl<'t> StatementText<'t> {
         if quoted.is_empty() || resolves(&requoted(&quoted, "`")) {
             return self.sql.to_string();
         }
+        // At least one token is a string, so test each on its own.
         quoted.retain(|token| !resolves(&requoted(&[token], "`")));
         requoted(&quoted, "'")
     }
@@ -137,19 +148,23 @@ impl<'t> StatementText<'t> {
         let sql = text.replaced(|rest| {
             let length = constant_length(rest)?;
             let constant = numbered[rest[0].start..rest[length - 1].end()].to_string();
-            let index = constants
-                .iter()
-                .position(|known| *known == constant)
-                .unwrap_or_else(|| {
+            let index = match constants.iter().position(|earlier| *earlier == constant) {
+                Some(index) => index,
+                None => {
                     constants.push(constant);
                     constants.len() - 1
-                });
-            Some((length, names.len() + index + 1))
+                }
+            };
+            Some(Replacement {
+                tokens: length,
+                parameter: names.len() + index + 1,
+            })
         });
         Parameterized { sql, constants }
     }
 
-    /// SQLite gives a bare `?` the index after the highest one so far.
+    /// Returns the statement with each parameter as `?N`. SQLite gives a bare `?` the index after
+    /// the highest one so far.
     fn numbered(&self, names: &[String]) -> String {
         let mut highest = 0;
         self.replaced(|rest| {
@@ -169,25 +184,35 @@ impl<'t> StatementText<'t> {
                 _ => return None,
             };
             highest = highest.max(index);
-            Some((length, index))
+            Some(Replacement {
+                tokens: length,
+                parameter: index,
+            })
         })
     }
 
-    /// Calls `find` at each token. It returns how many tokens to replace by which parameter.
-    fn replaced(&self, mut find: impl FnMut(&[Token<'t>]) -> Option<(usize, usize)>) -> String {
+    /// Calls `find` with the rest of the statement at each token, and applies its replacements.
+    fn replaced(&self, mut find: impl FnMut(&[Token<'t>]) -> Option<Replacement>) -> String {
         let mut sql = String::new();
         let mut copied = 0;
         let mut rest = self.tokens.as_slice();
         while let Some(first) = rest.first() {
-            let found = find(rest);
-            if let Some((length, index)) = found {
-                sql += &format!("{}?{index} ", &self.sql[copied..first.start]);
-                copied = rest[length - 1].end();
-            }
-            rest = &rest[found.map_or(1, |(length, _)| length)..];
+            let Some(Replacement { tokens, parameter }) = find(rest) else {
+                rest = &rest[1..];
+                continue;
+            };
+            sql += &format!("{}?{parameter} ", &self.sql[copied..first.start]);
+            copied = rest[tokens - 1].end();
+            rest = &rest[tokens..];
         }
         sql + &self.sql[copied..]
     }
+}
+
+/// A number of tokens, and the index of the parameter that replaces them.
+struct Replacement {
+    tokens: usize,
+    parameter: usize,
 }
 
 fn is_literal(token: &Token<'_>) -> bool {
@@ -206,9 +231,12 @@ fn constant_length(tokens: &[Token<'_>]) -> Option<usize> {
     if is_real || first.is_any(&TIME_KEYWORDS) {
         return Some(1);
     }
-    tokens
-        .get(1)
-        .filter(|next| first.is_any(&TIME_FUNCTIONS) && next.is_sign("("))?;
+
+    // A call of a time function is constant if it has only literals, signs and such calls.
+    let is_time_call = first.is_any(&TIME_FUNCTIONS) && tokens.get(1)?.is_sign("(");
+    if !is_time_call {
+        return None;
+    }
     let mut end = 2;
     while !tokens.get(end)?.is_sign(")") {
         let is_plain = is_literal(&tokens[end])

@@ -17,7 +17,10 @@ pub enum Engine {
 impl Engine {
     /// Returns the name that users see.
     pub fn name(self) -> &'static str {
-        ["store", "mirror"][self as usize]
+        match self {
+            Engine::Store => "store",
+            Engine::Mirror => "mirror",
+        }
     }
 }
 
@@ -52,15 +55,15 @@ impl Work {
     /// Returns the cost in SQLite, in milliseconds. The weights are assumed nanoseconds per
     /// operation. `bench/routing.py` measures their error, except for lakes and tiers.
     pub fn store_ms(&self) -> f64 {
-        let reading =
+        let startup_ms = 0.005;
+        let reading_ns =
             4.0 * self.instructions + 25.0 * self.visited_rows + 100.0 * self.searched_pages;
-        0.005
-            + (reading
-                + 200.0 * self.sorted_rows
-                + 60.0 * self.calls
-                + self.extra_call_ns
-                + 20.0 * self.result_values)
-                / 1e6
+        let total_ns = reading_ns
+            + 200.0 * self.sorted_rows
+            + 60.0 * self.calls
+            + self.extra_call_ns
+            + 20.0 * self.result_values;
+        startup_ms + total_ns / 1e6
     }
 
     /// Returns the cost in a mirror, in milliseconds, with weights like those of `store_ms`.
@@ -71,6 +74,7 @@ impl Work {
             Tier::Lake => (10.0, 5.0),
         };
         // DuckDB joins equal keys by hashing, so SQLite's nested loops do not multiply its work.
+        // The time for computing is therefore capped by the number of scanned values.
         let computing = 2.0 * self.searched_pages + 8.0 * self.sorted_rows + 25.0 * self.calls;
         let per_value = scan_ns * self.column_values + computing.min(50.0 * self.column_values);
         startup_ms
