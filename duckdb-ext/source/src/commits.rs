@@ -29,7 +29,7 @@ pub(crate) struct LocalCommits {
     wanted: TableFilter,
     /// The last readable version, while the entries after it are unreadable.
     gap: Option<Version>,
-    /// Those of the last commit.
+    /// The virtual tables at the version of the last commit.
     virtual_tables: VirtualTables,
 }
 
@@ -69,6 +69,7 @@ impl LocalCommits {
         if let Some(table) = entry.unreadable.iter().find(is_wanted) {
             return Ok(Some(table.reason.clone()));
         }
+
         let Some(gap) = self.gap else { return Ok(None) };
         let stream = self.source.stream();
         match sound_difference(
@@ -76,8 +77,9 @@ impl LocalCommits {
             &stream.snapshot(entry.version)?,
             Selection::Changeset,
         ) {
-            Ok(difference) => {
-                (entry.schema, entry.changeset) = difference;
+            Ok((schema, changeset)) => {
+                entry.schema = schema;
+                entry.changeset = changeset;
                 entry.since = gap;
                 entry.left_out = Vec::new();
                 Ok(None)
@@ -93,7 +95,7 @@ impl LocalCommits {
 impl Commits for LocalCommits {
     fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>> {
         let source = self.source.clone();
-        let failed = |error| source.of_history(error);
+        let to_error = |error| source.of_history(error);
         let mut wanted = |version, table: &Table, extent| {
             filtered_name(table, extent, &*self.wanted)
                 .is_some_and(|name| follows(version, name, extent))
@@ -101,8 +103,8 @@ impl Commits for LocalCommits {
         let Some(entry) = self.reader.next_wanted(&mut wanted) else {
             return Ok(None);
         };
-        let mut entry = entry.map_err(failed)?;
-        if let Some(reason) = self.unreadable_reason(&mut entry).map_err(failed)? {
+        let mut entry = entry.map_err(to_error)?;
+        if let Some(reason) = self.unreadable_reason(&mut entry).map_err(to_error)? {
             self.gap.get_or_insert(entry.base);
             let commit =
                 commit_of(&entry, None, follows).map_err(corrupt_changeset(entry.version))?;
@@ -111,17 +113,19 @@ impl Commits for LocalCommits {
                 ..commit
             }));
         }
+
         // An entry that replaces pruned ones is not in the log, and so has no size.
         let spans_gap = self.gap.take().is_some() || entry.bytes == 0;
+        let commit = read(
+            &source,
+            entry,
+            &self.wanted,
+            &mut self.virtual_tables,
+            follows,
+        )?;
         Ok(Some(Commit {
             spans_gap,
-            ..read(
-                &source,
-                entry,
-                &self.wanted,
-                &mut self.virtual_tables,
-                follows,
-            )?
+            ..commit
         }))
     }
 }
@@ -149,11 +153,11 @@ impl Backlog for LocalBacklog {
         } = *self;
         let first = backlog.first;
         let transactions = backlog.transactions;
-        let mut decodes = |version, table: &Table, extent| {
-            filtered_name(table, extent, &*wanted).map_or(ControlFlow::Continue(false), |name| {
-                filter(version, name, extent)
-            })
-        };
+        let mut decodes =
+            |version, table: &Table, extent| match filtered_name(table, extent, &*wanted) {
+                Some(name) => filter(version, name, extent),
+                None => ControlFlow::Continue(false),
+            };
         let Some(entry) = backlog
             .coalesce(&mut decodes)
             .map_err(|error| source.of_history(error))?
@@ -237,6 +241,7 @@ fn read(
     {
         entry.changeset = changeset;
     }
+
     let current = source
         .stream()
         .schema(entry.version)
@@ -244,14 +249,18 @@ fn read(
     if !Arc::ptr_eq(&virtual_tables.schema, &current) {
         *virtual_tables = VirtualTables::of(&current, &**wanted);
     }
+
+    // The filter decides on a shadow table under the name of its virtual table.
     let mut follows = |version, name: &str, extent| {
-        let name = virtual_tables
-            .shadow(name)
-            .map_or(Some(name), |table| filtered_name(table, extent, &**wanted));
+        let name = match virtual_tables.shadow(name) {
+            Some(table) => filtered_name(table, extent, &**wanted),
+            None => Some(name),
+        };
         name.is_some_and(|name| follows(version, name, extent))
     };
     let mut commit = commit_of(&entry, schema.as_ref().map(table_changes), &mut follows)
         .map_err(corrupt_changeset(entry.version))?;
+
     let former = schema.map(|schema| VirtualTables::of(&schema.before, &**wanted));
     let snapshots = || {
         Ok([
@@ -267,17 +276,19 @@ fn read(
     Ok(commit)
 }
 
+/// Decodes the rows of the tables that `follows` accepts, and lists the others as left out.
 fn commit_of(
     entry: &Entry,
     schema: Option<Vec<TableChange>>,
     follows: DecodeFilter<'_>,
 ) -> std::result::Result<Commit, ChangesetError> {
-    let commit = Commit::empty(entry.version, entry.time_ms);
     let mut commit = Commit {
         schema,
         left_out: entry.left_out.clone(),
-        ..commit
+        ..Commit::empty(entry.version, entry.time_ms)
     };
+
+    // Decode a small changeset first, and filter its tables afterwards.
     if entry.changeset.len() < LARGE_CHANGESET_BYTES {
         decode(&entry.changeset, &mut commit)?;
         for index in (0..commit.tables.len()).rev() {
@@ -293,12 +304,14 @@ fn commit_of(
         }
         return Ok(commit);
     }
+
+    // Ask the filter before decoding. A table's bytes are estimated by its share of the rows.
     let sections = sections(&entry.changeset)?;
     let counted = count(&sections);
-    let all: u64 = counted.iter().map(|(_, rows)| rows).sum();
+    let all_rows: u64 = counted.iter().map(|(_, rows)| rows).sum();
     let mut left_out: HashSet<&str> = HashSet::new();
     for (table, rows) in counted {
-        let bytes = (entry.changeset.len() as u64).saturating_mul(rows) / all.max(1);
+        let bytes = (entry.changeset.len() as u64).saturating_mul(rows) / all_rows.max(1);
         if !follows(entry.version, table, Extent { rows, bytes }) {
             left_out.insert(table);
         }
@@ -316,12 +329,13 @@ fn commit_of(
 
 /// Adds the rows of a changeset to a commit.
 fn decode(changeset: &[u8], commit: &mut Commit) -> std::result::Result<(), ChangesetError> {
-    let mut into = None;
+    let mut current_table = None;
     for item in Reader::new(changeset) {
         match item? {
             Item::Table(header) => {
                 let target = Target::of(&header);
-                into = if target.null_key {
+                current_table = if target.null_key {
+                    // A mirror cannot look up a row whose key has NULL, so only name the table.
                     commit.unkeyed.push(target.table.to_string());
                     None
                 } else {
@@ -329,7 +343,7 @@ fn decode(changeset: &[u8], commit: &mut Commit) -> std::result::Result<(), Chan
                 };
             }
             Item::Change(change) => {
-                if let Some(index) = into {
+                if let Some(index) = current_table {
                     let table = &mut commit.tables[index];
                     table.rows.push(row_change(&change, &table.key));
                 }
@@ -377,13 +391,14 @@ fn count<'c>(sections: &[Section<'c>]) -> Vec<(&'c str, u64)> {
     let mut counted: Vec<(&str, u64)> = Vec::new();
     for Section { target, rows, .. } in sections.iter().filter(|section| !section.target.null_key) {
         match counted.iter_mut().find(|(table, _)| *table == target.table) {
-            Some((_, known)) => *known += rows,
+            Some((_, total)) => *total += rows,
             None => counted.push((target.table, *rows)),
         }
     }
     counted
 }
 
+/// Returns the index of a table's changes in `tables`, and adds an entry if it has none.
 fn table_index(tables: &mut Vec<TableChanges>, name: &str, header: &TableHeader<'_>) -> usize {
     if let Some(index) = tables.iter().position(|table| table.table == name) {
         return index;
@@ -400,26 +415,27 @@ fn table_index(tables: &mut Vec<TableChanges>, name: &str, header: &TableHeader<
 }
 
 fn row_change(change: &Change<'_>, key: &[usize]) -> RowChange {
-    let all = |record: Option<Record<'_>>| -> Vec<Option<Value>> {
-        record.map_or_else(Vec::new, |record| {
-            record
-                .values()
-                .map(|value| value.map(BorrowedValue::into_owned))
-                .collect()
-        })
+    let values_of = |record: Option<Record<'_>>| -> Vec<Option<Value>> {
+        let Some(record) = record else {
+            return Vec::new();
+        };
+        record
+            .values()
+            .map(|value| value.map(BorrowedValue::into_owned))
+            .collect()
     };
     match change.op {
         Op::Insert => RowChange::Insert(
-            all(change.new)
+            values_of(change.new)
                 .into_iter()
                 .map(Option::unwrap_or_default)
                 .collect(),
         ),
-        Op::Delete => RowChange::Delete(all(change.old)),
+        Op::Delete => RowChange::Delete(values_of(change.old)),
         Op::Update => {
-            // A changeset has the key of an update in its old record alone.
-            let old = all(change.old);
-            let mut new = all(change.new);
+            // A changeset has the key of an update in its old record alone, so copy it to the new.
+            let old = values_of(change.old);
+            let mut new = values_of(change.new);
             for index in key {
                 if let (Some(new), Some(old)) = (new.get_mut(*index), old.get(*index)) {
                     new.clone_from(old);

@@ -14,10 +14,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the default store of a plain file if it has one, and otherwise `location`.
 pub fn store_of(location: String) -> String {
-    let store = is_plain_file(Path::new(&location)).then(|| default_store(Path::new(&location)));
-    store
-        .filter(|store| Store::is_at(store))
-        .map_or(location, |store| store.to_string_lossy().into_owned())
+    if is_plain_file(Path::new(&location)) {
+        let store = default_store(Path::new(&location));
+        if Store::is_at(&store) {
+            return store.to_string_lossy().into_owned();
+        }
+    }
+    location
 }
 
 /// Follows `file` into the store at `directory`, which is created if necessary. Returns when the

@@ -20,20 +20,17 @@ pub(crate) fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Valu
     let refuse = |why: String| {
         let example = match names.as_slice() {
             [_] => "a value".to_string(),
-            _ => format!(
-                "{{{}}}",
-                names
-                    .iter()
-                    .map(|name| format!("'{name}': ..."))
-                    .collect::<Vec<_>>()
-                    .join(", ")
-            ),
+            _ => {
+                let members: Vec<_> = names.iter().map(|name| format!("'{name}': ...")).collect();
+                format!("{{{}}}", members.join(", "))
+            }
         };
         let names = names.join(", ");
         Error::input(format!(
             "{why}: the key of table {name} is ({names}), so give key := {example}"
         ))
     };
+
     if let Some(part) = table
         .key
         .iter()
@@ -47,31 +44,31 @@ pub(crate) fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Valu
         )));
     }
     if given.len() != names.len() {
-        let count = |count: usize| {
-            if count == 1 {
-                "one value".to_string()
-            } else {
-                format!("{count} values")
-            }
+        let count = match given.len() {
+            1 => "one value".to_string(),
+            count => format!("{count} values"),
         };
-        return Err(refuse(format!("key := has {}", count(given.len()))));
+        return Err(refuse(format!("key := has {count}")));
     }
+
+    // Values without names are in the order of the key.
     let in_order = given.iter().all(|(name, _)| name.is_empty());
-    let value = |(index, name): (usize, &&str)| {
-        let named = given
-            .iter()
-            .find(|(given, _)| given.eq_ignore_ascii_case(name));
+    let mut values = Vec::with_capacity(names.len());
+    for (index, name) in names.iter().enumerate() {
         let (_, value) = if in_order {
             &given[index]
         } else {
-            named.ok_or_else(|| refuse(format!("key := lacks {name}")))?
+            given
+                .iter()
+                .find(|(given, _)| given.eq_ignore_ascii_case(name))
+                .ok_or_else(|| refuse(format!("key := lacks {name}")))?
         };
-        match value {
-            Value::Null => Err(refuse(format!(
+        if matches!(value, Value::Null) {
+            return Err(refuse(format!(
                 "{name} is NULL in key :=, which finds no row"
-            ))),
-            value => Ok(value.clone()),
+            )));
         }
-    };
-    names.iter().enumerate().map(value).collect()
+        values.push(value.clone());
+    }
+    Ok(values)
 }

@@ -13,7 +13,7 @@ use maniac_history::{Bookmark, commit_time, named_head, sound_schema_of};
 use maniac_sqlite_format::{
     Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload,
 };
-use maniac_store::{StoreError, VersionRef};
+use maniac_store::{Snapshot, StoreError, VersionRef};
 
 use super::commits::{LocalBacklog, LocalCommits, difference, table_pieces};
 use super::follow::of_capture;
@@ -73,17 +73,22 @@ impl Source for LocalSource {
 
     fn catch_up(&self, timeout: Duration) -> Result<()> {
         self.check_location()?;
-        let followed = match &self.capture {
-            _ if self.branch != BranchId::MAIN => Ok(()),
-            Some(capture) => capture.catch_up(timeout, &mut |_, _| true),
-            None => maniac_follow::catch_up(&self.store(), timeout),
-        };
-        followed.map_err(of_capture)?;
+
+        // The capture of a plain file writes only to `main`.
+        if self.branch == BranchId::MAIN {
+            let followed = match &self.capture {
+                Some(capture) => capture.catch_up(timeout, &mut |_, _| true),
+                None => maniac_follow::catch_up(&self.store(), timeout),
+            };
+            followed.map_err(of_capture)?;
+        }
+
         if self.identity.kind() == SourceKind::Bucket {
             let polled =
                 Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
             polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
         }
+
         if self.identity.kind() == SourceKind::Path {
             self.store()
                 .cluster_node()
@@ -101,25 +106,27 @@ impl Source for LocalSource {
     }
 
     fn check_contact(&self) -> Result<()> {
-        self.capture
-            .as_ref()
-            .map_or(Ok(()), |capture| capture.check())
-            .map_err(of_capture)?;
+        if let Some(capture) = &self.capture {
+            capture.check().map_err(of_capture)?;
+        }
+
         let store = self.store();
         let location = &self.identity.location;
-        match (self.identity.kind() == SourceKind::Bucket)
-            .then(|| maniac_remote::replica_failure(&store))
-            .flatten()
+        if self.identity.kind() == SourceKind::Bucket
+            && let Some(failure) = maniac_remote::replica_failure(&store)
         {
-            Some(failure) => Err(Error::with_kind(
+            return Err(Error::with_kind(
                 Kind::Unavailable,
                 format!("{location} is currently not being replicated: {failure}"),
-            )),
-            None if self.identity.kind() == SourceKind::Path => store
+            ));
+        }
+        if self.identity.kind() == SourceKind::Path {
+            store
                 .cluster_node()
                 .check_current(Duration::ZERO)
-                .map_err(of_store),
-            None => store.cluster_node().check_contact().map_err(of_store),
+                .map_err(of_store)
+        } else {
+            store.cluster_node().check_contact().map_err(of_store)
         }
     }
 
@@ -129,6 +136,7 @@ impl Source for LocalSource {
             .wait_until(Some(timeout), || self.store().head() > after || done())
             .map_err(of_store)?;
         let head = self.store().head();
+        // Fail if the branch has been dropped or renamed.
         self.head()?;
         Ok(head)
     }
@@ -155,13 +163,8 @@ impl Source for LocalSource {
         to: Version,
         max_bytes: u64,
     ) -> Result<Option<Commit>> {
-        let before = match self
-            .store()
-            .snapshot(BranchId(of.branch_id), from)
-            .map_err(of_store)
-        {
-            Err(Error::HistoryPruned(_)) => return Ok(None),
-            before => before?,
+        let Some(before) = self.retained_snapshot(of, from)? else {
+            return Ok(None);
         };
         let after = self.snapshot(to)?;
         let pages = before.differing_pages(&after).map_err(of_store)?;
@@ -169,19 +172,22 @@ impl Source for LocalSource {
             return Ok(None);
         }
         let mut commit = difference(self, &before, &after)?;
+
         // If a table was replaced by one with another key, the changeset lacks its deleted rows.
+        // Report such a table as left out.
         let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
-        let made = match_tables(&old, &*self.schema(to)?)
-            .into_iter()
-            .filter(|pair| pair.old.is_none());
-        let remade = made
-            .filter_map(|pair| pair.new)
-            .filter(|table| old.table(&table.name).is_some());
-        commit
-            .left_out
-            .extend(remade.map(|table| table.name.clone()));
-        let [old, new] =
-            [old, self.schema(to)?].map(|schema| VirtualTables::of(&schema, &|_, _| true));
+        for pair in match_tables(&old, &*self.schema(to)?) {
+            if pair.old.is_none()
+                && let Some(created) = pair.new
+                && old.table(&created.name).is_some()
+            {
+                commit.left_out.push(created.name.clone());
+            }
+        }
+
+        let new = self.schema(to)?;
+        let old = VirtualTables::of(&old, &|_, _| true);
+        let new = VirtualTables::of(&new, &|_, _| true);
         new.rewrite(&old, &mut commit, || Ok([before.clone(), after.clone()]))?;
         Ok(Some(commit))
     }
@@ -197,13 +203,13 @@ impl Source for LocalSource {
             before => before?,
         };
         let pairs = match_tables(&*self.schema(from)?, &*self.schema(to)?);
-        let is_it = |side: &Option<Arc<Table>>| {
+        let is_table = |side: &Option<Arc<Table>>| {
             side.as_ref()
                 .is_some_and(|side| is_mirrored(side) && side.name.eq_ignore_ascii_case(table))
         };
         if !pairs
             .iter()
-            .any(|pair| is_it(&pair.old) && is_it(&pair.new))
+            .any(|pair| is_table(&pair.old) && is_table(&pair.new))
         {
             return Ok(None);
         }
@@ -211,13 +217,8 @@ impl Source for LocalSource {
     }
 
     fn renamed(&self, (of, from): (&Identity, Version), to: Version) -> Result<Vec<TableChange>> {
-        let before = match self
-            .store()
-            .snapshot(BranchId(of.branch_id), from)
-            .map_err(of_store)
-        {
-            Err(Error::HistoryPruned(_)) => return Ok(Vec::new()),
-            before => before?,
+        let Some(before) = self.retained_snapshot(of, from)? else {
+            return Ok(Vec::new());
         };
         let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
         let pairs = match_tables(&old, &*self.schema(to)?)
@@ -304,13 +305,13 @@ impl Source for LocalSource {
             .map_err(unreadable)?
             .ok_or_else(missing)?;
         let schema = self.schema(at)?;
-        let found = schema.table(table).ok_or_else(missing)?;
+        let definition = schema.table(table).ok_or_else(missing)?;
         let open = |stored: &Table| {
             PageScan::open(snapshot.clone(), &database, stored, description.clone()).map(Arc::new)
         };
-        Ok(match virtual_table(&schema, found) {
+        Ok(match virtual_table(&schema, definition) {
             Some(table) => scan_of(open(&table.directory)?, table, schema, snapshot.clone()),
-            None => open(found)?,
+            None => open(definition)?,
         })
     }
 
@@ -319,12 +320,14 @@ impl Source for LocalSource {
         let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
         let missing = || self.unreadable(at, Kind::NotFound, &format!("no table {table}"));
         let schema = self.schema(at)?;
-        let found = schema.table(table).ok_or_else(missing)?;
-        let assembled = virtual_table(&schema, found);
-        let (keyed, stored) = assembled
-            .as_ref()
-            .map_or((&**found, found), |table| (&table.keyed, &table.directory));
-        let key = resolve(&found.name, keyed, key)?;
+        let definition = schema.table(table).ok_or_else(missing)?;
+        let assembled = virtual_table(&schema, definition);
+        let (keyed, stored) = match &assembled {
+            Some(table) => (&table.keyed, &table.directory),
+            None => (&**definition, definition),
+        };
+        let key = resolve(&definition.name, keyed, key)?;
+
         let database = Database::open(&snapshot)
             .map_err(unreadable)?
             .ok_or_else(missing)?;
@@ -352,29 +355,31 @@ impl Source for LocalSource {
             .map_err(unreadable)?
             .ok_or_else(missing)?;
         let schema = self.schema(at)?;
-        let found = schema.table(table).ok_or_else(missing)?;
-        if let Some(table) = virtual_table(&schema, found) {
+        let definition = schema.table(table).ok_or_else(missing)?;
+        if let Some(table) = virtual_table(&schema, definition) {
             let mut reader = RowReader::new(&schema, &table);
             return rowids
                 .iter()
                 .map(|rowid| reader.row(&database, *rowid).map_err(unreadable))
                 .collect();
         }
-        let layout = layout_of(&database, found);
-        let read = |rowids| self.rows_of(&database, found, &layout, at, rowids);
-        // Counting the processors reads several files, which takes longer than reading a few rows.
+
+        let layout = layout_of(&database, definition);
+        let read = |rowids| self.rows_of(&database, definition, &layout, at, rowids);
+        // Counting the processors reads several files, which takes longer than reading a few rows,
+        // so read those right away.
         if rowids.len() <= ROWS_PER_THREAD {
             return read(rowids);
         }
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
         let share = rowids.len().div_ceil(threads).max(ROWS_PER_THREAD);
         let mut shares = rowids.chunks(share);
-        let own = shares.next().unwrap_or_default();
+        let first_share = shares.next().unwrap_or_default();
         thread::scope(|scope| {
             let others: Vec<_> = shares
                 .map(|rowids| scope.spawn(move || read(rowids)))
                 .collect();
-            let mut rows = read(own)?;
+            let mut rows = read(first_share)?;
             for other in others {
                 rows.append(&mut other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
             }
@@ -388,13 +393,14 @@ impl Source for LocalSource {
         }
         let scan = self.scan(at, table)?;
         let sample = scan.sample();
-        let parts = (scan.parts() as u64, sample.parts().max(1) as u64);
+        let all_parts = scan.parts() as u64;
+        let sampled_parts = sample.parts().max(1) as u64;
         let mut count = 0;
         sample.reader(&[]).read_while(&mut |rows| {
             count += rows.len() as u64;
             true
         })?;
-        Ok(count * parts.0 / parts.1)
+        Ok(count * all_parts / sampled_parts)
     }
 
     fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {
@@ -404,7 +410,7 @@ impl Source for LocalSource {
         let snapshot = self.snapshot(at)?;
         let schema = self.schema(at)?;
         let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
-        // A renamed table keeps its root page.
+        // A renamed table keeps its root page, so find it by that if it had another name then.
         let renamed = || {
             let now = self.schema(self.head().ok()?).ok()?;
             let root = now.table(table)?.root;
@@ -413,34 +419,37 @@ impl Source for LocalSource {
                 .iter()
                 .find(|then| root.0 != 0 && then.root == root && now.table(&then.name).is_none())
         };
-        match (
-            Database::open(&snapshot).map_err(unreadable)?,
-            schema.table(table).or_else(renamed),
-        ) {
-            (Some(database), Some(table)) if !table.without_rowid => {
-                let root =
-                    virtual_table(&schema, table).map_or(table.root, |table| table.directory.root);
-                if root.0 == 0 {
-                    Ok(None)
-                } else {
-                    database.last_rowid(root).map_err(unreadable)
-                }
-            }
-            _ => Ok(None),
+        let database = Database::open(&snapshot).map_err(unreadable)?;
+        let definition = schema.table(table).or_else(renamed);
+        let (Some(database), Some(definition)) = (database, definition) else {
+            return Ok(None);
+        };
+        if definition.without_rowid {
+            return Ok(None);
         }
+
+        let root = match virtual_table(&schema, definition) {
+            Some(table) => table.directory.root,
+            None => definition.root,
+        };
+        // A virtual table whose rows cannot be read has no b-tree.
+        if root.0 == 0 {
+            return Ok(None);
+        }
+        database.last_rowid(root).map_err(unreadable)
     }
 
     fn resolve(&self, reference: &str) -> Result<Version> {
         let reference =
             VersionRef::parse(reference).map_err(|error| Error::input(error.to_string()))?;
         let resolve = || self.store().refs().resolve(self.branch, reference.clone());
-        match resolve() {
-            Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => {
-                self.fetch_history().map(|()| resolve())?
-            }
-            outcome => outcome,
+        let mut resolved = resolve();
+        if let Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) = resolved {
+            // A replica may start after that version, so fetch the older history and try again.
+            self.fetch_history()?;
+            resolved = resolve();
         }
-        .map_err(|error| Error::with_kind(error.kind(), error))
+        resolved.map_err(|error| Error::with_kind(error.kind(), error))
     }
 
     fn time_of(&self, version: Version) -> Option<i64> {
@@ -474,7 +483,7 @@ impl Source for LocalSource {
     }
 
     fn fetch_history(&self) -> Result<()> {
-        // The replica of a bucket downloads what it lacks on demand.
+        // The replica of a bucket downloads what it lacks on demand, so it needs nothing here.
         if self.identity.kind() == SourceKind::Cluster {
             self.reopen(true)
         } else {
@@ -490,6 +499,15 @@ impl Source for LocalSource {
 }
 
 impl LocalSource {
+    /// Returns the snapshot of any branch of this store, or `None` if it has been pruned.
+    fn retained_snapshot(&self, of: &Identity, at: Version) -> Result<Option<Snapshot>> {
+        let snapshot = self.store().snapshot(BranchId(of.branch_id), at);
+        match snapshot.map_err(of_store) {
+            Err(Error::HistoryPruned(_)) => Ok(None),
+            snapshot => snapshot.map(Some),
+        }
+    }
+
     /// Returns the version whose rows count as older than a time, or `None` if no row does.
     fn version_for_age(&self, time_ms: i64) -> Result<Option<Version>> {
         let resolve = || {
@@ -522,6 +540,7 @@ impl LocalSource {
         }
     }
 
+    /// Looks up rows of an ordinary table by rowid. A missing row is `None`.
     fn rows_of(
         &self,
         database: &Database<'_>,

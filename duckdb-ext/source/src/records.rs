@@ -16,11 +16,11 @@ use maniac_model::error::{Error, Result};
 /// Caches facts about the most recently read commits. The cache affects only speed.
 #[derive(Default)]
 pub(crate) struct Records {
-    cache: Mutex<Cache>,
+    cache: Mutex<RecordsCache>,
 }
 
 #[derive(Default)]
-struct Cache {
+struct RecordsCache {
     /// An inclusive range of versions in which no table has a stored generated column.
     without: Option<(Version, Version)>,
     /// A tracker of records, and the version that it is at.
@@ -36,39 +36,45 @@ impl Records {
         newer: Option<&Schema>,
         snapshot: impl Fn(Version) -> Result<Snapshot>,
     ) -> Result<Option<Vec<u8>>> {
-        let failed = |error: &dyn std::fmt::Display| {
+        let corrupt = |error: &dyn std::fmt::Display| {
             Error::with_kind(
                 Kind::Corrupt,
                 format!("the changes of version {}: {error}", entry.version),
             )
         };
         let mut cache = self.cache.lock();
+
+        // Find out whether any table has such a column, without reading a schema if possible.
         let without = cache
             .without
             .filter(|(first, last)| (first..=last).contains(&&entry.since));
+        let has_tracker = cache
+            .tracker
+            .as_ref()
+            .is_some_and(|(at, _)| *at == entry.since);
         let has_stored_generated = match newer {
             Some(newer) => has_stored_generated(newer),
             None if without.is_some() => false,
-            None if cache
-                .tracker
-                .as_ref()
-                .is_some_and(|(at, _)| *at == entry.since) =>
-            {
-                true
+            None if has_tracker => true,
+            None => {
+                let schema =
+                    sound_schema_of(&snapshot(entry.since)?).map_err(|error| corrupt(&error))?;
+                has_stored_generated(&schema)
             }
-            None => has_stored_generated(
-                &*sound_schema_of(&snapshot(entry.since)?).map_err(|error| failed(&error))?,
-            ),
         };
         if !has_stored_generated {
-            let first = without.map_or(entry.version, |(first, _)| first);
-            let last = without.map_or(entry.version, |(_, last)| last.max(entry.version));
-            *cache = Cache {
-                without: Some((first, last)),
+            let range = match without {
+                Some((first, last)) => (first, last.max(entry.version)),
+                None => (entry.version, entry.version),
+            };
+            *cache = RecordsCache {
+                without: Some(range),
                 tracker: None,
             };
             return Ok(None);
         }
+
+        // Compare the pages, with the previous commit's tracker if it is cached.
         let before = snapshot(entry.since)?;
         let after = snapshot(entry.version)?;
         let pages = if entry.since == entry.base {
@@ -76,7 +82,7 @@ impl Records {
         } else {
             before
                 .differing_pages(&after)
-                .map_err(|error| failed(&error))?
+                .map_err(|error| corrupt(&error))?
         };
         let cached_tracker = std::mem::take(&mut *cache)
             .tracker
@@ -104,9 +110,9 @@ impl Records {
                 let difference = sound_difference(&before, &after, Selection::Stored);
                 difference
                     .map(|(_, changeset)| Some(changeset))
-                    .map_err(|error| failed(&error))
+                    .map_err(|error| corrupt(&error))
             }
-            Err(error) => Err(failed(&error)),
+            Err(error) => Err(corrupt(&error)),
         }
     }
 }

@@ -36,6 +36,7 @@ pub(crate) struct PageScan {
     pages: Vec<PageNo>,
     /// The cell index of a single-row scan.
     only: Option<usize>,
+    /// The index into `pages` of the first page that no reader has claimed.
     next: AtomicUsize,
     /// Store and version, for messages.
     description: String,
@@ -89,18 +90,20 @@ impl PageScan {
     /// Claims the next run, as a range of indexes into `pages`.
     fn take(&self) -> Option<Range<usize>> {
         let end_of = |start: usize| start + run_of(self.pages.len() - start);
-        let taken = self
+        let claimed = self
             .next
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
                 (next < self.pages.len()).then(|| end_of(next))
             });
-        let taken = taken.ok().map(|start| start..end_of(start))?;
+        let start = claimed.ok()?;
+        let run = start..end_of(start);
+
         // This also releases pages that other readers use. Their next access maps them again.
-        let pages = (RELEASED_BYTES / self.snapshot.page_size()).max(1);
-        if taken.start / pages < taken.end / pages {
+        let pages_per_release = (RELEASED_BYTES / self.snapshot.page_size()).max(1);
+        if run.start / pages_per_release < run.end / pages_per_release {
             self.snapshot.release();
         }
-        Some(taken)
+        Some(run)
     }
 }
 
@@ -140,17 +143,14 @@ impl TableScan for PageScan {
 
     fn sample(&self) -> Arc<dyn TableScan> {
         let pages = &self.pages;
-        let ranges = sample_ranges(pages.len()).flat_map(|range| pages[range].iter().copied());
-        let snapshot = self.snapshot.clone();
-        let layout = self.layout.clone();
-        let description = self.description.clone();
+        let sampled = sample_ranges(pages.len()).flat_map(|range| pages[range].iter().copied());
         Arc::new(PageScan {
-            snapshot,
-            layout,
-            pages: ranges.collect(),
+            snapshot: self.snapshot.clone(),
+            layout: self.layout.clone(),
+            pages: sampled.collect(),
             only: self.only,
             next: AtomicUsize::new(0),
-            description,
+            description: self.description.clone(),
         })
     }
 
@@ -193,14 +193,14 @@ struct PageReader {
 }
 
 impl PageReader {
-    /// Passes up to `limit` of the page's first `cells` rows to `each`. A row with overflow pages
-    /// is passed in a block of its own.
+    /// Passes up to `limit` of the page's first `cells` rows to `receive`. A row with overflow
+    /// pages is passed in a block of its own.
     fn read_page(
         &mut self,
         database: &Database<'_>,
         (page, cells): (&TreePage<'_>, usize),
         limit: usize,
-        each: &mut dyn FnMut(&RowsView<'_>) -> Result<()>,
+        receive: &mut dyn FnMut(&RowsView<'_>) -> Result<()>,
     ) -> Result<usize> {
         let unreadable = |kind, error: &dyn std::fmt::Display| {
             Error::with_kind(kind, format!("{}: {error}", self.scan.description))
@@ -220,7 +220,7 @@ impl PageReader {
                         .push(cell.rowid, &payload, 0..payload.len())
                         .map_err(malformed)?;
                     self.cell += 1;
-                    each(&self.block.rows(&self.layout, &payload))?;
+                    receive(&self.block.rows(&self.layout, &payload))?;
                     return Ok(1);
                 }
                 break;
@@ -231,7 +231,7 @@ impl PageReader {
                 .map_err(malformed)?;
             self.cell += 1;
         }
-        each(&self.block.rows(&self.layout, page.bytes()))?;
+        receive(&self.block.rows(&self.layout, page.bytes()))?;
         Ok(self.block.len())
     }
 }
@@ -240,7 +240,7 @@ impl Reader for PageReader {
     fn read(
         &mut self,
         limit: usize,
-        each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
+        receive: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
     ) -> Result<usize> {
         let scan = self.scan.clone();
         let unreadable = |kind, error: &dyn std::fmt::Display| {
@@ -263,6 +263,7 @@ impl Reader for PageReader {
             let page = database
                 .tree_page(no, no, 0)
                 .map_err(|error| unreadable(error.kind(), &error))?;
+            // The interior pages of a table hold only keys, unlike those of an index.
             let cells = if page.kind() == PageKind::InteriorTable {
                 0
             } else {
@@ -271,7 +272,7 @@ impl Reader for PageReader {
             let cells = scan.only.map_or(cells, |only| cells.min(only + 1));
             while self.cell < cells && rows < limit {
                 rows += self.read_page(&database, (&page, cells), limit - rows, &mut |block| {
-                    each(rows, block)
+                    receive(rows, block)
                 })?;
             }
             if self.cell >= cells {

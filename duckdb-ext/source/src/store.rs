@@ -24,7 +24,7 @@ use maniac_model::sql::literal;
 pub type Rows = Box<dyn Iterator<Item = Result<relations::Row>> + Send>;
 
 /// The store that a source reads. A replica is replaced when it has been removed from the cache.
-struct Opened {
+struct OpenStream {
     stream: Stream,
     /// See [`Source::timeline`].
     timeline: u64,
@@ -33,7 +33,7 @@ struct Opened {
 /// A branch of a local store, or of the local replica of a cluster or a bucket.
 #[derive(Clone)]
 pub struct LocalSource {
-    opened: Arc<RwLock<Opened>>,
+    opened: Arc<RwLock<OpenStream>>,
     pub(super) keyfile: Option<Arc<str>>,
     /// The absolute path as it was given, if a link in it may later lead to another store.
     link: Option<Arc<Path>>,
@@ -64,9 +64,14 @@ impl LocalSource {
             directory: directory_of(location)?,
         };
         let stream = Stream::new(&store, branch.id);
-        let path = identity.directory.and(std::path::absolute(location).ok());
-        let link = path.filter(|path| path != store.path()).map(Arc::from);
-        let opened = Arc::new(RwLock::new(Opened {
+        // The store's own path is resolved, so a different one has a link in it.
+        let link = match std::path::absolute(location) {
+            Ok(path) if identity.directory.is_some() && path != store.path() => {
+                Some(Arc::from(path))
+            }
+            _ => None,
+        };
+        let opened = Arc::new(RwLock::new(OpenStream {
             stream,
             timeline: 0,
         }));
@@ -86,7 +91,7 @@ impl LocalSource {
     /// Returns another branch of the same store.
     pub(super) fn with_branch(self, branch: BranchId, identity: Identity) -> LocalSource {
         let store = self.store();
-        let opened = Arc::new(RwLock::new(Opened {
+        let opened = Arc::new(RwLock::new(OpenStream {
             stream: Stream::new(&store, branch),
             timeline: 0,
         }));
@@ -143,25 +148,29 @@ impl LocalSource {
         let location = &self.identity.location;
         let bookmark =
             Bookmark::at_head(&store, self.branch).map_err(|error| self.of_history(error))?;
-        let again = open_store(location, self.keyfile.as_deref(), with_history)?;
+        let new_store = open_store(location, self.keyfile.as_deref(), with_history)?;
         let presence = bookmark
-            .find_in(&again)
+            .find_in(&new_store)
             .map_err(|error| self.of_history(error))?;
         if let Presence::Absent { .. } = presence {
             return Err(replaced(location));
         }
+
+        // Another thread may have switched in the meantime, and then its replica is kept.
         let mut opened = self.opened.write();
-        if Arc::ptr_eq(opened.stream.source().0, &store) && !Arc::ptr_eq(&again, &store) {
+        if Arc::ptr_eq(opened.stream.source().0, &store) && !Arc::ptr_eq(&new_store, &store) {
             tracing::info!(
                 store = self.identity.store,
                 ?presence,
                 "switched to a new replica"
             );
-            opened.stream = Stream::new(&again, self.branch);
+            opened.stream = Stream::new(&new_store, self.branch);
             // The name of a cluster's replica has the cluster's id, so both have one history.
             let is_same_cluster = self.identity.kind() == SourceKind::Cluster
-                && store.path().file_prefix() == again.path().file_prefix();
-            opened.timeline += u64::from(presence == Presence::Unknown && !is_same_cluster);
+                && store.path().file_prefix() == new_store.path().file_prefix();
+            if presence == Presence::Unknown && !is_same_cluster {
+                opened.timeline += 1;
+            }
         }
         Ok(())
     }
@@ -303,12 +312,10 @@ pub fn branch_of(location: &str, asked: Option<String>) -> Result<String> {
 /// Returns the store's name: `shop` for `data/shop.maniac`. A cluster has no name.
 pub fn store_name(location: &str) -> Option<&str> {
     let last = SourceName::parse(location).ok()?.file_name()?;
-    Some(
-        last.rsplit_once('.')
-            .map(|(stem, _)| stem)
-            .filter(|stem| !stem.is_empty())
-            .unwrap_or(last),
-    )
+    match last.rsplit_once('.') {
+        Some((stem, _)) if !stem.is_empty() => Some(stem),
+        _ => Some(last),
+    }
 }
 
 pub(super) fn replaced(location: &str) -> Error {
@@ -318,6 +325,7 @@ pub(super) fn replaced(location: &str) -> Error {
     ))
 }
 
+/// Opens the store at a path, or the local replica of a cluster or a bucket.
 fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Result<Arc<Store>> {
     let key = KeyChoice::of_parameter(keyfile);
     if let Some(cluster) = ClusterUrl::parse(location).map_err(not_opened)? {
@@ -329,6 +337,7 @@ fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Resu
         maniac_remote::use_archive(&replica);
         return Ok(replica);
     }
+
     let store = Store::open_with(Path::new(location), maniac_remote::open_options(), &key)
         .map_err(not_opened)?;
     if store.is_replica() && store.log().replica().is_joining() {
@@ -345,6 +354,7 @@ fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Resu
     Ok(store)
 }
 
+/// Returns the device and the inode of a local store's directory.
 fn directory_of(location: &str) -> Result<Option<(u64, u64)>> {
     if SourceKind::of(location).is_remote() {
         return Ok(None);
@@ -359,22 +369,21 @@ fn with_its_kind(error: HistoryError) -> Error {
     Error::with_kind(error.kind(), error)
 }
 
+/// Converts an error of opening a store, and adds advice for the common mistakes.
 fn not_opened(error: StoreError) -> Error {
     match error {
         StoreError::NotFound { path } => {
-            let here = std::env::current_dir()
-                .map_or_else(|_| String::new(), |dir| format!(" in {}", dir.display()));
+            let here = match std::env::current_dir() {
+                Ok(dir) if !path.is_absolute() => format!(" in {}", dir.display()),
+                _ => String::new(),
+            };
             Error::with_kind(
                 Kind::NotFound,
                 format!(
                     "there is no store at {}{}: check the path. A store is made by opening it in SQLite: \
                  .open 'file:{}?vfs=maniac'",
                     path.display(),
-                    if path.is_absolute() {
-                        String::new()
-                    } else {
-                        here
-                    },
+                    here,
                     path.display()
                 ),
             )
@@ -388,6 +397,7 @@ fn not_opened(error: StoreError) -> Error {
     }
 }
 
+/// Converts a store's error. Those that a mirror handles specially get variants of their own.
 pub(super) fn of_store(error: StoreError) -> Error {
     match error {
         StoreError::BranchDropped { .. } => Error::Gone(format!(

@@ -19,8 +19,10 @@ pub(crate) fn is_mirrored(table: &Table) -> bool {
 
 /// Returns the definition of a virtual table whose rows can be read.
 pub(crate) fn virtual_table(schema: &Schema, table: &Table) -> Option<Arc<VirtualTable>> {
-    matches!(table.kind, TableKind::Virtual { .. })
-        .then(|| define(schema, table).ok().map(Arc::new))?
+    if !matches!(table.kind, TableKind::Virtual { .. }) {
+        return None;
+    }
+    define(schema, table).ok().map(Arc::new)
 }
 
 /// Returns true if the table is wanted, or stores a wanted virtual table.
@@ -57,14 +59,17 @@ pub(crate) fn refusal(schema: &Schema, name: &str) -> Option<String> {
 /// Returns a table's stored columns, preceded by the rowid if it declares no key.
 pub(crate) fn source_table(table: &Table) -> SourceTable {
     let by_rowid = matches!(table.key_form(), KeyForm::Rowid);
-    let rowid = by_rowid.then(|| SourceColumn {
-        name: ROWID_COLUMN.to_string(),
-        declared: "INTEGER".to_string(),
-        default: Some(Value::Null),
-    });
-    let mut key = if by_rowid { vec![0] } else { Vec::new() };
+    let mut columns = Vec::new();
+    let mut key = Vec::new();
+    if by_rowid {
+        key.push(0);
+        columns.push(SourceColumn {
+            name: ROWID_COLUMN.to_string(),
+            declared: "INTEGER".to_string(),
+            default: Some(Value::Null),
+        });
+    }
     let mut key_is_rowid = by_rowid;
-    let mut columns: Vec<SourceColumn> = rowid.into_iter().collect();
     for (index, column) in table.selected_columns(Selection::Stored) {
         if !by_rowid && table.key_position(index) > 0 {
             key.push(columns.len());
@@ -81,20 +86,20 @@ pub(crate) fn source_table(table: &Table) -> SourceTable {
             },
         });
     }
-    // Core Data begins each table of an entity with these columns.
-    if columns
-        .iter()
-        .take(3)
-        .map(|column| &column.name)
-        .eq(["Z_PK", "Z_ENT", "Z_OPT"])
-    {
-        let times = columns
-            .iter_mut()
-            .filter(|column| column.declared == "TIMESTAMP");
-        times.for_each(|column| column.declared = ColumnType::CORE_DATA_TIME.into());
+
+    // Core Data begins each table of an entity with these columns. Its timestamps have an epoch of
+    // their own, so they get a type of their own.
+    let first_names = columns.iter().take(3).map(|column| &column.name);
+    if first_names.eq(["Z_PK", "Z_ENT", "Z_OPT"]) {
+        for column in &mut columns {
+            if column.declared == "TIMESTAMP" {
+                column.declared = ColumnType::CORE_DATA_TIME.into();
+            }
+        }
     }
+
     for index in &key {
-        // DuckDB cannot index a list.
+        // DuckDB cannot index a list, so a vector in the key stays a blob.
         if matches!(
             ColumnType::of_declared(&columns[*index].declared),
             ColumnType::Vector(_)
@@ -113,16 +118,14 @@ pub(crate) fn source_table(table: &Table) -> SourceTable {
 
 /// Returns the changed tables, paired in the same way as in the commit's changeset.
 pub(crate) fn table_changes(schema: &SchemaChange) -> Vec<TableChange> {
-    let pairs = match_changed(&schema.before, &schema.after)
-        .into_iter()
-        .map(|pair| {
-            let mirrored = |table: &Arc<Table>| is_mirrored(table);
-            TableChange {
-                before: pair.old.filter(mirrored).map(|table| table.name.clone()),
-                after: pair.new.filter(mirrored).map(|table| source_table(&table)),
-            }
-        });
-    pairs
-        .filter(|change| change.before.is_some() || change.after.is_some())
-        .collect()
+    let mirrored = |table: &Arc<Table>| is_mirrored(table);
+    let mut changes = Vec::new();
+    for pair in match_changed(&schema.before, &schema.after) {
+        let before = pair.old.filter(mirrored).map(|table| table.name.clone());
+        let after = pair.new.filter(mirrored).map(|table| source_table(&table));
+        if before.is_some() || after.is_some() {
+            changes.push(TableChange { before, after });
+        }
+    }
+    changes
 }

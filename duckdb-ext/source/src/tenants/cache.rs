@@ -36,7 +36,10 @@ impl SourceCache {
         let cache = Arc::<SourceCache>::default();
         let weak = Arc::downgrade(&cache);
         let monitor = move || {
-            while let Some(cpu_time) = weak.upgrade().map(|cache| cache.poll()) {
+            while let Some(cache) = weak.upgrade() {
+                let cpu_time = cache.poll();
+                // Release the cache before the pause, so that it can be dropped meanwhile.
+                drop(cache);
                 thread::sleep((cpu_time * PAUSE_PER_CPU_TIME).clamp(MIN_PAUSE, MAX_PAUSE));
             }
         };
@@ -81,19 +84,23 @@ impl SourceCache {
             .into_iter()
             .filter_map(|source| Some((source.last_use()?, source)))
             .collect();
-        let excess = (open.len() + 1).saturating_sub(MAX_OPEN);
+        let mut excess = (open.len() + 1).saturating_sub(MAX_OPEN);
         open.sort_by_key(|(last_use, _)| *last_use);
-        open.iter()
-            .filter(|(_, source)| source.close(true))
-            .take(excess)
-            .for_each(drop);
+        for (_, source) in &open {
+            if excess == 0 {
+                break;
+            }
+            if source.close(true) {
+                excess -= 1;
+            }
+        }
     }
 
     /// Checks the closed sources, and closes the idle ones. Returns the CPU time of the checks.
     fn poll(&self) -> Duration {
         let start = thread_cpu_time();
         let mut sources = self.sources();
-        for source in sources.iter() {
+        for source in &sources {
             source.check_fingerprint();
         }
         sources.retain(|source| {

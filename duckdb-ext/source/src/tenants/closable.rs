@@ -40,12 +40,20 @@ struct Closed {
     fingerprint: Option<Arc<Fingerprint>>,
 }
 
+impl Closed {
+    /// Returns the heads, unless the store or the file may have changed since it was closed.
+    fn current_heads(&self) -> Option<Heads> {
+        self.fingerprint.is_some().then_some(self.heads)
+    }
+}
+
+/// Values that change with each commit, and can be read without opening the store.
 struct Fingerprint {
     store: HeadFingerprint,
     file: Option<FileFingerprint>,
 }
 
-enum State {
+enum SourceState {
     Open {
         source: Arc<LocalSource>,
         last_use: Instant,
@@ -59,7 +67,7 @@ pub(crate) struct ClosableSource {
     identity: Identity,
     /// Held while the source is being opened or closed.
     transition: Mutex<()>,
-    state: Mutex<State>,
+    state: Mutex<SourceState>,
 }
 
 impl ClosableSource {
@@ -67,15 +75,14 @@ impl ClosableSource {
         (opener.before_open)();
         let location = &opener.location;
         let keyfile = opener.keyfile.as_deref();
-        let capture = opener
-            .file
-            .as_ref()
-            .map(|file| follow(file, location, keyfile))
-            .transpose()?;
+        let capture = match &opener.file {
+            Some(file) => Some(follow(file, location, keyfile)?),
+            None => None,
+        };
         let mut source = LocalSource::open(location, branch, keyfile)?;
         source.capture = capture;
         let identity = source.identity();
-        let state = Mutex::new(State::Open {
+        let state = Mutex::new(SourceState::Open {
             source: Arc::new(source),
             last_use: Instant::now(),
         });
@@ -90,8 +97,8 @@ impl ClosableSource {
     /// Returns the time of the last read, or `None` if the source is closed.
     pub(crate) fn last_use(&self) -> Option<Instant> {
         match &*self.state.lock() {
-            State::Open { last_use, .. } => Some(*last_use),
-            State::Closed(_) => None,
+            SourceState::Open { last_use, .. } => Some(*last_use),
+            SourceState::Closed(_) => None,
         }
     }
 
@@ -101,78 +108,85 @@ impl ClosableSource {
         let Some(_transition) = self.transition.try_lock() else {
             return false;
         };
-        // The state and this function each have a reference.
+        // The state and this function each have a reference, so any further one is a user's.
         let is_unused = |source: &Arc<LocalSource>| Arc::strong_count(source) == 2;
         let Some(source) = self.if_open().filter(is_unused) else {
             return false;
         };
         let fingerprint = self.take_fingerprint(&source);
-        let closed = describe(&source, fingerprint)
-            .ok()
-            .filter(|closed| is_forced || closed.fingerprint.is_some());
+        let closed = match describe(&source, fingerprint) {
+            Ok(closed) if is_forced || closed.fingerprint.is_some() => Some(closed),
+            _ => None,
+        };
+
+        // A user may have come in the meantime, so check again under the lock. A source that stays
+        // open counts as used, which delays the next attempt.
         let mut state = self.state.lock();
         match (closed, &mut *state) {
-            (Some(closed), _) if is_unused(&source) => *state = State::Closed(closed),
-            (_, State::Open { last_use, .. }) => *last_use = Instant::now(),
-            (_, State::Closed(_)) => {}
+            (Some(closed), _) if is_unused(&source) => *state = SourceState::Closed(closed),
+            (_, SourceState::Open { last_use, .. }) => *last_use = Instant::now(),
+            (_, SourceState::Closed(_)) => {}
         }
-        matches!(*state, State::Closed(_))
+        matches!(*state, SourceState::Closed(_))
     }
 
-    /// The steps are ordered so that a commit is either in the store or changes the fingerprint.
+    /// Returns `None` if the source may be changing. The steps are ordered so that a commit is
+    /// either in the store or changes the fingerprint.
     fn take_fingerprint(&self, source: &LocalSource) -> Option<Fingerprint> {
         let file = match &self.opener.file {
             Some(file) => Some(FileFingerprint::take(Path::new(file))?),
             None => None,
         };
-        source
-            .capture
-            .as_ref()
-            .map_or(Ok(()), |_| source.catch_up(CLOSE_TIMEOUT))
-            .ok()?;
+        if source.capture.is_some() {
+            source.catch_up(CLOSE_TIMEOUT).ok()?;
+        }
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location))?;
-        source.head().ok().map(|_| Fingerprint { store, file })
+        source.head().ok()?;
+        Some(Fingerprint { store, file })
     }
 
     /// Finds out whether a closed source has changed. It costs a few system calls.
     pub(crate) fn check_fingerprint(&self) {
-        let Some(Some(known)) = self.if_closed(|closed| closed.fingerprint.clone()) else {
+        let Some(Some(recorded)) = self.if_closed(|closed| closed.fingerprint.clone()) else {
             return;
         };
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location));
-        if (store != Some(known.store)
-            || known.file.as_ref().is_some_and(|file| !file.is_current()))
-            && let State::Closed(closed) = &mut *self.state.lock()
-        {
+        let has_changed = store != Some(recorded.store)
+            || recorded
+                .file
+                .as_ref()
+                .is_some_and(|file| !file.is_current());
+        if has_changed && let SourceState::Closed(closed) = &mut *self.state.lock() {
+            // The source may have been opened and closed again, with a newer fingerprint.
             closed
                 .fingerprint
-                .take_if(|fingerprint| Arc::ptr_eq(fingerprint, &known));
+                .take_if(|fingerprint| Arc::ptr_eq(fingerprint, &recorded));
         }
     }
 
     fn if_open(&self) -> Option<Arc<LocalSource>> {
         match &*self.state.lock() {
-            State::Open { source, .. } => Some(source.clone()),
-            State::Closed(_) => None,
+            SourceState::Open { source, .. } => Some(source.clone()),
+            SourceState::Closed(_) => None,
         }
     }
 
     fn if_closed<T>(&self, read: impl FnOnce(&Closed) -> T) -> Option<T> {
         match &*self.state.lock() {
-            State::Open { .. } => None,
-            State::Closed(closed) => Some(read(closed)),
+            SourceState::Open { .. } => None,
+            SourceState::Closed(closed) => Some(read(closed)),
         }
     }
 
     /// Returns the heads of a closed source in which the last check has found no change.
     fn closed_heads(&self) -> Option<Heads> {
-        self.if_closed(|closed| closed.fingerprint.as_ref().map(|_| closed.heads))?
+        self.if_closed(Closed::current_heads)?
     }
 
     /// Returns the open source, and records its use.
     fn source(&self) -> Result<Arc<LocalSource>> {
         let source = self.peek()?;
-        if let State::Open { last_use, .. } = &mut *self.state.lock() {
+        if let SourceState::Open { last_use, .. } = &mut *self.state.lock() {
             *last_use = Instant::now();
         }
         Ok(source)
@@ -186,11 +200,11 @@ impl ClosableSource {
         }
         let _transition = self.transition.lock();
         let bookmark = match &*self.state.lock() {
-            State::Open { source, .. } => return Ok(source.clone()),
-            State::Closed(closed) => closed.bookmark,
+            SourceState::Open { source, .. } => return Ok(source.clone()),
+            SourceState::Closed(closed) => closed.bookmark,
         };
         let source = Arc::new(self.reopen(bookmark)?);
-        *self.state.lock() = State::Open {
+        *self.state.lock() = SourceState::Open {
             source: source.clone(),
             last_use: Instant::now(),
         };
@@ -219,10 +233,10 @@ impl ClosableSource {
         }
         let mut source = main.with_branch(bookmark.branch, self.identity.clone());
         // The capture is not awaited, so that a locked file does not occupy the caller's thread.
-        source.capture = file
-            .as_ref()
-            .map(|file| start_following(&store, file))
-            .transpose()?;
+        source.capture = match file {
+            Some(file) => Some(start_following(&store, file)?),
+            None => None,
+        };
         Ok(source)
     }
 
@@ -235,6 +249,7 @@ impl ClosableSource {
     }
 }
 
+/// Records what a source must remember while it is closed.
 fn describe(source: &LocalSource, fingerprint: Option<Fingerprint>) -> Result<Closed> {
     let store = source.store();
     let newest = store.head();
@@ -265,8 +280,8 @@ impl Source for ClosableSource {
 
     fn known_heads(&self) -> Option<Heads> {
         match &*self.state.lock() {
-            State::Open { source, .. } => source.known_heads(),
-            State::Closed(closed) => closed.fingerprint.as_ref().map(|_| closed.heads),
+            SourceState::Open { source, .. } => source.known_heads(),
+            SourceState::Closed(closed) => closed.current_heads(),
         }
     }
 
@@ -281,8 +296,10 @@ impl Source for ClosableSource {
     }
 
     fn check_contact(&self) -> Result<()> {
-        self.if_open()
-            .map_or(Ok(()), |source| source.check_contact())
+        match self.if_open() {
+            Some(source) => source.check_contact(),
+            None => Ok(()),
+        }
     }
 
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
@@ -293,7 +310,7 @@ impl Source for ClosableSource {
     }
 
     fn interrupt(&self) {
-        if let State::Open { source, .. } = &*self.state.lock() {
+        if let SourceState::Open { source, .. } = &*self.state.lock() {
             source.interrupt();
         }
     }
@@ -369,12 +386,13 @@ impl Source for ClosableSource {
     }
 
     fn time_of(&self, version: Version) -> Option<i64> {
-        let known = self.if_closed(|closed| {
-            (closed.heads.branch == version).then_some(closed.bookmark.time_ms)
-        });
-        known
-            .flatten()
-            .unwrap_or_else(|| self.source().ok()?.time_of(version))
+        // A closed source remembers the time of its head, and need not be opened for it.
+        if let SourceState::Closed(closed) = &*self.state.lock()
+            && closed.heads.branch == version
+        {
+            return closed.bookmark.time_ms;
+        }
+        self.source().ok()?.time_of(version)
     }
 
     fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence> {

@@ -19,10 +19,10 @@ const WILDCARDS: [char; 3] = ['*', '?', '['];
 pub struct TenantListing {
     /// The pattern of branch names, or of paths below the directory.
     pattern: Pattern,
-    scope: Scope,
+    scope: ListingScope,
 }
 
-enum Scope {
+enum ListingScope {
     Directory(PathBuf),
     Store(Mutex<LocalSource>),
 }
@@ -41,6 +41,7 @@ impl TenantListing {
                 "has no wildcard: give a pattern such as 'tenants/*.maniac', or branches := '*' for a tenant per branch",
             );
         };
+        // The directory is the part of the pattern before the name with the first wildcard.
         let (directory, rest) =
             pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
         let rest = rest.trim_end_matches('/');
@@ -48,7 +49,8 @@ impl TenantListing {
             return refuse(
                 "is a URL, and only local paths can be listed: call maniac_attach for each store",
             );
-        } else if rest.split('/').any(|part| matches!(part, "" | "." | "..")) {
+        }
+        if rest.split('/').any(|part| matches!(part, "" | "." | "..")) {
             return refuse(
                 "has an empty name, . or .. after a wildcard: give the path without them",
             );
@@ -57,7 +59,7 @@ impl TenantListing {
             std::path::absolute(Path::new(".").join(directory)).map_err(Error::source)?;
         Ok(TenantListing {
             pattern: parse(rest)?,
-            scope: Scope::Directory(directory),
+            scope: ListingScope::Directory(directory),
         })
     }
 
@@ -71,11 +73,8 @@ impl TenantListing {
         keyfile: Option<&str>,
     ) -> Result<TenantListing> {
         let pattern = parse(pattern)?;
-        let location = if SourceName::parse(location)
-            .map_err(Error::input)?
-            .kind
-            .is_remote()
-        {
+        let kind = SourceName::parse(location).map_err(Error::input)?.kind;
+        let location = if kind.is_remote() {
             location.to_owned()
         } else {
             std::path::absolute(location)
@@ -85,23 +84,25 @@ impl TenantListing {
         };
         Ok(TenantListing {
             pattern,
-            scope: Scope::Store(LocalSource::open(&location, "main", keyfile)?.into()),
+            scope: ListingScope::Store(LocalSource::open(&location, "main", keyfile)?.into()),
         })
     }
 
     /// Returns the directory or the store that contains all tenants.
     pub fn location(&self) -> String {
         match &self.scope {
-            Scope::Directory(directory) => directory.to_string_lossy().into_owned(),
-            Scope::Store(source) => source.lock().identity.location.clone(),
+            ListingScope::Directory(directory) => directory.to_string_lossy().into_owned(),
+            ListingScope::Store(source) => source.lock().identity.location.clone(),
         }
     }
 
     /// Returns the name of that directory or store, if it has one.
     pub fn default_name(&self) -> Option<String> {
         match &self.scope {
-            Scope::Directory(directory) => directory.file_name()?.to_str().map(str::to_owned),
-            Scope::Store(_) => store_name(&self.location()).map(str::to_owned),
+            ListingScope::Directory(directory) => {
+                directory.file_name()?.to_str().map(str::to_owned)
+            }
+            ListingScope::Store(_) => store_name(&self.location()).map(str::to_owned),
         }
     }
 
@@ -110,7 +111,7 @@ impl TenantListing {
     /// # Errors
     /// Fails if the source is unreachable.
     pub fn catch_up(&self) -> Result<()> {
-        let Scope::Store(source) = &self.scope else {
+        let ListingScope::Store(source) = &self.scope else {
             return Ok(());
         };
         let source = source.lock().clone();
@@ -127,10 +128,11 @@ impl TenantListing {
     /// Fails if the directory or the store cannot be read, which does not mean that it is empty.
     pub fn list(&self) -> Result<Vec<TenantAddress>> {
         match &self.scope {
-            Scope::Directory(directory) => self.paths(directory),
-            Scope::Store(source) => {
+            ListingScope::Directory(directory) => self.paths(directory),
+            ListingScope::Store(source) => {
                 let mut source = source.lock();
-                // Each tenant decides for itself whether a new store continues its history.
+                // Each tenant decides for itself whether a new store continues its history, so a
+                // replaced store is simply opened again.
                 if !source.is_in_place() {
                     *source = LocalSource::open(
                         &source.identity.location,
@@ -138,13 +140,8 @@ impl TenantListing {
                         source.keyfile.as_deref(),
                     )?;
                 }
-                let names = source
-                    .store()
-                    .refs()
-                    .branches()
-                    .map_err(of_store)?
-                    .into_iter()
-                    .map(|branch| branch.name);
+                let branches = source.store().refs().branches().map_err(of_store)?;
+                let names = branches.into_iter().map(|branch| branch.name);
                 let address = |branch: String| TenantAddress {
                     name: tenant_name(self.pattern.as_str(), &branch).to_owned(),
                     location: source.identity.location.clone(),
@@ -159,33 +156,19 @@ impl TenantListing {
     }
 
     fn paths(&self, directory: &Path) -> Result<Vec<TenantAddress>> {
-        let check = || {
-            directory.read_dir().map(drop).map_err(|error| {
-                let kind = if directory.exists() {
-                    Kind::Unavailable
-                } else {
-                    Kind::NotFound
-                };
-                Error::with_kind(
-                    kind,
-                    format!(
-                        "cannot list the tenants in {}: {error}",
-                        directory.display()
-                    ),
-                )
-            })
-        };
         let pattern =
             Path::new(&Pattern::escape(&directory.to_string_lossy())).join(self.pattern.as_str());
-        check()?;
+        // A missing directory has no matches, which must not pass for an empty one.
+        check_listable(directory)?;
         let paths = glob::glob_with(&pattern.to_string_lossy(), MatchOptions::new())
             .map_err(Error::source)?;
         let paths = paths.collect::<std::result::Result<Vec<_>, _>>();
         let paths = paths.map_err(|error| {
             Error::with_kind(Kind::Unavailable, format!("cannot list tenants: {error}"))
         })?;
-        // The directory may have been moved meanwhile.
-        check()?;
+        // The directory may have been moved meanwhile, so check it again.
+        check_listable(directory)?;
+
         let address = |path: &PathBuf| {
             let location = path.to_str()?;
             let relative = path.strip_prefix(directory).ok()?.to_str()?;
@@ -196,11 +179,14 @@ impl TenantListing {
                 .strip_suffix(".maniac")
                 .filter(|file| self.pattern.matches(file));
             let is_derived = file.is_some_and(|file| is_store_of(path, &directory.join(file)));
-            // Opening a FIFO or a device could block forever.
+            // Opening a FIFO or a device could block forever, so they are no tenants.
             let is_special = path
                 .metadata()
                 .is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
-            (!is_hidden && !is_sibling && !is_derived && !is_special).then(|| TenantAddress {
+            if is_hidden || is_sibling || is_derived || is_special {
+                return None;
+            }
+            Some(TenantAddress {
                 name: tenant_name(self.pattern.as_str(), relative).to_owned(),
                 location: location.to_owned(),
                 branch: None,
@@ -208,6 +194,24 @@ impl TenantListing {
         };
         Ok(paths.iter().filter_map(address).collect())
     }
+}
+
+fn check_listable(directory: &Path) -> Result<()> {
+    let Err(error) = directory.read_dir() else {
+        return Ok(());
+    };
+    let kind = if directory.exists() {
+        Kind::Unavailable
+    } else {
+        Kind::NotFound
+    };
+    Err(Error::with_kind(
+        kind,
+        format!(
+            "cannot list the tenants in {}: {error}",
+            directory.display()
+        ),
+    ))
 }
 
 /// Returns true if `store` belongs to the plain file beside it, even if that has been deleted.

@@ -11,7 +11,7 @@ use maniac_model::source::{Commit, Extent, Row, RowChange, TableChange, TableCha
 use maniac_sqlite_format::{Database, FormatError, Schema, Table, TableKind};
 use maniac_store::Snapshot;
 
-use super::definition::{Location, Slot, VirtualTable, node_entries};
+use super::definition::{ColumnStorage, Slot, VirtualTable, node_entries};
 use super::modules::define;
 use super::rows::{RowReader, last_blob};
 
@@ -32,6 +32,7 @@ const INDEXES: [&str; 9] = [
 /// changed vector brings its old and its new chunk.
 const MAX_SHADOW_BYTES: u64 = 128 << 20;
 
+/// Returns true if a table is mirrored, given its name and whether it is virtual.
 type Wanted<'w> = &'w dyn Fn(&str, bool) -> bool;
 
 /// Returns the name under which a filter decides on a table's changes, or `None` to skip them.
@@ -53,7 +54,8 @@ fn owner_of_rows(table: &Table) -> Option<&str> {
     let TableKind::Shadow { of } = &table.kind else {
         return None;
     };
-    (!INDEXES.contains(&table.name.get(of.len()..)?)).then_some(of)
+    let suffix = table.name.get(of.len()..)?;
+    (!INDEXES.contains(&suffix)).then_some(of)
 }
 
 /// The wanted virtual tables of a schema, and all its shadow tables.
@@ -71,9 +73,13 @@ impl VirtualTables {
         for table in &schema.tables {
             match table.kind {
                 TableKind::Virtual { .. } if wanted(&table.name, true) => {
-                    tables.extend(define(schema, table).map(Arc::new))
+                    if let Ok(definition) = define(schema, table) {
+                        tables.push(Arc::new(definition));
+                    }
                 }
-                TableKind::Shadow { .. } => drop(shadows.insert(table.name.clone(), table.clone())),
+                TableKind::Shadow { .. } => {
+                    shadows.insert(table.name.clone(), table.clone());
+                }
                 _ => {}
             }
         }
@@ -115,6 +121,8 @@ impl VirtualTables {
                 after: Some(table.source.clone()),
             }));
         }
+
+        // Take the shadow tables out of the commit.
         let decoded: Vec<_> = commit
             .tables
             .extract_if(.., |changes| self.shadows.contains_key(&changes.table))
@@ -128,21 +136,25 @@ impl VirtualTables {
                 .unkeyed
                 .extract_if(.., |name| self.shadows.contains_key(name)),
         );
+
+        // Add each virtual table's rows, or list it as left out if they cannot be determined.
         for table in &self.tables {
             let name = &table.source.name;
-            let is_own = |shadow: &String| {
+            let stores_table = |shadow: &String| {
                 self.shadow(shadow)
                     .and_then(owner_of_rows)
                     .is_some_and(|of| of.eq_ignore_ascii_case(name))
             };
-            let rows = match old.same(table).filter(|_| !skipped.iter().any(is_own)) {
-                Some(_) if !decoded.iter().any(|changes| is_own(&changes.table)) => continue,
+            let rows = match old.same(table) {
+                Some(_) if skipped.iter().any(stores_table) => None,
+                Some(_) if !decoded.iter().any(|changes| stores_table(&changes.table)) => continue,
                 Some(former) => {
                     let readers = [
                         RowReader::new(&old.schema, former),
                         RowReader::new(&self.schema, table),
                     ];
-                    // After an error, the reload either succeeds or reports it.
+                    // After an error the table is left out. Its reload either succeeds or reports
+                    // the error.
                     changed_rows(table, &decoded, readers, &snapshots()?).ok()
                 }
                 None => None,
@@ -173,10 +185,9 @@ fn changed_rows(
     // Rows are paired by key, because a text key gets another rowid when it is inserted again.
     let mut pairs: BTreeMap<(i64, Vec<u8>), [Option<Row>; 2]> = BTreeMap::new();
     for rowid in candidates(table, shadows, &after)? {
-        for (side, row) in [old.row(&before, rowid)?, new.row(&after, rowid)?]
-            .into_iter()
-            .enumerate()
-        {
+        let old_row = old.row(&before, rowid)?;
+        let new_row = new.row(&after, rowid)?;
+        for (side, row) in [old_row, new_row].into_iter().enumerate() {
             let key = match row.as_deref() {
                 None => continue,
                 Some([Value::Text(text), ..]) => (0, text.to_vec()),
@@ -185,13 +196,15 @@ fn changed_rows(
             pairs.entry(key).or_default()[side] = row;
         }
     }
-    let known = |row: Row| row.into_iter().map(Some).collect();
+
+    let defined = |row: Row| row.into_iter().map(Some).collect();
     let changes = pairs.into_values().filter_map(|pair| match pair {
-        [Some(old), Some(new)] => (old != new).then(|| RowChange::Update {
-            old: known(old),
-            new: known(new),
+        [Some(old), Some(new)] if old == new => None,
+        [Some(old), Some(new)] => Some(RowChange::Update {
+            old: defined(old),
+            new: defined(new),
         }),
-        [Some(old), None] => Some(RowChange::Delete(known(old))),
+        [Some(old), None] => Some(RowChange::Delete(defined(old))),
         [None, new] => new.map(RowChange::Insert),
     });
     Ok(changes.collect())
@@ -205,39 +218,45 @@ fn candidates(
     after: &Database<'_>,
 ) -> std::result::Result<BTreeSet<i64>, FormatError> {
     let keys = |shadow| changes_of(shadows, shadow).map(|(key, _)| key);
-    let members = |chunks, chunk| {
-        last_blob(after, chunks, chunk)
-            .map(|blob| Vec::from_iter(blob.as_chunks().0.iter().map(|it| i64::from_le_bytes(*it))))
+    // The last column of a chunk has the rowids of its slots.
+    let members = |chunks, chunk| -> std::result::Result<Vec<i64>, FormatError> {
+        let blob = last_blob(after, chunks, chunk)?;
+        let (rowids, _) = blob.as_chunks();
+        Ok(rowids
+            .iter()
+            .map(|rowid| i64::from_le_bytes(*rowid))
+            .collect())
     };
     let mut rowids: BTreeSet<i64> = keys(&table.directory).collect();
     for location in &table.locations {
         match location {
-            Location::Auxiliary { table, .. } => rowids.extend(keys(table)),
-            Location::Partition { chunks, column } => {
+            ColumnStorage::Auxiliary { table, .. } => rowids.extend(keys(table)),
+            ColumnStorage::Partition { chunks, column } => {
                 for (chunk, change) in changes_of(shadows, chunks) {
-                    if !matches!(change, RowChange::Update { new, .. } if new.get(*column) == Some(&None))
-                    {
+                    let keeps_column = matches!(change, RowChange::Update { new, .. } if new.get(*column) == Some(&None));
+                    if !keeps_column {
                         rowids.extend(members(chunks, chunk)?);
                     }
                 }
             }
-            Location::Slot {
+            ColumnStorage::Slot {
                 chunks,
                 table,
                 slot,
             } => {
                 for (chunk, change) in changes_of(shadows, table) {
-                    let all = members(chunks, chunk)?.into_iter().enumerate();
-                    rowids.extend(
-                        all.filter(|(index, _)| may_differ(change, slot, *index))
-                            .map(|(_, rowid)| rowid),
-                    );
+                    for (index, rowid) in members(chunks, chunk)?.into_iter().enumerate() {
+                        if may_differ(change, slot, index) {
+                            rowids.insert(rowid);
+                        }
+                    }
                 }
                 if let Slot::Text(texts) = slot {
                     rowids.extend(keys(texts));
                 }
             }
-            Location::Coordinate {
+            // All coordinates of a row are in one node, so the first one stands for them.
+            ColumnStorage::Coordinate {
                 nodes,
                 index: 0,
                 count,
@@ -250,7 +269,7 @@ fn candidates(
                     );
                 }
             }
-            Location::Directory(_) | Location::Coordinate { .. } => {}
+            ColumnStorage::Directory(_) | ColumnStorage::Coordinate { .. } => {}
         }
     }
     Ok(rowids)
@@ -266,13 +285,12 @@ fn changes_of<'c>(
         .filter(|changes| changes.table == shadow.name)
         .flat_map(|changes| &changes.rows);
     rows.filter_map(|change| {
-        Some((
-            change.old_value(0).or(change.new_value(0))?.as_integer()?,
-            change,
-        ))
+        let key = change.old_value(0).or(change.new_value(0))?.as_integer()?;
+        Some((key, change))
     })
 }
 
+/// Returns false if the change of a chunk leaves the bytes of one slot as they were.
 fn may_differ(chunk: &RowChange, slot: &Slot, index: usize) -> bool {
     let RowChange::Update { old, new } = chunk else {
         return true;

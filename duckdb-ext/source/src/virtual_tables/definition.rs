@@ -6,6 +6,10 @@ use std::sync::Arc;
 use maniac_model::source::SourceTable;
 use maniac_sqlite_format::Table;
 
+// The sizes of an R*Tree entry's rowid, and of each of its coordinates.
+const ROWID_BYTES: usize = 8;
+const COORDINATE_BYTES: usize = 4;
+
 /// A virtual table whose rows can be read. Its first column is its key.
 pub(crate) struct VirtualTable {
     pub source: SourceTable,
@@ -16,11 +20,11 @@ pub(crate) struct VirtualTable {
     /// The directory's b-tree, declared with the virtual table's key, for lookups.
     pub keyed: Table,
     /// One for each column.
-    pub locations: Vec<Location>,
+    pub locations: Vec<ColumnStorage>,
 }
 
 /// The storage of one column.
-pub(crate) enum Location {
+pub(crate) enum ColumnStorage {
     /// A column of the directory.
     Directory(usize),
     /// A column of a table with the same rowids. A missing row means NULL.
@@ -73,10 +77,10 @@ impl Slot {
 pub(crate) fn node_entries(
     node: &[u8],
     coordinates: usize,
-) -> impl Iterator<Item = (i64, &[[u8; 4]])> {
+) -> impl Iterator<Item = (i64, &[[u8; COORDINATE_BYTES]])> {
     let (&[_, _, high, low], entries) = node.split_first_chunk().unwrap_or((&[0; 4], &[]));
     let entries = entries
-        .chunks_exact(8 + 4 * coordinates)
+        .chunks_exact(ROWID_BYTES + COORDINATE_BYTES * coordinates)
         .take(u16::from_be_bytes([high, low]).into());
     entries
         .filter_map(<[u8]>::split_first_chunk)

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use maniac_changeset::ROWID_COLUMN;
 use maniac_model::source::{SourceColumn, SourceTable};
 use maniac_sqlite_format::{
-    Encoding, ModuleCall, Schema, SchemaRow, Table, TableKind, has_keyword, quote_identifier,
-    tokens,
+    Encoding, ModuleArgument, ModuleCall, Schema, SchemaRow, Table, TableKind, has_keyword,
+    quote_identifier, tokens,
 };
 
-use super::definition::{Location, Slot, VirtualTable};
+use super::definition::{ColumnStorage, Slot, VirtualTable};
 
 const COPY_IT: &str = "keep the data in an ordinary table, and mirror that";
 
@@ -17,13 +17,13 @@ const COPY_IT: &str = "keep the data in an ordinary table, and mirror that";
 pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, String> {
     let call = ModuleCall::parse(&table.sql)
         .ok_or_else(|| format!("its definition cannot be parsed: {COPY_IT}"))?;
-    let mut builder = Builder {
+    let mut builder = DefinitionBuilder {
         schema,
         name: &table.name,
         call: &call,
         columns: Vec::new(),
     };
-    builder.add(ROWID_COLUMN, "INTEGER", Location::Directory(0));
+    builder.add(ROWID_COLUMN, "INTEGER", ColumnStorage::Directory(0));
     let directory = match call.module.as_str() {
         "fts3" | "fts4" => builder.fts4()?,
         "fts5" => builder.fts5()?,
@@ -36,6 +36,8 @@ pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, Str
         }
     };
     let (columns, locations): (Vec<_>, Vec<_>) = builder.columns.into_iter().unzip();
+
+    // Declare the directory's b-tree as a table whose only column is the virtual table's key.
     let key = format!(
         "CREATE TABLE t({} {} PRIMARY KEY)",
         quote_identifier(&columns[0].name),
@@ -52,6 +54,7 @@ pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, Str
         sql: Some(key),
     };
     let keyed = Table::from_row(&row, directory.kind.clone(), Encoding::Utf8)?;
+
     let key_is_rowid = keyed.rowid_alias.is_some();
     let source = SourceTable {
         name: table.name.clone(),
@@ -70,15 +73,15 @@ pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, Str
 }
 
 /// Collects columns. The method of each module returns the directory.
-struct Builder<'a> {
+struct DefinitionBuilder<'a> {
     schema: &'a Schema,
     name: &'a str,
     call: &'a ModuleCall,
-    columns: Vec<(SourceColumn, Location)>,
+    columns: Vec<(SourceColumn, ColumnStorage)>,
 }
 
-impl Builder<'_> {
-    fn add(&mut self, name: &str, declared: &str, location: Location) {
+impl DefinitionBuilder<'_> {
+    fn add(&mut self, name: &str, declared: &str, location: ColumnStorage) {
         self.columns.push((
             SourceColumn {
                 name: name.into(),
@@ -89,7 +92,7 @@ impl Builder<'_> {
         ));
     }
 
-    fn count(&self, test: fn(&Location) -> bool) -> usize {
+    fn count(&self, test: fn(&ColumnStorage) -> bool) -> usize {
         self.columns
             .iter()
             .filter(|(_, location)| test(location))
@@ -99,28 +102,30 @@ impl Builder<'_> {
     /// Returns a shadow table that has at least this many columns.
     fn shadow(&self, suffix: &str, columns: usize) -> Result<Arc<Table>, String> {
         let name = format!("{}_{suffix}", self.name);
-        let found = self.schema.table(&name).filter(|table| {
+        let shadow = self.schema.table(&name).filter(|table| {
             matches!(table.kind, TableKind::Shadow { .. })
                 && !table.without_rowid
                 && table.stored.len() >= columns
         });
-        found.cloned().ok_or_else(|| {
+        shadow.cloned().ok_or_else(|| {
             format!("its shadow table {name} is missing or has an unknown layout: {COPY_IT}")
         })
     }
 
     /// Returns an option of FTS4 or FTS5. A column may have the same name.
     fn option(&self, name: &str) -> Option<&str> {
-        let mut named = self
-            .call
+        // FTS3 has no options.
+        if self.call.module == "fts3" {
+            return None;
+        }
+        self.call
             .arguments
             .iter()
-            .filter(|argument| argument.name.eq_ignore_ascii_case(name));
-        named
+            .filter(|argument| argument.name.eq_ignore_ascii_case(name))
             .find_map(|argument| argument.value.as_deref())
-            .filter(|_| self.call.module != "fts3")
     }
 
+    /// Returns the shadow table with the documents of a full-text index, or why there is none.
     fn content(&self) -> Result<Arc<Table>, String> {
         match (self.option("content"), self.option("compress")) {
             (Some(""), _) => Err(format!(
@@ -138,29 +143,21 @@ impl Builder<'_> {
 
     /// The content is `(id, c0, c1, ...)`.
     fn fts5(&mut self) -> Result<Arc<Table>, String> {
-        for column in self
-            .call
-            .arguments
-            .iter()
-            .filter(|it| it.value.is_none() && !it.text.is_empty())
-        {
-            // FTS5 accepts words that are no identifiers in SQL, such as `2nd`.
-            let word = column
-                .text
-                .split_whitespace()
-                .next()
-                .filter(|_| column.name.is_empty());
-            // An UNINDEXED column often holds a number, such as the key of another table.
+        for column in column_arguments(self.call) {
+            // FTS5 accepts words that are no identifiers in SQL, such as `2nd`. Such a column has
+            // no parsed name, so take the first word of its text.
+            let name = match column.text.split_whitespace().next() {
+                Some(word) if column.name.is_empty() => word,
+                _ => &column.name,
+            };
+            // An UNINDEXED column often holds a number, such as the key of another table, so it
+            // gets no declared type.
             let declared = if has_keyword(&column.text, "unindexed") {
                 ""
             } else {
                 "TEXT"
             };
-            self.add(
-                word.unwrap_or(&column.name),
-                declared,
-                Location::Directory(self.columns.len()),
-            );
+            self.add(name, declared, ColumnStorage::Directory(self.columns.len()));
         }
         self.content()
     }
@@ -170,10 +167,11 @@ impl Builder<'_> {
         let content = self.content()?;
         let language = self.option("languageid").unwrap_or("langid").to_string();
         for (index, column) in content.columns.iter().skip(1).enumerate() {
-            let name = column.name.strip_prefix(&format!("c{index}"));
-            let (name, declared) =
-                name.map_or((language.as_str(), "INTEGER"), |name| (name, "TEXT"));
-            self.add(name, declared, Location::Directory(index + 1));
+            let (name, declared) = match column.name.strip_prefix(&format!("c{index}")) {
+                Some(name) => (name, "TEXT"),
+                None => (language.as_str(), "INTEGER"),
+            };
+            self.add(name, declared, ColumnStorage::Directory(index + 1));
         }
         self.content()
     }
@@ -185,16 +183,16 @@ impl Builder<'_> {
             .arguments
             .iter()
             .filter(|argument| !argument.text.is_empty());
-        let (auxiliary, own): (Vec<_>, Vec<_>) =
+        let (auxiliary, indexed): (Vec<_>, Vec<_>) =
             arguments.partition(|argument| argument.text.starts_with('+'));
-        let (key, coordinates) = own
+        let (key, coordinates) = indexed
             .split_first()
             .ok_or_else(|| format!("it has no columns: {COPY_IT}"))?;
         self.columns[0].0.name.clone_from(&key.name);
         let count = coordinates.len();
         let is_integer = self.call.module == "rtree_i32";
         for (index, column) in coordinates.iter().enumerate() {
-            let location = Location::Coordinate {
+            let location = ColumnStorage::Coordinate {
                 nodes: self.shadow("node", 2)?,
                 index,
                 count,
@@ -214,19 +212,14 @@ impl Builder<'_> {
                     .map(|word| word.unquoted())
                     .unwrap_or_default()
             };
-            self.add(&word(1), &word(2), Location::Directory(index + 2));
+            self.add(&word(1), &word(2), ColumnStorage::Directory(index + 2));
         }
         self.shadow("rowid", auxiliary.len() + 2)
     }
 
     /// The directory is `(rowid, id, chunk_id, chunk_offset)`, where `id` is a text key.
     fn vec0(&mut self) -> Result<Arc<Table>, String> {
-        for column in self
-            .call
-            .arguments
-            .iter()
-            .filter(|it| it.value.is_none() && !it.text.is_empty())
-        {
+        for column in column_arguments(self.call) {
             self.vec0_column(&column.text)?;
         }
         self.shadow("rowids", 4)
@@ -240,12 +233,14 @@ impl Builder<'_> {
         let name = words.next().ok_or_else(unknown)?;
         let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
+
+        // A column with brackets is a vector.
         if text.contains('[') && !text.starts_with('+') {
             let (declared, size) = vector_type(&words).ok_or_else(unknown)?;
-            let number = self.count(|it| {
+            let number = self.count(|location| {
                 matches!(
-                    it,
-                    Location::Slot {
+                    location,
+                    ColumnStorage::Slot {
                         slot: Slot::Vector(_),
                         ..
                     }
@@ -258,45 +253,50 @@ impl Builder<'_> {
                 Slot::Vector(size),
             );
         }
+
         let declared = words
             .first()
             .and_then(|word| scalar_type(word))
             .ok_or_else(unknown)?;
         match words[1..] {
             _ if text.starts_with('+') => {
-                let column = 1 + self.count(|it| matches!(it, Location::Auxiliary { .. }));
+                let column =
+                    1 + self.count(|location| matches!(location, ColumnStorage::Auxiliary { .. }));
                 self.add(
                     name,
                     declared,
-                    Location::Auxiliary {
+                    ColumnStorage::Auxiliary {
                         table: self.shadow("auxiliary", column + 1)?,
                         column,
                     },
                 );
             }
             ["primary", "key", ..] => {
+                // The declared key replaces the rowid as the first column.
                 self.add(
                     name,
                     declared,
-                    Location::Directory(usize::from(declared == "TEXT")),
+                    ColumnStorage::Directory(usize::from(declared == "TEXT")),
                 );
                 self.columns.swap_remove(0);
             }
             // The chunks are `(chunk_id, size, sequence_id, partition00, ..., validity, rowids)`.
             ["partition", "key", ..] => {
-                let column = 3 + self.count(|it| matches!(it, Location::Partition { .. }));
+                let column =
+                    3 + self.count(|location| matches!(location, ColumnStorage::Partition { .. }));
                 self.add(
                     name,
                     declared,
-                    Location::Partition {
+                    ColumnStorage::Partition {
                         chunks: self.shadow("chunks", column + 3)?,
                         column,
                     },
                 );
             }
             _ => {
+                // Any other column is a metadata column.
                 let number =
-                    self.count(|it| matches!(it, Location::Slot { slot, .. } if !matches!(slot, Slot::Vector(_))));
+                    self.count(|location| matches!(location, ColumnStorage::Slot { slot, .. } if !matches!(slot, Slot::Vector(_))));
                 let slot = match declared {
                     "BOOLEAN" => Slot::Boolean,
                     "INTEGER" => Slot::Integer,
@@ -321,7 +321,7 @@ impl Builder<'_> {
         self.add(
             name,
             declared,
-            Location::Slot {
+            ColumnStorage::Slot {
                 chunks,
                 table,
                 slot,
@@ -329,6 +329,13 @@ impl Builder<'_> {
         );
         Ok(())
     }
+}
+
+/// Returns the arguments that declare columns, as opposed to options.
+fn column_arguments(call: &ModuleCall) -> impl Iterator<Item = &ModuleArgument> {
+    call.arguments
+        .iter()
+        .filter(|argument| argument.value.is_none() && !argument.text.is_empty())
 }
 
 /// Returns the declared type and the size in bytes. Other options, such as the indexes of later

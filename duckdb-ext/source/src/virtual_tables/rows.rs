@@ -12,12 +12,17 @@ use maniac_sqlite_format::{
     chain, full_payload,
 };
 
-use super::definition::{Location, Slot, VirtualTable, node_entries};
+use super::definition::{ColumnStorage, Slot, VirtualTable, node_entries};
 
 type Result<T> = std::result::Result<T, FormatError>;
 
 /// The most overflow chains that a reader remembers. A chunk of 6 MB has a chain of 6 KB.
 const MAX_CHAINS: usize = 8192;
+
+/// An overflow page starts with the number of the next one.
+const NEXT_PAGE_BYTES: usize = 4;
+/// The serial type of a blob is this number plus twice its length.
+const FIRST_BLOB_TYPE: usize = 12;
 
 /// The directory's columns that locate a row in an R*Tree, and in sqlite-vec.
 const NODE: usize = 1;
@@ -43,14 +48,14 @@ impl RowReader {
 
     /// Returns a whole row, if it exists.
     pub(crate) fn row(&mut self, db: &Database<'_>, rowid: i64) -> Result<Option<Row>> {
-        let entry = stored_row(db, &self.table.directory, rowid)?;
-        entry
-            .map(|entry| {
-                (0..self.table.locations.len())
-                    .map(|column| self.value(db, &entry, column))
-                    .collect()
-            })
-            .transpose()
+        let Some(entry) = stored_row(db, &self.table.directory, rowid)? else {
+            return Ok(None);
+        };
+        let mut row = Vec::with_capacity(self.table.locations.len());
+        for column in 0..self.table.locations.len() {
+            row.push(self.value(db, &entry, column)?);
+        }
+        Ok(Some(row))
     }
 
     /// Returns a column of the row that has this `entry` in the directory.
@@ -61,24 +66,24 @@ impl RowReader {
         column: usize,
     ) -> Result<Value> {
         let definition = self.table.clone();
-        let damaged = || FormatError::Schema {
+        let corrupt = || FormatError::Schema {
             table: definition.source.name.clone(),
             reason: format!(
                 "its shadow tables lack a value of column {}",
                 definition.source.columns[column].name
             ),
         };
-        let integer = |index: usize| entry[index].as_integer().ok_or_else(damaged);
+        let integer = |index: usize| entry[index].as_integer().ok_or_else(corrupt);
         let value = match &definition.locations[column] {
-            Location::Directory(column) => Some(entry[*column].clone()),
-            Location::Auxiliary { table, column } => Some(
+            ColumnStorage::Directory(column) => Some(entry[*column].clone()),
+            ColumnStorage::Auxiliary { table, column } => Some(
                 stored_row(db, table, integer(0)?)?
                     .map_or(Value::Null, |mut row| row.swap_remove(*column)),
             ),
-            Location::Partition { chunks, column } => {
+            ColumnStorage::Partition { chunks, column } => {
                 stored_row(db, chunks, integer(CHUNK)?)?.map(|mut row| row.swap_remove(*column))
             }
-            Location::Coordinate {
+            ColumnStorage::Coordinate {
                 nodes,
                 index,
                 count,
@@ -87,8 +92,8 @@ impl RowReader {
                 let rowid = integer(0)?;
                 let node = last_blob(db, nodes, integer(NODE)?)?;
                 let bytes = node_entries(&node, *count)
-                    .find(|it| it.0 == rowid)
-                    .map(|it| it.1[*index]);
+                    .find(|(entry_rowid, _)| *entry_rowid == rowid)
+                    .map(|(_, coordinates)| coordinates[*index]);
                 bytes.map(|bytes| {
                     if *is_integer {
                         Value::Integer(i32::from_be_bytes(bytes).into())
@@ -97,11 +102,11 @@ impl RowReader {
                     }
                 })
             }
-            Location::Slot { table, slot, .. } => {
-                let index = usize::try_from(integer(OFFSET)?).map_err(|_| damaged())?;
-                let (page, at) = db.seek(table.root, integer(CHUNK)?)?.ok_or_else(damaged)?;
+            ColumnStorage::Slot { table, slot, .. } => {
+                let index = usize::try_from(integer(OFFSET)?).map_err(|_| corrupt())?;
+                let (page, at) = db.seek(table.root, integer(CHUNK)?)?.ok_or_else(corrupt)?;
                 let cell = page.cell(at)?;
-                let range = within_last_field(&cell, slot.range(index)).ok_or_else(damaged)?;
+                let range = within_last_field(&cell, slot.range(index)).ok_or_else(corrupt)?;
                 let bytes = self.payload_part(db, &cell, range)?;
                 match slot {
                     Slot::Vector(_) => Some(Value::Blob(bytes.into())),
@@ -115,19 +120,20 @@ impl RowReader {
                         .first_chunk()
                         .map(|bytes| real(f64::from_le_bytes(*bytes))),
                     Slot::Text(texts) => {
-                        let (length, prefix) = bytes.split_first_chunk().ok_or_else(damaged)?;
+                        let (length, prefix) = bytes.split_first_chunk().ok_or_else(corrupt)?;
                         match prefix.get(..u32::from_le_bytes(*length) as usize) {
                             Some(text) => Some(Value::Text(text.to_vec().into())),
+                            // The text is longer than its slot, so another table has it.
                             None => {
-                                decode(db, texts, db.seek_row(&self.schema, texts, &entry[..1])?)?
-                                    .and_then(|mut row| row.pop())
+                                let position = db.seek_row(&self.schema, texts, &entry[..1])?;
+                                decode(db, texts, position)?.and_then(|mut row| row.pop())
                             }
                         }
                     }
                 }
             }
         };
-        value.ok_or_else(damaged)
+        value.ok_or_else(corrupt)
     }
 
     /// Reads a range that lies within the cell's payload.
@@ -139,18 +145,19 @@ impl RowReader {
     ) -> Result<Vec<u8>> {
         let local = cell.local.len();
         let mut bytes = cell.local[range.start.min(local)..range.end.min(local)].to_vec();
-        let Some(first) = cell.overflow.filter(|_| range.end > local) else {
-            return Ok(bytes);
+        let first = match cell.overflow {
+            Some(first) if range.end > local => first,
+            _ => return Ok(bytes),
         };
+
         if self.chains.len() >= MAX_CHAINS {
             self.chains.clear();
         }
         let pages = match self.chains.entry(first) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(chain(db, cell)?),
+            Entry::Occupied(cached) => cached.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(chain(db, cell)?),
         };
-        // An overflow page starts with the number of the next one.
-        let capacity = db.header().usable - 4;
+        let capacity = db.header().usable - NEXT_PAGE_BYTES;
         while bytes.len() < range.len() {
             let at = range.start + bytes.len() - local;
             let shared = || FormatError::malformed(first, 0, "two rows share an overflow page");
@@ -159,14 +166,14 @@ impl RowReader {
                 cell.page,
                 cell.offset,
             )?;
-            let rest = &page[4 + at % capacity..4 + capacity];
+            let rest = &page[NEXT_PAGE_BYTES + at % capacity..NEXT_PAGE_BYTES + capacity];
             bytes.extend_from_slice(&rest[..rest.len().min(range.len() - bytes.len())]);
         }
         Ok(bytes)
     }
 }
 
-/// SQLite reads a NaN as NULL.
+/// Returns a real value, or NULL for a NaN, which is how SQLite reads it.
 fn real(number: f64) -> Value {
     if number.is_nan() {
         Value::Null
@@ -182,7 +189,7 @@ fn within_last_field(cell: &Cell<'_>, range: Range<usize>) -> Option<Range<usize
     let serial = varint
         .iter()
         .fold(0, |serial, byte| (serial << 7) | usize::from(byte & 0x7f));
-    let length = serial.checked_sub(12)? / 2;
+    let length = serial.checked_sub(FIRST_BLOB_TYPE)? / 2;
     let start = cell.len.checked_sub(length)?;
     (!range.is_empty() && range.end <= length).then(|| start + range.start..start + range.end)
 }
@@ -202,9 +209,9 @@ fn stored_row(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Option<Row
 fn decode(
     db: &Database<'_>,
     table: &Table,
-    found: Option<(TreePage<'_>, usize)>,
+    position: Option<(TreePage<'_>, usize)>,
 ) -> Result<Option<Row>> {
-    let Some((page, index)) = found else {
+    let Some((page, index)) = position else {
         return Ok(None);
     };
     let cell = page.cell(index)?;

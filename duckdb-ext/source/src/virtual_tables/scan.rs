@@ -9,7 +9,7 @@ use maniac_sqlite_format::{
 };
 use maniac_store::Snapshot;
 
-use super::definition::{Location, VirtualTable};
+use super::definition::{ColumnStorage, VirtualTable};
 use super::rows::RowReader;
 
 /// Returns the scan of the rows whose entries the scan of the `directory` yields.
@@ -53,13 +53,16 @@ impl TableScan for VirtualScan {
             .copied()
             .filter(|column| *column < self.table.locations.len())
             .collect();
+
+        // If the directory has all requested columns, no row needs to be assembled.
         let in_directory = |column: &usize| match self.table.locations[*column] {
-            Location::Directory(column) => Some(column),
+            ColumnStorage::Directory(column) => Some(column),
             _ => None,
         };
         if let Some(stored) = columns.iter().map(in_directory).collect::<Option<Vec<_>>>() {
             return self.directory.clone().reader(&stored);
         }
+
         let entries = self
             .directory
             .clone()
@@ -88,7 +91,7 @@ impl Reader for VirtualReader {
     fn read(
         &mut self,
         limit: usize,
-        each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
+        receive: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>,
     ) -> Result<usize> {
         let VirtualScan {
             table, snapshot, ..
@@ -110,6 +113,8 @@ impl Reader for VirtualReader {
         let Some(db) = Database::open(snapshot).map_err(unreadable)? else {
             return Ok(0);
         };
+
+        // The block has one empty record. The layout supplies each row's values as constants.
         let mut block = RowBlock::new(0);
         let mut layout = RowLayout {
             encoding: Encoding::Utf8,
@@ -127,7 +132,7 @@ impl Reader for VirtualReader {
                     self.mapped += value.bytes();
                     layout.sources.push(FieldSource::Constant(value));
                 }
-                each(first + row, &block.rows(&layout, &[]))?;
+                receive(first + row, &block.rows(&layout, &[]))?;
             }
             Ok(())
         })
