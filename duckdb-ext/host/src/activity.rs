@@ -104,19 +104,16 @@ impl Activity {
         } else {
             MAX_STATEMENT_TIME
         };
-        self.last_progress
-            .lock()
-            .map(|last| last.elapsed())
-            .filter(|time| *time > max)
+        let last_progress = (*self.last_progress.lock())?;
+        let silence = last_progress.elapsed();
+        (silence > max).then_some(silence)
     }
 
     /// Interrupts the running statement if `test` accepts the activity's label and duration.
     pub fn interrupt_if(&self, test: impl FnOnce(&str, Duration) -> bool) {
-        if let Some(running) = self
-            .running
-            .lock()
-            .as_ref()
-            .filter(|running| test(&running.label, running.since.elapsed()))
+        let guard = self.running.lock();
+        if let Some(running) = guard.as_ref()
+            && test(&running.label, running.since.elapsed())
         {
             // SAFETY: the lock delays `end`, so the connection is open.
             unsafe { ffi::duckdb_interrupt(running.connection) };

@@ -29,20 +29,32 @@ unsafe extern "C" {
     ) -> *const c_char;
 }
 
-/// The host's raw function pointers. The functions in `ffi` are Rust wrappers.
-static CALLS: OnceLock<(Assign, Reserve)> = OnceLock::new();
+/// The host's raw function pointers. The functions in `ffi` are Rust wrappers, through which an
+/// exception must not unwind.
+#[derive(Clone, Copy)]
+struct HostFunctions {
+    assign: Assign,
+    reserve: Reserve,
+}
+
+static HOST_FUNCTIONS: OnceLock<HostFunctions> = OnceLock::new();
 
 /// The panic payload for a failed allocation, with DuckDB's message.
 pub(super) struct AllocationError(pub String);
 
 /// Stores the host's function pointers at load time. Returns `None` if one is missing.
 pub(super) fn learn(assign: Option<Assign>, reserve: Option<Reserve>) -> Option<()> {
-    _ = CALLS.set((assign?, reserve?));
+    let functions = HostFunctions {
+        assign: assign?,
+        reserve: reserve?,
+    };
+    // Another instance in this process may have stored them already.
+    _ = HOST_FUNCTIONS.set(functions);
     Some(())
 }
 
-fn calls() -> (Assign, Reserve) {
-    *CALLS.get().expect("the extension is loaded")
+fn host_functions() -> HostFunctions {
+    *HOST_FUNCTIONS.get().expect("the extension is loaded")
 }
 
 /// Stores a copy of a text or a blob.
@@ -53,7 +65,7 @@ pub(super) unsafe fn assign_string(vector: ffi::duckdb_vector, row: usize, bytes
     // SAFETY: guaranteed by the caller; DuckDB copies the bytes.
     unsafe {
         check(maniac_assign_string(
-            calls().0,
+            host_functions().assign,
             vector,
             row as u64,
             bytes.as_ptr().cast(),
@@ -68,9 +80,17 @@ pub(super) unsafe fn assign_string(vector: ffi::duckdb_vector, row: usize, bytes
 /// The vector is a live list vector.
 pub(super) unsafe fn reserve_list(vector: ffi::duckdb_vector, values: u64) {
     // SAFETY: guaranteed by the caller.
-    unsafe { check(maniac_reserve_list(calls().1, vector, values)) }
+    unsafe {
+        check(maniac_reserve_list(
+            host_functions().reserve,
+            vector,
+            values,
+        ))
+    }
 }
 
+/// Raises an `AllocationError` if the C++ wrapper has returned the text of an exception.
+///
 /// # Safety
 /// `thrown` is null or a text that ends with NUL.
 unsafe fn check(thrown: *const c_char) {

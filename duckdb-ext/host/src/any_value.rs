@@ -13,16 +13,18 @@ use maniac_model::source::Value;
 /// `value` is alive.
 pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)> {
     // SAFETY: guaranteed by the caller; a value's type lives as long as the value, and children are
-    // destroyed by `owned`.
+    // destroyed by `take_value`.
     unsafe {
+        if ffi::duckdb_is_null_value(value) {
+            return vec![(String::new(), Value::Null)];
+        }
         let logical = ffi::duckdb_get_value_type(value);
         match ffi::duckdb_get_type_id(logical) {
-            _ if ffi::duckdb_is_null_value(value) => vec![(String::new(), Value::Null)],
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
                 let child = |index| {
                     let name = take_text(ffi::duckdb_struct_type_child_name(logical, index))
                         .unwrap_or_default();
-                    (name, owned(ffi::duckdb_get_struct_child(value, index)))
+                    (name, take_value(ffi::duckdb_get_struct_child(value, index)))
                 };
                 (0..ffi::duckdb_struct_type_child_count(logical))
                     .map(child)
@@ -32,25 +34,27 @@ pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)>
                 let child = |index| {
                     (
                         String::new(),
-                        owned(ffi::duckdb_get_list_child(value, index)),
+                        take_value(ffi::duckdb_get_list_child(value, index)),
                     )
                 };
                 (0..ffi::duckdb_get_list_size(value)).map(child).collect()
             }
-            _ => vec![(String::new(), simple(value))],
+            _ => vec![(String::new(), convert_scalar(value))],
         }
     }
 }
 
+/// Converts a value, and destroys it.
+///
 /// # Safety
 /// `value` is null or a value that the caller owns.
-unsafe fn owned(mut value: ffi::duckdb_value) -> Value {
+unsafe fn take_value(mut value: ffi::duckdb_value) -> Value {
     // SAFETY: guaranteed by the caller.
     unsafe {
         let copy = if value.is_null() {
             Value::Null
         } else {
-            simple(value)
+            convert_scalar(value)
         };
         ffi::duckdb_destroy_value(&mut value);
         copy
@@ -61,11 +65,14 @@ unsafe fn owned(mut value: ffi::duckdb_value) -> Value {
 ///
 /// # Safety
 /// `value` is alive.
-unsafe fn simple(value: ffi::duckdb_value) -> Value {
+unsafe fn convert_scalar(value: ffi::duckdb_value) -> Value {
     // SAFETY: guaranteed by the caller; the buffers that DuckDB allocates are copied and freed.
     unsafe {
+        if ffi::duckdb_is_null_value(value) {
+            return Value::Null;
+        }
+        let text = || take_text(ffi::duckdb_get_varchar(value)).unwrap_or_default();
         match ffi::duckdb_get_type_id(ffi::duckdb_get_value_type(value)) {
-            _ if ffi::duckdb_is_null_value(value) => Value::Null,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_TINYINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_SMALLINT
@@ -81,15 +88,10 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UBIGINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT
-            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => {
-                match take_text(ffi::duckdb_get_varchar(value))
-                    .unwrap_or_default()
-                    .parse()
-                {
-                    Ok(whole) => Value::Integer(whole),
-                    Err(_) => Value::Real(ffi::duckdb_get_double(value)),
-                }
-            }
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => match text().parse() {
+                Ok(whole) => Value::Integer(whole),
+                Err(_) => Value::Real(ffi::duckdb_get_double(value)),
+            },
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => {
                 let blob = ffi::duckdb_get_blob(value);
                 let bytes = if blob.data.is_null() {
@@ -100,12 +102,7 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
                 ffi::duckdb_free(blob.data);
                 Value::Blob(bytes.into())
             }
-            _ => Value::Text(
-                take_text(ffi::duckdb_get_varchar(value))
-                    .unwrap_or_default()
-                    .into_bytes()
-                    .into(),
-            ),
+            _ => Value::Text(text().into_bytes().into()),
         }
     }
 }

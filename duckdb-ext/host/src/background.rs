@@ -36,32 +36,22 @@ impl BackgroundStatement {
         let (in_use, released): (Sender<()>, Receiver<()>) = mpsc::channel();
         let outcome = Arc::new(OnceLock::new());
         let is_cancelled = Arc::new(AtomicBool::new(false));
-        let result = outcome.clone();
-        let flag = is_cancelled.clone();
+        let shared_outcome = outcome.clone();
+        let cancel_flag = is_cancelled.clone();
         let work = move || {
             if let Some(_busy) = busy() {
-                let must_stop = || flag.load(Ordering::Acquire) || busy().is_none();
-                let run =
-                    |statement: &Sql| session.run_cancellable(statement, &must_stop).map(drop);
-                let ran = threads::catch(|| {
-                    statements
-                        .iter()
-                        .try_for_each(run)
-                        .and_then(|()| session.run("COMMIT"))
-                });
-                let error = ran
-                    .map_err(Error::source)
-                    .flatten()
-                    .inspect_err(|_| drop(session.run("ROLLBACK")))
-                    .err();
-                result.get_or_init(|| Mutex::new(error));
+                let error = run_and_commit(&session, &statements, &cancel_flag).err();
+                shared_outcome.get_or_init(|| Mutex::new(error));
             }
-            released.iter().for_each(drop);
+
+            // Nothing is ever sent, so this waits until the owner drops the sender.
+            let _ = released.recv();
             match busy() {
                 Some(_busy) => {
                     drop(session.run(&cleanup));
                     drop(session);
                 }
+                // The process is exiting, so even closing the connection must not call DuckDB.
                 None => std::mem::forget(session),
             }
         };
@@ -85,10 +75,29 @@ impl BackgroundStatement {
     }
 }
 
+/// Runs the statements and commits. Rolls back after an error or a panic.
+fn run_and_commit(session: &Lease, statements: &[Sql], is_cancelled: &AtomicBool) -> Result<()> {
+    let must_stop = || is_cancelled.load(Ordering::Acquire) || busy().is_none();
+    let caught = threads::catch(|| {
+        for statement in statements {
+            session.run_cancellable(statement, &must_stop)?;
+        }
+        session.run("COMMIT")?;
+        Ok(())
+    });
+    let outcome = caught.map_err(Error::source).flatten();
+    if outcome.is_err() {
+        drop(session.run("ROLLBACK"));
+    }
+    outcome
+}
+
 impl Drop for BackgroundStatement {
     fn drop(&mut self) {
         self.is_cancelled.store(true, Ordering::Release);
         self.in_use = None;
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(thread) = self.thread.take() {
+            drop(thread.join());
+        }
     }
 }

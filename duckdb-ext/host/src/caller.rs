@@ -48,8 +48,8 @@ impl WorkersHeld {
 
     /// Finishes a parking query that has timed out because its call was never executed.
     pub fn release_overdue(&self) {
-        let over = self.hold.lock().take_if(|hold| hold.remaining().is_zero());
-        drop(over);
+        let overdue = self.hold.lock().take_if(|hold| hold.remaining().is_zero());
+        drop(overdue);
     }
 
     /// Releases the workers, unless the process is exiting.

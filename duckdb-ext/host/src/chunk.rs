@@ -21,8 +21,10 @@ pub struct TableWriter {
     chunk: DataChunk,
     storages: Vec<Storage>,
     vectors: Vec<ColumnVector>,
+    /// The number of rows in the chunk.
     filled: usize,
     capacity: usize,
+    /// Stands for the statement in error messages.
     name: String,
 }
 
@@ -66,6 +68,7 @@ impl TableWriter {
             if state != ffi::duckdb_state_DuckDBSuccess {
                 return Err(writer.error());
             }
+
             let columns = ffi::duckdb_appender_column_count(writer.appender.0);
             let mut types: Vec<_> = (0..columns)
                 .map(|column| ffi::duckdb_appender_column_type(writer.appender.0, column))
@@ -92,7 +95,7 @@ impl TableWriter {
         let mut column = 0;
         for cell in cells {
             let Some(vector) = self.vectors.get_mut(column) else {
-                return Err(self.arity(column + 1));
+                return Err(self.arity_error(column + 1));
             };
             // SAFETY: `filled` is below the chunk's capacity, and the chunk is alive.
             if !unsafe { vector.write(self.filled, &cell) } {
@@ -105,7 +108,7 @@ impl TableWriter {
             column += 1;
         }
         if column != self.storages.len() {
-            return Err(self.arity(column));
+            return Err(self.arity_error(column));
         }
         self.filled += 1;
         if self.filled == self.capacity {
@@ -162,7 +165,7 @@ impl TableWriter {
         }
     }
 
-    fn arity(&self, given: usize) -> Error {
+    fn arity_error(&self, given: usize) -> Error {
         let message = format!(
             "the table has {} columns, and a row of {given} was given",
             self.storages.len()

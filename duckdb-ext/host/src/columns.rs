@@ -20,34 +20,36 @@ pub fn columns(
     schema: &str,
     table: &str,
 ) -> Option<Vec<(String, Option<ColumnType>)>> {
-    let [catalog, schema, table] = [catalog, schema, table].map(|name| CString::new(name).ok());
-    let catalog = catalog?;
-    let schema = schema?;
-    let table = table?;
-    let catalog = catalog.as_ptr();
-    let schema = schema.as_ptr();
-    let table = table.as_ptr();
+    let catalog = CString::new(catalog).ok()?;
+    let schema = CString::new(schema).ok()?;
+    let table = CString::new(table).ok()?;
     let mut description = Description(ptr::null_mut());
     // The appender only supplies the column types, which the stable API's table description lacks.
     let mut appender = Appender(ptr::null_mut());
-    let check = |state| (state == ffi::duckdb_state_DuckDBSuccess).then_some(());
     // SAFETY: the session's connection is open, the names end with NUL, and the appender has each
     // column. The guards destroy the handles that DuckDB creates, even if a call fails.
     unsafe {
-        check(ffi::duckdb_table_description_create_ext(
+        let state = ffi::duckdb_table_description_create_ext(
             session.raw(),
-            catalog,
-            schema,
-            table,
+            catalog.as_ptr(),
+            schema.as_ptr(),
+            table.as_ptr(),
             &mut description.0,
-        ))?;
-        check(ffi::duckdb_appender_create_ext(
+        );
+        if state != ffi::duckdb_state_DuckDBSuccess {
+            return None;
+        }
+        let state = ffi::duckdb_appender_create_ext(
             session.raw(),
-            catalog,
-            schema,
-            table,
+            catalog.as_ptr(),
+            schema.as_ptr(),
+            table.as_ptr(),
             &mut appender.0,
-        ))?;
+        );
+        if state != ffi::duckdb_state_DuckDBSuccess {
+            return None;
+        }
+
         let column = |index| {
             let name = take_text(ffi::duckdb_table_description_get_column_name(
                 description.0,

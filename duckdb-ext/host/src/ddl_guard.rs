@@ -1,22 +1,31 @@
-//! Brackets each DDL statement of a transaction with a check, and aborts the transaction if it fails.
+//! Brackets each DDL statement of a transaction with a check, and aborts the transaction if that
+//! fails.
 
 use std::cell::{Cell, RefCell};
 
 use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 
 /// The checks around a DDL statement on the session `S`. They return false if the transaction must
-/// be repeated, and fail if a statement of their own does.
+/// be repeated.
 pub trait DdlGuard<S>: Send {
     /// Prepares for the statement.
+    ///
+    /// # Errors
+    /// Fails if a statement of its own does. The DDL statement is then not run.
     fn before(&mut self, session: &S) -> Result<bool>;
+
     /// Verifies that the preparation has held.
+    ///
+    /// # Errors
+    /// Fails if a statement of its own does. The transaction is then aborted.
     fn after(&mut self, session: &S) -> Result<bool>;
 }
 
 /// The guard of a session's current transaction.
 pub(crate) struct GuardSlot<S> {
     guard: RefCell<Option<Box<dyn DdlGuard<S>>>>,
-    /// Only a rollback is safe, even if the caller ignores the error.
+    /// True if only a rollback is safe. Other statements are then refused, in case the caller has
+    /// ignored the error.
     is_aborted: Cell<bool>,
 }
 
@@ -50,7 +59,7 @@ impl<S> GuardSlot<S> {
         })
     }
 
-    /// Calls `run`, which executes `sql`.
+    /// Calls `run`, which executes `sql`. A DDL statement runs between the guard's checks.
     pub(crate) fn around<T>(
         &self,
         session: &S,
@@ -58,28 +67,49 @@ impl<S> GuardSlot<S> {
         run: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         self.check(sql)?;
-        let Some(mut guard) = self.guard.borrow_mut().take_if(|_| is_ddl(sql)) else {
+        if !is_ddl(sql) {
+            return run();
+        }
+        // The guard runs statements itself, which come through here, so it is taken out meanwhile.
+        let Some(mut guard) = self.guard.take() else {
             return run();
         };
-        let guarded = || {
-            self.is_aborted.set(!guard.before(session)?);
-            let value = self.check(sql).and_then(|()| run())?;
-            let has_held = guard.after(session);
-            self.is_aborted.set(!matches!(has_held, Ok(true)));
-            has_held.and(self.check(sql)).map(|()| value)
-        };
-        let outcome = guarded();
+        let outcome = self.run_guarded(guard.as_mut(), session, sql, run);
         self.guard.replace(Some(guard));
         outcome
     }
+
+    fn run_guarded<T>(
+        &self,
+        guard: &mut dyn DdlGuard<S>,
+        session: &S,
+        sql: &str,
+        run: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let is_prepared = guard.before(session)?;
+        self.is_aborted.set(!is_prepared);
+        self.check(sql)?;
+
+        let value = run()?;
+
+        let has_held = guard.after(session);
+        self.is_aborted.set(!matches!(has_held, Ok(true)));
+        has_held?;
+        self.check(sql)?;
+        Ok(value)
+    }
 }
 
+/// Returns true if a statement changes the schema of a database other than the temporary one.
 fn is_ddl(sql: &str) -> bool {
     let mut words = sql.split_whitespace();
-    matches!(words.next(), Some("CREATE" | "ALTER" | "DROP" | "COMMENT"))
-        && !words
-            .take(4)
-            .any(|word| matches!(word, "TEMP" | "TEMPORARY") || word.starts_with("temp."))
+    if !matches!(words.next(), Some("CREATE" | "ALTER" | "DROP" | "COMMENT")) {
+        return false;
+    }
+    let is_temporary = words
+        .take(4)
+        .any(|word| matches!(word, "TEMP" | "TEMPORARY") || word.starts_with("temp."));
+    !is_temporary
 }
 
 #[cfg(test)]

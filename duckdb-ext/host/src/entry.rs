@@ -85,6 +85,7 @@ unsafe fn try_load(
                     .to_string(),
             );
         }
+
         let version = (*api)
             .duckdb_library_version
             .ok_or("maniac: this DuckDB does not tell its version")?;
@@ -101,17 +102,21 @@ unsafe fn try_load(
         let handles = Arc::new(HandleRegistry::default());
         let connect = |_| {
             let mut connection: ffi::duckdb_connection = std::ptr::null_mut();
-            (ffi::duckdb_connect(database, &mut connection) == ffi::duckdb_state_DuckDBSuccess)
-                .then(|| Session::adopt(connection, handles.clone()))
+            let state = ffi::duckdb_connect(database, &mut connection);
+            if state != ffi::duckdb_state_DuckDBSuccess {
+                return None;
+            }
+            Some(Session::adopt(connection, handles.clone()))
         };
         let (references, sessions) = References::locate(database, connections, || {
             (0..connections).map(connect).collect::<Option<Vec<_>>>()
         });
         let mut sessions =
             sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
-        for session in sessions.iter_mut() {
+        for session in &mut sessions {
             session.references = references;
         }
+
         exit::watch();
         python::watch();
         start(sessions, handles).map_err(|error| format!("maniac: {error}"))

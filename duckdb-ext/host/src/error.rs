@@ -9,10 +9,10 @@ use maniac_model::error::{DatabaseCause, Error, ErrorClass};
 /// DuckDB and its extensions enters here, and loses its passwords and keys.
 pub fn database_error(message: &str, statement: &str) -> Error {
     // The statement may have failed in one of our own functions, which has labelled the message.
-    let own = message
+    let labelled = message
         .split_once(" Error: ")
         .and_then(|(prefix, detail)| Some((prefix, Kind::split_label(detail)?)));
-    let (class, message) = match own {
+    let (class, message) = match labelled {
         Some((prefix, (kind, detail))) => (
             ErrorClass::Extension(kind),
             format!("{prefix} Error: {detail}"),
@@ -39,7 +39,7 @@ pub(crate) fn internal_error(message: String, statement: &str) -> Error {
 
 /// Returns true if a message says that DuckDB has reached its memory limit.
 pub fn is_out_of_memory(message: &str) -> bool {
-    // The message of an appender lacks the class.
+    // The message of an appender lacks the class, so it is recognized by its words.
     let of_appender = |detail: &str| {
         ["could not allocate", "failed to allocate", "failed to pin"]
             .iter()
@@ -79,13 +79,15 @@ pub fn without_class(error: &Error) -> String {
 /// Returns the database and the schema that DuckLake has put in place of `<{METADATA_CATALOG}>`,
 /// from the error that quotes this text as an invalid time.
 pub fn quoted_catalog(error: &Error) -> Option<(String, String)> {
-    let quoted = error
-        .to_string()
-        .split_once("\"<\"")?
-        .1
-        .replace("\"\"", "\0");
+    // The text is `"<"database"."schema">"`. NUL stands in for an escaped quote during the split.
+    let message = error.to_string();
+    let (_, quoted) = message.split_once("\"<\"")?;
+    let quoted = quoted.replace("\"\"", "\0");
     let mut parts = quoted.split('"').map(|part| part.replace('\0', "\""));
-    let [database, dot, schema, end] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
+    let database = parts.next()?;
+    let dot = parts.next()?;
+    let schema = parts.next()?;
+    let end = parts.next()?;
     (dot == "." && end == ">").then_some((database, schema))
 }
 
@@ -121,7 +123,8 @@ fn cause(message: &str) -> Option<DatabaseCause> {
     let column = detail(message)
         .strip_prefix("Referenced column \"")
         .and_then(|rest| rest.split_once("\" not found"));
-    // The first three messages quote arbitrary text: a statement, an earlier error, and a key.
+    // The first three messages quote arbitrary text (a statement, an earlier error, and a key),
+    // which may contain the other phrases. They are therefore tested first.
     Some(if let Some((column, _)) = column {
         DatabaseCause::MissingColumn(column.to_string())
     } else if has("has been invalidated") && !message.starts_with("Constraint Error") {

@@ -7,17 +7,26 @@ use crate::catalog_cache::TextRow;
 use crate::session::Session;
 use crate::sessions::Lease;
 
-/// Runs read-only queries whose columns are all VARCHAR. Each method fails if its query does.
+/// Runs read-only queries whose columns are all VARCHAR.
 pub trait Executor {
     /// Returns the rows of a query.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error, or an internal error if a column has another type.
     fn query(&self, query: &Sql) -> Result<Vec<TextRow>>;
 
     /// Like `query`, but if possible outside the current transaction, which an I/O error aborts.
+    ///
+    /// # Errors
+    /// Fails like [`Executor::query`].
     fn query_separately(&self, query: &Sql) -> Result<Vec<TextRow>> {
         self.query(query)
     }
 
     /// Returns the first value of a query, or `None` if it has no row or the value is NULL.
+    ///
+    /// # Errors
+    /// Fails like [`Executor::query`].
     fn value(&self, query: &Sql) -> Result<Option<String>> {
         Ok(self.query(query)?.into_iter().flatten().next().flatten())
     }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use maniac_disk::os;
 use parking_lot::{RwLock, RwLockReadGuard};
 
+/// Busy threads hold this for reading, and an exit waits for them by taking it for writing.
 static GATE: RwLock<()> = RwLock::new(());
 static ENDING: AtomicBool = AtomicBool::new(false);
 /// The process that last took the gate. A forked child inherits the gate, but not its holders.
@@ -100,8 +101,8 @@ thread_local! {
 /// Installs the exit hook. Callbacks call this on every host thread, because only the main thread's
 /// hook is effective.
 pub(crate) fn watch() {
-    // A thread that is being torn down has no thread-local values any more, and no need of this
-    // one.
+    // Touching the value registers its destructor. That fails on a thread that is being torn down,
+    // which needs no hook.
     let _ = HOOK.try_with(|_| ());
     static ONCE: Once = Once::new();
     ONCE.call_once(|| os::at_exit(at_exit));

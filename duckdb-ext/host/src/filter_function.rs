@@ -107,9 +107,9 @@ impl Scalar for Registered<dyn NumberSet> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are two BIGINTs. DuckDB ignores the result for a NULL.
         unsafe {
-            self.resolve(arguments.integers(1)[0])?
-                .mark(arguments.integers(0), cleared(output, arguments.rows))
-        };
+            let filter = self.resolve(arguments.integers(1)[0])?;
+            filter.mark(arguments.integers(0), cleared(output, arguments.rows));
+        }
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
 //! Lets SQL refer to objects in memory by number, as in `WHERE _maniac_among(id, 7)`.
+
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -40,15 +41,18 @@ impl Handle {
         value: Arc<dyn Any + Send + Sync>,
     ) -> Handle {
         // Only the caller uses `numbers`, so no other thread can take a free one meanwhile.
-        let number = numbers
+        let unused = numbers
             .iter()
             .copied()
-            .find(|number| !handles.entries.contains_key(number))
-            .unwrap_or_else(|| {
+            .find(|number| !handles.entries.contains_key(number));
+        let number = match unused {
+            Some(number) => number,
+            None => {
                 let new = handles.last.fetch_add(1, Ordering::Relaxed) + 1;
                 numbers.push(new);
                 new
-            });
+            }
+        };
         handles.entries.insert(number, value);
         Handle {
             number,

@@ -46,12 +46,12 @@ impl Barrier {
         let mut waiting = self.waiting.lock();
         waiting.arrived += 1;
         self.changed.notify_all();
-        while !waiting.released
-            && !self
-                .changed
-                .wait_until(&mut waiting, self.until)
-                .timed_out()
-        {}
+        while !waiting.released {
+            let wakeup = self.changed.wait_until(&mut waiting, self.until);
+            if wakeup.timed_out() {
+                break;
+            }
+        }
     }
 
     fn release(&self) {
@@ -79,11 +79,10 @@ impl Hold {
         timeout: Duration,
         limit: Duration,
     ) -> Result<Hold> {
-        let threads = session.value("SELECT current_setting('threads')::VARCHAR")?;
-        let workers = threads
-            .and_then(|threads| threads.parse::<usize>().ok())
-            .unwrap_or(1)
-            .saturating_sub(1);
+        let threads =
+            session.parsed_value::<usize>(&sql!("SELECT current_setting('threads')::VARCHAR"))?;
+        // The setting counts the calling thread too.
+        let workers = threads.unwrap_or(1).saturating_sub(1);
         let barrier = Arc::new(Barrier::new(Instant::now() + limit));
         let handle = session.register(barrier.clone());
         let pending = session.start(&sql!(
@@ -109,11 +108,9 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.barrier.release();
         // The query must end before its connection returns to the pool. Its result is irrelevant.
-        drop(
-            self.pending
-                .take()
-                .map(|pending| pending.finish("_maniac_hold")),
-        );
+        if let Some(pending) = self.pending.take() {
+            drop(pending.finish("_maniac_hold"));
+        }
     }
 }
 

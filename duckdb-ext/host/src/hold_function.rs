@@ -23,7 +23,7 @@ pub fn bind_hold(handles: &HandleRegistry, args: &Args) -> Result<ScanPlan> {
             Ok(0)
         })
     };
-    // DuckDB caps the number at its thread count.
+    // Ask for any number of threads, which DuckDB caps at its thread count.
     let start = move |_: &[usize]| Ok(Scan::new(i32::MAX as usize, producer.clone()));
     Ok(ScanPlan {
         columns: vec![("nothing".to_string(), ColumnType::Boolean)],

@@ -57,22 +57,28 @@ impl References {
         connections: usize,
         connect: impl FnOnce() -> T,
     ) -> (Option<References>, T) {
-        // The counts of Apple's libc++ start at zero, which the experiment would not notice.
+        // The counts of Apple's libc++ start at zero. The experiment would not notice that, so the
+        // count is reported as unknown there.
         if cfg!(target_os = "macos") {
             return (None, connect());
         }
-        // The handle points to an object that holds a shared pointer to the instance.
+        // The handle points to an object that holds a shared pointer to the instance. Its second
+        // word points to the control block, whose second word should be the count.
         let control_block =
             pointer_at(database as usize).and_then(|object| pointer_at(object.wrapping_add(WORD)));
         let address = control_block
             .map(|block| block.wrapping_add(WORD))
             .filter(|address| address % WORD == 0);
         let count = || peek(address?).map(|bytes| u32::from_ne_bytes(bytes) as usize);
+
         let before = count();
         let connected = connect();
         let after = count();
         let is_confirmed = before.is_some_and(|before| after == Some(before + connections));
-        (address.filter(|_| is_confirmed).map(References), connected)
+        if !is_confirmed {
+            return (None, connected);
+        }
+        (address.map(References), connected)
     }
 
     /// Returns the number of connections and handles that keep the instance alive.

@@ -2,11 +2,15 @@
 //! its entry point.
 //!
 //! - [`load`] starts the extension, and [`sessions`] pools its connections.
-//! - [`Session`] runs statements, and [`TableWriter`] appends rows.
+//! - [`Session`] runs statements, [`Row`] reads their results by type, and [`TableWriter`] appends
+//!   rows.
 //! - [`database_error`] classifies DuckDB's errors.
 //! - The `register` functions declare table functions and scalar functions.
 //! - [`HandleRegistry`] lets SQL refer to objects in memory.
 //! - [`busy`] coordinates background threads with the exit of the process.
+//!
+//! The crate knows nothing about mirrors. The `sink` crate writes their tables, and the extension's
+//! own crate decides which SQL functions exist.
 
 #![warn(missing_docs)]
 

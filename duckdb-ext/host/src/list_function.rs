@@ -47,18 +47,20 @@ impl Scalar for ListFunction {
             let mask = ffi::duckdb_vector_get_validity(child);
             let mut items = Vec::new();
             for row in 0..arguments.rows {
-                let result = arguments.is_valid(0, row).then(|| {
-                    let ffi::duckdb_list_entry { offset, length } = *entries.add(row);
-                    items.clear();
-                    for index in offset..offset + length {
-                        if mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, index) {
-                            let item = *slots.add(index as usize);
-                            items.push(i128::from(item.upper) << 64 | i128::from(item.lower));
-                        }
+                if !arguments.is_valid(0, row) {
+                    write_number::<f64>(output, row, None);
+                    continue;
+                }
+                let ffi::duckdb_list_entry { offset, length } = *entries.add(row);
+                items.clear();
+                for index in offset..offset + length {
+                    if mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, index) {
+                        let item = *slots.add(index as usize);
+                        items.push((i128::from(item.upper) << 64) | i128::from(item.lower));
                     }
-                    (self.0)(&mut items)
-                });
-                write_number(output, row, result.transpose().map_err(Error::input)?);
+                }
+                let result = (self.0)(&mut items).map_err(Error::input)?;
+                write_number(output, row, Some(result));
             }
         }
         Ok(())

@@ -76,9 +76,8 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are a VARCHAR and one of `POINT_TYPES`, and NULLs are not read.
         unsafe {
-            let kind = ffi::duckdb_get_type_id(
-                LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1))).0,
-            );
+            let point_type = LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1)));
+            let kind = ffi::duckdb_get_type_id(point_type.0);
             let find = |row: usize| {
                 let text =
                     |index| String::from_utf8_lossy(bytes_of(arguments.strings(index).add(row)));
@@ -91,9 +90,12 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
                 (self.function.find)(&self.context, &text(0), &point)
             };
             for row in 0..arguments.rows {
-                let found =
-                    (arguments.is_valid(0, row) && arguments.is_valid(1, row)).then(|| find(row));
-                write_number(output, row, found.transpose()?);
+                let result = if arguments.is_valid(0, row) && arguments.is_valid(1, row) {
+                    Some(find(row)?)
+                } else {
+                    None
+                };
+                write_number(output, row, result);
             }
         }
         Ok(())

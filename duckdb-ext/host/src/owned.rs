@@ -35,10 +35,13 @@ guards! {
 /// # Safety
 /// `text` is null or a text that DuckDB has allocated for the caller.
 pub(super) unsafe fn take_text(text: *mut c_char) -> Option<String> {
+    if text.is_null() {
+        return None;
+    }
     // SAFETY: guaranteed by the caller.
-    (!text.is_null()).then(|| unsafe {
+    unsafe {
         let copy = CStr::from_ptr(text).to_string_lossy().into_owned();
         ffi::duckdb_free(text.cast());
-        copy
-    })
+        Some(copy)
+    }
 }

@@ -77,20 +77,21 @@ unsafe fn register() -> Option<()> {
             mem::transmute(find_symbol(c"PyObject_GetAttrString")?);
         let call: unsafe extern "C" fn(Object, Object) -> Object =
             mem::transmute(find_symbol(c"PyObject_CallOneArg")?);
-        let give_back: unsafe extern "C" fn(Object) = mem::transmute(find_symbol(c"Py_DecRef")?);
+        let decref: unsafe extern "C" fn(Object) = mem::transmute(find_symbol(c"Py_DecRef")?);
         let clear_error: unsafe extern "C" fn() = mem::transmute(find_symbol(c"PyErr_Clear")?);
 
+        // This is `atexit.register(maniac_stop)`.
         let lock = ensure();
         let module = import(c"atexit".as_ptr());
         if !module.is_null() {
             let add = attribute(module, c"register".as_ptr());
             let function = new_function(&raw const METHOD, ptr::null_mut(), ptr::null_mut());
             if !add.is_null() && !function.is_null() {
-                give_back(call(add, function));
+                decref(call(add, function));
             }
-            give_back(function);
-            give_back(add);
-            give_back(module);
+            decref(function);
+            decref(add);
+            decref(module);
         }
         clear_error();
         release(lock);
@@ -105,13 +106,11 @@ unsafe extern "C" fn at_end(_: Object, _: Object) -> Object {
     // continues. The null return, which sets no Python error, is unreachable: a process that calls
     // this has these symbols.
     unsafe {
-        let Some((save, restore, build)) = find_symbol(c"PyEval_SaveThread").and_then(|save| {
-            Some((
-                save,
-                find_symbol(c"PyEval_RestoreThread")?,
-                find_symbol(c"PyBool_FromLong")?,
-            ))
-        }) else {
+        let (Some(save), Some(restore), Some(build)) = (
+            find_symbol(c"PyEval_SaveThread"),
+            find_symbol(c"PyEval_RestoreThread"),
+            find_symbol(c"PyBool_FromLong"),
+        ) else {
             return ptr::null_mut();
         };
         let save: unsafe extern "C" fn() -> *mut c_void = mem::transmute(save);

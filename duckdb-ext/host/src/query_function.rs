@@ -35,7 +35,7 @@ pub trait BoundQuery: Send + Sync {
     ///
     /// # Errors
     /// Any error fails the calling statement.
-    fn execute(&self, wanted: Fetch) -> Result<QueryResult>;
+    fn execute(&self, fetch: Fetch) -> Result<QueryResult>;
 }
 
 /// The part of a result that the caller needs.
@@ -83,13 +83,14 @@ impl QueryResult {
 
     /// Replaces a substring in the column names, which DuckDB may derive from expressions.
     pub fn rename(&mut self, from: &str, to: &str) {
-        for (name, _) in self.columns.iter_mut() {
+        for (name, _) in &mut self.columns {
             *name = name.replace(from, to);
         }
     }
 }
 
-struct Bound {
+/// The state of a call that lasts from its bind over all of its executions.
+struct BindData {
     query: Box<dyn BoundQuery>,
     /// The columns for which the statement was prepared.
     columns: Vec<(String, String)>,
@@ -139,7 +140,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             let query = (registered.function.bind)(&registered.context, &args)?;
             let mut answer = query.execute(Fetch::Columns)?;
             let result = answer.result.raw();
-            // Unlike a query, a table function needs unique column names.
+
+            // A table function needs unique column names, so duplicates are renamed.
             let mut names = Names::default();
             for (column, (name, _)) in (0..).zip(&answer.columns) {
                 let logical = LogicalType(ffi::duckdb_column_logical_type(result, column));
@@ -149,9 +151,10 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
                     logical.0,
                 );
             }
+
             let columns = answer.columns.clone();
             let answer = Mutex::new(answer.is_final.then_some(answer));
-            let bound = Bound {
+            let bound = BindData {
                 query,
                 columns,
                 answer,
@@ -159,7 +162,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             ffi::duckdb_bind_set_bind_data(
                 info,
                 Box::into_raw(Box::new(bound)).cast(),
-                Some(destroy::<Bound>),
+                Some(destroy::<BindData>),
             );
             Ok(())
         });
@@ -171,9 +174,12 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     // with the given destructor. One thread produces rows, so that they stay in their order.
     unsafe {
         contain(info, ffi::duckdb_init_set_error, || {
-            let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<Bound>();
-            let taken = bound.answer.lock().take();
-            let answer = taken.map_or_else(|| bound.query.execute(Fetch::Rows), Ok)?;
+            let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<BindData>();
+            let from_bind = bound.answer.lock().take();
+            let answer = match from_bind {
+                Some(answer) => answer,
+                None => bound.query.execute(Fetch::Rows)?,
+            };
             if answer.columns != bound.columns {
                 return Err(Error::input(
                     "the query has other columns, or other types, than when the statement was prepared: prepare it again",
@@ -207,12 +213,14 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
                 ffi::duckdb_data_chunk_set_size(output, 0);
                 return Ok(());
             }
+
             let rows = ffi::duckdb_data_chunk_get_size(chunk);
-            let unknown = (0..ffi::duckdb_column_count(result)).find(|column| {
-                let vector = |chunk| ffi::duckdb_data_chunk_get_vector(chunk, *column);
-                !copy_vector(vector(chunk), vector(output), rows as usize)
-            });
-            if let Some(column) = unknown {
+            for column in 0..ffi::duckdb_column_count(result) {
+                let from = ffi::duckdb_data_chunk_get_vector(chunk, column);
+                let to = ffi::duckdb_data_chunk_get_vector(output, column);
+                if copy_vector(from, to, rows as usize) {
+                    continue;
+                }
                 let name =
                     CStr::from_ptr(ffi::duckdb_column_name(result, column)).to_string_lossy();
                 return Err(Error::input(format!(

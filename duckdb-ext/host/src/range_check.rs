@@ -28,15 +28,17 @@ impl Scalar for RangeCheck {
             let data = |vector| ffi::duckdb_vector_get_data(vector).cast::<f64>();
             let values = std::slice::from_raw_parts(data(arguments.vector(0)), rows);
             let limit = *data(arguments.vector(1));
-            if !values
-                .iter()
-                .enumerate()
-                .all(|(row, value)| value.abs() < limit || !arguments.is_valid(0, row))
-            {
+            let is_too_large = |(row, value): (usize, &f64)| {
+                let is_in_range = value.abs() < limit;
+                !is_in_range && arguments.is_valid(0, row)
+            };
+            if values.iter().enumerate().any(is_too_large) {
                 return Err(Error::input(
                     "a number is too large to compute with as SQLite does",
                 ));
             }
+
+            // Return the argument unchanged, with its NULLs.
             data(output).copy_from(values.as_ptr(), rows);
             let mask = ffi::duckdb_vector_get_validity(arguments.vector(0));
             if !mask.is_null() {

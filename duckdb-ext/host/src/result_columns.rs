@@ -20,10 +20,8 @@ pub(super) unsafe fn columns_of(result: *mut ffi::duckdb_result) -> Vec<(String,
             let name = CStr::from_ptr(ffi::duckdb_column_name(result, index))
                 .to_string_lossy()
                 .into_owned();
-            (
-                name,
-                describe_type(ffi::duckdb_column_logical_type(result, index)),
-            )
+            let data_type = describe_type(ffi::duckdb_column_logical_type(result, index));
+            (name, data_type)
         };
         (0..ffi::duckdb_column_count(result)).map(column).collect()
     }
@@ -35,7 +33,7 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
     // SAFETY: guaranteed by the caller. Each accessor is called only on the types that it supports,
     // with indexes in range. This function frees the types and names that DuckDB returns.
     unsafe {
-        let taken = |text| take_text(text).unwrap_or_default();
+        let to_string = |text| take_text(text).unwrap_or_default();
         let id = ffi::duckdb_get_type_id(logical);
         let parts: Vec<String> = match id {
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => {
@@ -48,7 +46,7 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_ENUM => {
                 let values = 0..u64::from(ffi::duckdb_enum_dictionary_size(logical));
                 values
-                    .map(|index| taken(ffi::duckdb_enum_dictionary_value(logical, index)))
+                    .map(|index| to_string(ffi::duckdb_enum_dictionary_value(logical, index)))
                     .collect()
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => {
@@ -68,25 +66,29 @@ unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
                 ]
             }
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
-                (0..ffi::duckdb_struct_type_child_count(logical))
-                    .flat_map(|index| {
-                        let name = taken(ffi::duckdb_struct_type_child_name(logical, index));
-                        [
-                            name,
-                            describe_type(ffi::duckdb_struct_type_child_type(logical, index)),
-                        ]
-                    })
-                    .collect()
+                let mut fields = Vec::new();
+                for index in 0..ffi::duckdb_struct_type_child_count(logical) {
+                    fields.push(to_string(ffi::duckdb_struct_type_child_name(
+                        logical, index,
+                    )));
+                    fields.push(describe_type(ffi::duckdb_struct_type_child_type(
+                        logical, index,
+                    )));
+                }
+                fields
             }
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_UNION => (0..ffi::duckdb_union_type_member_count(logical))
-                .flat_map(|index| {
-                    let name = taken(ffi::duckdb_union_type_member_name(logical, index));
-                    [
-                        name,
-                        describe_type(ffi::duckdb_union_type_member_type(logical, index)),
-                    ]
-                })
-                .collect(),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_UNION => {
+                let mut members = Vec::new();
+                for index in 0..ffi::duckdb_union_type_member_count(logical) {
+                    members.push(to_string(ffi::duckdb_union_type_member_name(
+                        logical, index,
+                    )));
+                    members.push(describe_type(ffi::duckdb_union_type_member_type(
+                        logical, index,
+                    )));
+                }
+                members
+            }
             _ => Vec::new(),
         };
         ffi::duckdb_destroy_logical_type(&mut logical);

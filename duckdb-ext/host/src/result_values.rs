@@ -60,9 +60,11 @@ unsafe fn read_chunk(
             let kind = ffi::duckdb_column_type(result, column as u64);
             let data = ffi::duckdb_vector_get_data(vector);
             let mask = ffi::duckdb_vector_get_validity(vector);
-            for row in (0..rows).filter(|row| {
-                mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, *row as u64)
-            }) {
+            for row in 0..rows {
+                // The slot already holds NULL.
+                if !mask.is_null() && !ffi::duckdb_validity_row_is_valid(mask, row as u64) {
+                    continue;
+                }
                 let bytes = || {
                     bytes_of(data.cast::<ffi::duckdb_string_t>().add(row))
                         .to_vec()

@@ -83,6 +83,16 @@ impl Session {
             None => Ok(None),
         }
     }
+
+    /// Like [`Session::scalar`], but runs the statement as it is, so its column must be a VARCHAR.
+    /// Use it for a statement that cannot be a subquery, or that runs in each batch.
+    ///
+    /// # Errors
+    /// Fails like [`Session::value`] and [`Row::optional`].
+    pub fn parsed_value<T: FromStr>(&self, statement: &Sql) -> Result<Option<T>> {
+        let column = self.value(statement)?;
+        Row::from(vec![column]).optional()
+    }
 }
 
 #[cfg(test)]

@@ -13,14 +13,16 @@ use maniac_model::schema::ColumnType;
 
 /// The `N` arguments of one row. Each method panics if the argument has another type.
 pub struct ArgumentRow<const N: usize> {
+    /// The type of each argument, and the pointer to its slots.
     columns: [(ColumnType, *mut std::ffi::c_void); N],
     row: usize,
 }
 
 impl<const N: usize> ArgumentRow<N> {
     fn slot<T>(&self, index: usize, expected: ColumnType) -> *mut T {
-        assert!(self.columns[index].0 == expected);
-        self.columns[index].1.cast::<T>().wrapping_add(self.row)
+        let (column_type, data) = self.columns[index];
+        assert!(column_type == expected);
+        data.cast::<T>().wrapping_add(self.row)
     }
 
     /// Returns a DOUBLE.
@@ -39,7 +41,7 @@ impl<const N: usize> ArgumentRow<N> {
     pub fn wide(&self, index: usize) -> i128 {
         // SAFETY: the slot has this type, and is not NULL.
         let wide: ffi::duckdb_hugeint = unsafe { *self.slot(index, ColumnType::HugeInt) };
-        i128::from(wide.upper) << 64 | i128::from(wide.lower)
+        (i128::from(wide.upper) << 64) | i128::from(wide.lower)
     }
 
     /// Returns a VARCHAR.
@@ -152,7 +154,7 @@ where
             for row in 0..arguments.rows {
                 let is_valid = masks
                     .iter()
-                    .all(|mask| mask.is_null() || *mask.add(row / 64) >> (row % 64) & 1 == 1);
+                    .all(|mask| mask.is_null() || (*mask.add(row / 64) >> (row % 64)) & 1 == 1);
                 let result = if is_valid {
                     (self.body)(&ArgumentRow { columns, row })
                 } else {

@@ -108,7 +108,7 @@ pub(super) unsafe fn create<T: Scalar>(
     unsafe {
         let scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
-        for parameter in parameters.iter() {
+        for parameter in parameters {
             ffi::duckdb_scalar_function_add_parameter(scalar, parameter.0);
         }
         ffi::duckdb_scalar_function_set_return_type(scalar, result.0);
@@ -158,9 +158,7 @@ pub(super) unsafe fn register_scalar(
 impl ScalarFunction {
     pub(super) fn register(self, session: &Session, name: &str) -> Result<()> {
         // SAFETY: the session's connection is open, and DuckDB copies the function.
-        check_registered(
-            unsafe { ffi::duckdb_register_scalar_function(session.raw(), self.0) },
-            name,
-        )
+        let state = unsafe { ffi::duckdb_register_scalar_function(session.raw(), self.0) };
+        check_registered(state, name)
     }
 }

@@ -2,7 +2,7 @@
 //! columns.
 //!
 //! ```text
-//!   bind (arguments) ── ScanPlan: columns ── start (columns asked for) ── Scan ── a Producer per thread
+//!   bind(arguments) ── ScanPlan ── start(columns asked for) ── Scan ── a Producer per thread
 //! ```
 
 #![allow(unsafe_code)]
@@ -58,7 +58,7 @@ impl Scan {
 /// of rows, and returns how many it wrote. Zero ends the scan, and an error fails the query.
 pub type Producer = Box<dyn FnMut(usize, &mut Columns) -> Result<usize> + Send>;
 
-/// The output vectors of the projected columns.
+/// The output vectors of the projected columns, each with its capacity in rows.
 pub struct Columns(Vec<(usize, ColumnVector)>);
 
 /// The output slot for one column and row.
@@ -206,16 +206,21 @@ fn invalid_cell(index: usize, row: usize, what: &str) -> Error {
     )
 }
 
-struct Running {
+/// The state that the threads of one execution share.
+struct RunningScan {
     scan: Scan,
     /// For each output column, true if it belongs to the table. DuckDB requests a virtual column to
     /// count rows.
-    known: Vec<bool>,
+    is_real_column: Vec<bool>,
 }
 
-type Local = Mutex<Option<Producer>>;
+/// The state of one thread of an execution.
+type ThreadState = Mutex<Option<Producer>>;
 
-/// Registers a scan. Fails if DuckDB rejects it.
+/// Registers a scan.
+///
+/// # Errors
+/// Fails if DuckDB rejects it.
 pub fn register_scan<C: Context>(
     session: &Session,
     function: &'static ScanFunction<C>,
@@ -275,27 +280,27 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     unsafe {
         contain(info, ffi::duckdb_init_set_error, || {
             let plan = &*ffi::duckdb_init_get_bind_data(info).cast::<ScanPlan>();
-            let asked: Vec<usize> = (0..ffi::duckdb_init_get_column_count(info))
-                .map(|at| {
-                    usize::try_from(ffi::duckdb_init_get_column_index(info, at))
-                        .unwrap_or(usize::MAX)
-                })
-                .collect();
-            let known: Vec<bool> = asked
-                .iter()
-                .map(|index| *index < plan.columns.len())
-                .collect();
-            let wanted: Vec<usize> = asked
-                .into_iter()
-                .filter(|index| *index < plan.columns.len())
-                .collect();
-            let scan = (plan.start)(&wanted)?;
+            let mut is_real_column = Vec::new();
+            let mut projection = Vec::new();
+            for at in 0..ffi::duckdb_init_get_column_count(info) {
+                let index = ffi::duckdb_init_get_column_index(info, at);
+                let is_real = index < plan.columns.len() as u64;
+                is_real_column.push(is_real);
+                if is_real {
+                    projection.push(index as usize);
+                }
+            }
+
+            let scan = (plan.start)(&projection)?;
             ffi::duckdb_init_set_max_threads(info, scan.threads.max(1) as u64);
-            let running = Box::new(Running { scan, known });
+            let running = Box::new(RunningScan {
+                scan,
+                is_real_column,
+            });
             ffi::duckdb_init_set_init_data(
                 info,
                 Box::into_raw(running).cast(),
-                Some(destroy::<Running>),
+                Some(destroy::<RunningScan>),
             );
             Ok(())
         });
@@ -304,10 +309,14 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
 
 unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
     // The global state is not accessible here, so the producer is created on first use.
-    let local: Box<Local> = Box::default();
+    let local: Box<ThreadState> = Box::default();
     // SAFETY: DuckDB owns the state from here on and frees it with the given destructor.
     unsafe {
-        ffi::duckdb_init_set_init_data(info, Box::into_raw(local).cast(), Some(destroy::<Local>))
+        ffi::duckdb_init_set_init_data(
+            info,
+            Box::into_raw(local).cast(),
+            Some(destroy::<ThreadState>),
+        )
     };
 }
 
@@ -319,18 +328,17 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
     // written all columns of the rows that it counts.
     unsafe {
         contain(info, ffi::duckdb_function_set_error, || {
-            let running = &*ffi::duckdb_function_get_init_data(info).cast::<Running>();
-            let local = &*ffi::duckdb_function_get_local_init_data(info).cast::<Local>();
+            let running = &*ffi::duckdb_function_get_init_data(info).cast::<RunningScan>();
+            let local = &*ffi::duckdb_function_get_local_init_data(info).cast::<ThreadState>();
             let mut local = local.lock();
             let producer = local.get_or_insert_with(&running.scan.producer);
+
             let limit = ffi::duckdb_vector_size() as usize;
-            let mut columns = Vec::with_capacity(running.known.len());
-            for (at, _) in running
-                .known
-                .iter()
-                .enumerate()
-                .filter(|(_, known)| **known)
-            {
+            let mut columns = Vec::with_capacity(running.is_real_column.len());
+            for (at, is_real) in running.is_real_column.iter().enumerate() {
+                if !is_real {
+                    continue;
+                }
                 let vector = ffi::duckdb_data_chunk_get_vector(output, at as u64);
                 let storage = storage_of(LogicalType(ffi::duckdb_vector_get_column_type(vector)).0);
                 let storage = storage.ok_or_else(|| {
@@ -341,6 +349,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
                 column.clear_texts(limit);
                 columns.push((limit, column));
             }
+
             let filled = producer(limit, &mut Columns(columns))?;
             if filled > limit {
                 return Err(invalid_cell(0, filled, "more rows than there is room for"));

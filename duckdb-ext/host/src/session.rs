@@ -38,6 +38,12 @@ const PLANS: usize = 256;
 /// replans it on every run without caching the new plan.
 const RUNS_PER_PLAN: u32 = 100;
 
+/// A statement that `run_recurring` has prepared.
+struct CachedPlan {
+    statement: Statement,
+    runs: u32,
+}
+
 /// One of the extension's connections. One thread uses it at a time.
 ///
 /// Methods that run a statement return [`Error::Database`] if DuckDB fails it or the process is
@@ -48,8 +54,8 @@ pub struct Session {
     handles: Arc<HandleRegistry>,
     /// The handle numbers that `register_reusable` recycles.
     numbers: RefCell<Vec<i64>>,
-    /// The statements that `run_recurring` has cached, with their run counts.
-    plans: RefCell<HashMap<String, (Statement, u32)>>,
+    /// The cached plans, by the text of their statement.
+    plans: RefCell<HashMap<String, CachedPlan>>,
     guard: GuardSlot<Session>,
     pub(super) catalog_cache: Option<CatalogCache>,
     pub(super) references: Option<References>,
@@ -110,12 +116,16 @@ impl Session {
     /// # Errors
     /// Fails if `lock_configuration` forbids the change. The message says how to allow it.
     pub fn set(&self, name: &'static str, value: impl SqlPart) -> Result<()> {
-        self.run(&sql!("SET SESSION {name} = {value}")).map(drop).map_err(|error| {
-            if error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) { Error::input(format!(
+        match self.run(&sql!("SET SESSION {name} = {value}")) {
+            Ok(_) => Ok(()),
+            Err(error) if error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) => {
+                Err(Error::input(format!(
                     "the mirror must change {name} on its own connection: before you set lock_configuration, run \
-                 SET allowed_configs = ['ducklake_max_retry_count', 'default_order']"
-                )) } else { error }
-        })
+                     SET allowed_configs = ['ducklake_max_retry_count', 'default_order']"
+                )))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Registers an object so that statements of this instance can refer to it.
@@ -162,6 +172,7 @@ impl Session {
         // SAFETY: the guard ends the activity before this method returns.
         let _running = unsafe { activity.begin("", self.connection) };
         thread::scope(|scope| {
+            // The sender is dropped when the statement returns, which ends the polling thread.
             let (_pending, done) = mpsc::channel::<()>();
             scope.spawn(move || {
                 while done.recv_timeout(POLL_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -183,23 +194,31 @@ impl Session {
     /// Returns DuckDB's error.
     pub fn run_recurring(&self, sql: impl AsSql) -> Result<u64> {
         let sql = sql.as_sql();
-        refuse_at_exit(sql).and_then(|()| self.guard.check(sql))?;
-        let kept = self.plans.borrow_mut().remove_entry(sql);
-        let (text, (statement, runs)) = match kept {
-            Some(kept) => kept,
-            None => (sql.to_string(), (self.prepare(sql)?, 0)),
+        refuse_at_exit(sql)?;
+        self.guard.check(sql)?;
+
+        // The plan is taken out of the cache, so that it is discarded if the statement fails.
+        let cached = self.plans.borrow_mut().remove_entry(sql);
+        let (text, mut plan) = match cached {
+            Some(entry) => entry,
+            None => {
+                let statement = self.prepare(sql)?;
+                (sql.to_string(), CachedPlan { statement, runs: 0 })
+            }
         };
         let pending = Pending {
-            query: statement.start(sql)?,
+            query: plan.statement.start(sql)?,
             _statement: None,
             connection: Some(self.connection),
         };
         let changed = pending.finish(sql)?.rows_changed();
+
         if self.plans.borrow().len() == PLANS {
             self.forget_plans();
         }
-        if runs + 1 < RUNS_PER_PLAN {
-            self.plans.borrow_mut().insert(text, (statement, runs + 1));
+        plan.runs += 1;
+        if plan.runs < RUNS_PER_PLAN {
+            self.plans.borrow_mut().insert(text, plan);
         }
         Ok(changed)
     }
@@ -291,10 +310,16 @@ impl Session {
     /// Returns the error of `work`, or DuckDB's.
     pub fn in_transaction<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         self.run("BEGIN")?;
-        let outcome = work().and_then(|value| self.run("COMMIT").map(|_| value));
-        // ROLLBACK fails if the transaction has already ended, which is harmless.
-        let outcome = outcome.inspect_err(|_| drop(self.run("ROLLBACK")));
-        self.release_guard().and(outcome)
+        let outcome = match work() {
+            Ok(value) => self.run("COMMIT").map(|_| value),
+            Err(error) => Err(error),
+        };
+        if outcome.is_err() {
+            // ROLLBACK fails if the transaction has already ended, which is harmless.
+            drop(self.run("ROLLBACK"));
+        }
+        self.release_guard()?;
+        outcome
     }
 
     /// Has `guard` check each DDL statement, until [`Session::release_guard`].
@@ -348,12 +373,13 @@ impl Session {
         sql: &str,
         prepare: impl FnOnce() -> Result<Statement>,
     ) -> Result<Pending> {
-        let ends_work = sql == ROLLBACK;
-        if !ends_work {
+        // A rollback is neither refused nor interrupted while the process exits.
+        let is_rollback = sql == ROLLBACK;
+        if !is_rollback {
             refuse_at_exit(sql)?;
         }
         let statement = prepare()?;
-        let connection = (!ends_work).then_some(self.connection);
+        let connection = (!is_rollback).then_some(self.connection);
         Ok(Pending {
             query: statement.start(sql)?,
             _statement: Some(statement),
@@ -364,7 +390,8 @@ impl Session {
     fn prepare(&self, sql: &str) -> Result<Statement> {
         self.guard.check(sql)?;
         self.activity.record_progress();
-        let text = CString::new(sql).map_err(|_| failed(sql, "a statement holds a NUL byte"))?;
+        let text =
+            CString::new(sql).map_err(|_| statement_error(sql, "a statement holds a NUL byte"))?;
         let mut statement = Statement(ptr::null_mut());
         // SAFETY: the connection is open and the text ends with NUL. Dropping `statement` destroys
         // the prepared statement, which DuckDB allocates even if the call fails.
@@ -372,7 +399,10 @@ impl Session {
             if ffi::duckdb_prepare(self.connection, text.as_ptr(), &mut statement.0)
                 != ffi::duckdb_state_DuckDBSuccess
             {
-                return Err(failed(sql, &reason(ffi::duckdb_prepare_error(statement.0))));
+                return Err(statement_error(
+                    sql,
+                    &reason(ffi::duckdb_prepare_error(statement.0)),
+                ));
             }
         }
         Ok(statement)
@@ -403,17 +433,15 @@ impl Prepared<'_> {
 
 fn refuse_at_exit(sql: &str) -> Result<()> {
     if exit::is_awaited() {
-        Err(failed(sql, "the process is ending"))
+        Err(statement_error(sql, "the process is ending"))
     } else {
         Ok(())
     }
 }
 
 fn only_value(rows: Vec<TextRow>) -> Option<String> {
-    rows.into_iter()
-        .next()
-        .and_then(|row| row.into_iter().next())
-        .flatten()
+    let first_row = rows.into_iter().next()?;
+    first_row.into_iter().next().flatten()
 }
 
 impl Statement {
@@ -424,27 +452,31 @@ impl Statement {
         unsafe {
             if ffi::duckdb_pending_prepared(self.0, &mut query.0) != ffi::duckdb_state_DuckDBSuccess
             {
-                return Err(failed(sql, &reason(ffi::duckdb_pending_error(query.0))));
+                return Err(statement_error(
+                    sql,
+                    &reason(ffi::duckdb_pending_error(query.0)),
+                ));
             }
         }
         Ok(query)
     }
 }
 
-fn failed(sql: &str, message: &str) -> Error {
+fn statement_error(sql: &str, message: &str) -> Error {
     database_error(message, &shorten(sql))
 }
 
+/// Copies an error message of DuckDB.
+///
 /// # Safety
 /// `message` is null or a text that ends with NUL.
 pub(super) unsafe fn reason(message: *const c_char) -> String {
-    match message.is_null() {
-        true => "DuckDB gave no reason".to_string(),
-        // SAFETY: guaranteed by the caller.
-        false => unsafe { CStr::from_ptr(message) }
-            .to_string_lossy()
-            .into_owned(),
+    if message.is_null() {
+        return "DuckDB gave no reason".to_string();
     }
+    // SAFETY: guaranteed by the caller.
+    let message = unsafe { CStr::from_ptr(message) };
+    message.to_string_lossy().into_owned()
 }
 
 impl Drop for Session {
@@ -486,7 +518,7 @@ impl Pending {
                 }
                 let state = ffi::duckdb_pending_execute_task(self.query.0);
                 if state == ffi::duckdb_pending_state_DUCKDB_PENDING_ERROR {
-                    return Err(failed(
+                    return Err(statement_error(
                         sql,
                         &reason(ffi::duckdb_pending_error(self.query.0)),
                     ));
@@ -495,7 +527,7 @@ impl Pending {
                     break;
                 }
                 // Another thread has the remaining task. DuckDB's own loop would spin here, which
-                // starves that thread on a machine with few cores.
+                // starves that thread on a machine with few cores, so this one sleeps.
                 if state == ffi::duckdb_pending_state_DUCKDB_PENDING_NO_TASKS_AVAILABLE {
                     thread::sleep(pause);
                     pause = MAX_TASK_PAUSE.min(pause + pause / 8);
@@ -503,11 +535,12 @@ impl Pending {
                     pause = MIN_TASK_PAUSE;
                 }
             }
+
             let mut result = ResultGuard(mem::zeroed());
             if ffi::duckdb_execute_pending(self.query.0, &mut result.0)
                 != ffi::duckdb_state_DuckDBSuccess
             {
-                return Err(failed(
+                return Err(statement_error(
                     sql,
                     &reason(ffi::duckdb_result_error(&mut result.0)),
                 ));
@@ -517,6 +550,7 @@ impl Pending {
     }
 }
 
+/// Owns the result of a finished statement.
 pub(super) struct ResultGuard(ffi::duckdb_result);
 
 impl ResultGuard {
@@ -557,6 +591,7 @@ impl ResultGuard {
                     return Err(internal_error(message, &shorten(sql)));
                 }
             }
+
             loop {
                 let mut chunk = ffi::duckdb_fetch_chunk(self.0);
                 if chunk.is_null() {
@@ -580,7 +615,9 @@ impl ResultGuard {
                     }
                 }
                 ffi::duckdb_destroy_data_chunk(&mut chunk);
-                rows.into_iter().try_for_each(&mut *visit)?;
+                for row in rows {
+                    visit(row)?;
+                }
             }
         }
     }

@@ -164,8 +164,11 @@ impl Sessions {
     /// Waits for the mirrors' open transactions to end, and blocks new ones. Returns `None` if none
     /// was open, or on timeout.
     pub fn try_pause_writers(&self, timeout: Duration) -> Option<RwLockWriteGuard<'_, ()>> {
+        if self.open.load(Ordering::Acquire) == 0 {
+            return None;
+        }
         // The wait is bounded, because it blocks all mirrors and a transaction may be long.
-        (self.open.load(Ordering::Acquire) > 0).then(|| self.quiet.try_write_for(timeout))?
+        self.quiet.try_write_for(timeout)
     }
 
     /// Suspends the pool. New work waits until it is resumed or closed.
@@ -186,12 +189,12 @@ impl Sessions {
 
     /// Closes the pool. If the process is exiting, the connections are leaked instead.
     pub fn close(&self) {
-        let mut gone = Idle::Closed;
+        let mut connections = Idle::Closed;
         self.exchange(|idle| {
-            gone = idle;
+            connections = idle;
             Idle::Closed
         });
-        drop_unless_exiting(gone);
+        drop_unless_exiting(connections);
     }
 
     fn exchange(&self, exchange: impl FnOnce(Idle) -> Idle) {
@@ -202,28 +205,29 @@ impl Sessions {
 }
 
 impl Lease {
-    /// Runs `look` while no mirror has an open transaction. Queries over all catalogs, such as
+    /// Runs `work` while no mirror has an open transaction. Queries over all catalogs, such as
     /// `duckdb_tables()`, need this: DuckLake 1.5.5 is not safe against concurrent schema changes
     /// (docs/design/lakes.md#schema-pins). The caller must not hold `Sessions::work`.
-    pub fn with_writers_paused<T>(&self, look: impl FnOnce(&Session) -> T) -> T {
+    pub fn with_writers_paused<T>(&self, work: impl FnOnce(&Session) -> T) -> T {
         let sessions = self.sessions.upgrade();
         let _quiet = sessions.as_ref().map(|sessions| sessions.quiet.write());
-        look(self)
+        work(self)
     }
 
     /// Like `with_writers_paused`, but lets the mirrors continue if none has ever been in a lake.
     /// A pause waits for the longest transaction, and blocks all other mirrors meanwhile.
-    pub fn with_lakes_paused<T>(&self, look: impl FnOnce(&Session) -> T) -> T {
+    pub fn with_lakes_paused<T>(&self, work: impl FnOnce(&Session) -> T) -> T {
         let Some(sessions) = self.sessions.upgrade() else {
-            return look(self);
+            return work(self);
         };
-        // The first mirror in a lake pauses the writers before it begins, and so waits for this.
-        let native_only = Some(sessions.quiet.read()).filter(|_| sessions.lakes.is_empty());
-        if native_only.is_some() {
-            look(self)
-        } else {
-            self.with_writers_paused(look)
+        // The first mirror in a lake pauses the writers before it begins, so this read lock keeps
+        // it from beginning during `work`.
+        let no_pause = sessions.quiet.read();
+        if sessions.lakes.is_empty() {
+            return work(self);
         }
+        drop(no_pause);
+        self.with_writers_paused(work)
     }
 
     /// Moves the connection to a new lease. This one must not be used until it is replaced.
@@ -268,16 +272,16 @@ impl Lease {
         let session = self
             .another()
             .ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
-        let (answered, answer) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let ask = move || match busy() {
             Some(_busy) => {
-                drop(answered.send(session.value(&query)));
+                drop(sender.send(session.value(&query)));
                 drop(session);
             }
             None => std::mem::forget(session),
         };
         threads::spawn("maniac check", ask).map_err(Error::source)?;
-        Ok(answer)
+        Ok(receiver)
     }
 }
 

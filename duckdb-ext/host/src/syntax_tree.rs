@@ -31,9 +31,9 @@ pub fn parse_queries(
         "SELECT json_serialize_sql({})::VARCHAR",
         literal(text)
     ))?;
-    serde_json::from_str(&answer.unwrap_or_default())
-        .map(statements_of)
-        .map_err(|error| Error::input(error.to_string()))
+    let answer = serde_json::from_str(&answer.unwrap_or_default())
+        .map_err(|error| Error::input(error.to_string()))?;
+    Ok(statements_of(answer))
 }
 
 /// Returns the text of one statement's tree.

@@ -117,10 +117,8 @@ impl Args {
                 match parameter {
                     Parameter::Positional(_, kind) => {
                         let index = args.positional.len() as u64;
-                        args.positional.push(take_value(
-                            ffi::duckdb_bind_get_parameter(info, index),
-                            *kind,
-                        ));
+                        let value = ffi::duckdb_bind_get_parameter(info, index);
+                        args.positional.push(take_value(value, *kind));
                     }
                     Parameter::Named(name, kind) => {
                         let c_name = c_string(name);
@@ -224,9 +222,10 @@ impl Args {
     /// # Errors
     /// Fails if the value is not a duration between `min` and a thousand years.
     pub fn duration(&self, name: &str, min: Duration) -> Result<Option<Duration>> {
-        self.text(name)
-            .map(|text| parse_duration(name, &text, min))
-            .transpose()
+        let Some(text) = self.text(name) else {
+            return Ok(None);
+        };
+        parse_duration(name, &text, min).map(Some)
     }
 
     /// Returns a named duration rounded up to whole seconds, the unit in which mirrors store it.
@@ -234,19 +233,21 @@ impl Args {
     /// # Errors
     /// Fails like [`Args::duration`].
     pub fn seconds(&self, name: &str, min: Duration) -> Result<Option<Duration>> {
-        self.text(name)
-            .map(|text| parse_seconds(name, &text, min))
-            .transpose()
+        let Some(text) = self.text(name) else {
+            return Ok(None);
+        };
+        parse_seconds(name, &text, min).map(Some)
     }
 }
 
 fn parse_duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
-    match duration::parse_option(name, text, min).map_err(Error::input)? {
-        duration if duration <= Interval::MAX => Ok(duration),
-        _ => Err(Error::input(format!(
+    let duration = duration::parse_option(name, text, min).map_err(Error::input)?;
+    if duration > Interval::MAX {
+        return Err(Error::input(format!(
             "{name} must be at most 1000 years; got '{text}'"
-        ))),
+        )));
     }
+    Ok(duration)
 }
 
 /// Parses the value of the option `name`, and rounds it up to whole seconds.
@@ -254,9 +255,8 @@ fn parse_duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
 /// # Errors
 /// Fails if the text is not a duration between `min` and a thousand years.
 pub fn parse_seconds(name: &str, text: &str, min: Duration) -> Result<Duration> {
-    Ok(Duration::from_secs(
-        parse_duration(name, text, min)?.as_secs_f64().ceil() as u64,
-    ))
+    let duration = parse_duration(name, text, min)?;
+    Ok(Duration::from_secs(duration.as_secs_f64().ceil() as u64))
 }
 
 /// The extra info that DuckDB stores with a registered function.
@@ -340,10 +340,10 @@ pub(super) unsafe fn register_with<F, C>(
 }
 
 pub(super) fn check_registered(state: ffi::duckdb_state, name: &str) -> Result<()> {
-    let is_registered = state == ffi::duckdb_state_DuckDBSuccess;
-    is_registered
-        .then_some(())
-        .ok_or_else(|| Error::input(format!("DuckDB refused the function {name}")))
+    if state != ffi::duckdb_state_DuckDBSuccess {
+        return Err(Error::input(format!("DuckDB refused the function {name}")));
+    }
+    Ok(())
 }
 
 /// The remaining rows of a call, once it has started.
@@ -365,11 +365,9 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
                 );
             }
             if (registered.function.is_long)(&registered.context, &args) {
-                // If the workers cannot be parked, the call is only slower.
-                registered
-                    .context
-                    .workers()
-                    .set(hold_workers(&*registered.context).ok());
+                // If the workers cannot be parked, the call is only slower, so errors are ignored.
+                let workers = registered.context.workers();
+                workers.set(hold_workers(&*registered.context).ok());
             }
             ffi::duckdb_bind_set_bind_data(
                 info,
@@ -410,13 +408,17 @@ unsafe extern "C" fn produce<C: Context>(
             let args = &*ffi::duckdb_function_get_bind_data(info).cast::<Args>();
             let call = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<Call>>();
             let mut call = call.lock();
+
+            // A call that fails or panics must not be started again, so it is first marked as one
+            // without rows.
             let is_first = call.is_none();
-            // A call that fails or panics must not be started again.
             let rows = call.get_or_insert_with(|| Box::new(std::iter::empty()));
             if is_first {
+                // The call is on its thread now, so the parked workers can resume.
                 registered.context.workers().set(None);
                 *rows = (registered.function.start)(&registered.context, args)?;
             }
+
             let limit = ffi::duckdb_vector_size() as usize;
             let mut filled = 0;
             while filled < limit {
@@ -425,15 +427,12 @@ unsafe extern "C" fn produce<C: Context>(
                 let columns = registered.function.columns;
                 assert_eq!(row.len(), columns.len(), "a field for each column");
                 for (column, (field, (_, kind))) in row.iter().zip(columns).enumerate() {
-                    put(
-                        ffi::duckdb_data_chunk_get_vector(output, column as u64),
-                        filled,
-                        *kind,
-                        field,
-                    );
+                    let vector = ffi::duckdb_data_chunk_get_vector(output, column as u64);
+                    put(vector, filled, *kind, field);
                 }
                 filled += 1;
             }
+            // Drop the exhausted iterator now, instead of when DuckDB frees the call.
             if filled == 0 {
                 *rows = Box::new(std::iter::empty());
             }
@@ -549,10 +548,10 @@ pub(super) unsafe fn contain<I>(
             maniac_base::Kind::Unavailable.label(message)
         }
         Err(panic) => {
-            let reason = panic.downcast_ref::<&str>().map(|s| s.to_string());
-            let reason = reason
-                .or_else(|| panic.downcast_ref::<String>().cloned())
-                .unwrap_or_default();
+            let reason = match panic.downcast_ref::<&str>() {
+                Some(text) => text.to_string(),
+                None => panic.downcast_ref::<String>().cloned().unwrap_or_default(),
+            };
             maniac_base::Kind::Internal
                 .label(format!("maniac panicked; this is a defect: {reason}"))
         }

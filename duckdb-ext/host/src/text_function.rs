@@ -63,18 +63,16 @@ impl Scalar for TextLookup {
                     .is_valid(index, row)
                     .then(|| arguments.integers(index)[row])
             };
-            let texts = (0..arguments.rows)
-                .find_map(|row| integer(1, row))
-                .and_then(|id| self.0.get::<ByNumber>(id));
-            let texts =
-                texts.ok_or_else(|| Error::input(format!("{NAME} is an internal function")))?;
+            let handle = (0..arguments.rows).find_map(|row| integer(1, row));
+            let Some(texts) = handle.and_then(|number| self.0.get::<ByNumber>(number)) else {
+                return Err(Error::input(format!("{NAME} is an internal function")));
+            };
+
             let mut output = ColumnVector::new(output, Storage::Text);
             for row in 0..arguments.rows {
                 let text = integer(0, row).and_then(|number| texts.get(&number));
-                output.write(
-                    row,
-                    &text.map_or(Cell::Null, |text| Cell::Bytes(text.as_bytes())),
-                );
+                let cell = text.map_or(Cell::Null, |text| Cell::Bytes(text.as_bytes()));
+                output.write(row, &cell);
             }
         }
         Ok(())

@@ -216,19 +216,19 @@ impl ColumnVector {
         let Some((first, _)) = rows.first() else {
             return joined.is_empty();
         };
-        let is_known =
-            rows.iter().all(|(_, length)| *length > INLINED) && u32::try_from(joined.len()).is_ok();
-        if !is_known
-            || self.storage != Storage::Text
-            || rows.iter().map(|row| row.1).sum::<usize>() != joined.len()
-        {
+        let are_all_long = rows.iter().all(|(_, length)| *length > INLINED);
+        let total_length: usize = rows.iter().map(|(_, length)| length).sum();
+        let is_consistent = total_length == joined.len() && u32::try_from(total_length).is_ok();
+        if self.storage != Storage::Text || !are_all_long || !is_consistent {
             return false;
         }
+
         // SAFETY: guaranteed by the caller. DuckDB stores a string longer than `INLINED` as
         // `Pointed`, in a buffer that lives as long as the vector's content. Each string lies
         // within that buffer, since their lengths add up to `joined`'s.
         unsafe {
             let strings = self.data.cast::<Pointed>();
+            // Let DuckDB copy all strings as the first row's, then point each row at its part.
             assign_string(self.vector, *first, joined);
             let heap = strings.add(*first).read().bytes;
             let mut start = 0;
@@ -312,9 +312,8 @@ pub(super) unsafe fn column_type_of(logical: ffi::duckdb_logical_type) -> Option
                 scale: ffi::duckdb_decimal_scale(logical),
             },
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => {
-                let is_json = take_text(ffi::duckdb_logical_type_get_alias(logical)).as_deref()
-                    == Some("JSON");
-                if is_json {
+                let alias = take_text(ffi::duckdb_logical_type_get_alias(logical));
+                if alias.as_deref() == Some("JSON") {
                     ColumnType::Json
                 } else {
                     ColumnType::Varchar

@@ -37,9 +37,13 @@ pub(super) unsafe fn copy_vector(
     // vectors within the sizes that `from` reports. A child of `to` is looked up only after its
     // capacity has been reserved.
     unsafe {
-        let Some(form) = form_of(from).filter(|form| form_of(to) == Some(*form)) else {
+        let Some(form) = form_of(from) else {
             return false;
         };
+        if form_of(to) != Some(form) {
+            return false;
+        }
+
         let validity = ffi::duckdb_vector_get_validity(from);
         if !validity.is_null() && rows > 0 {
             ffi::duckdb_vector_ensure_validity_writable(to);
@@ -49,11 +53,16 @@ pub(super) unsafe fn copy_vector(
                 rows.div_ceil(64),
             );
         }
+
         let source = ffi::duckdb_vector_get_data(from);
-        let index = ffi::duckdb_vector_get_data(to);
+        let destination = ffi::duckdb_vector_get_data(to);
         match form {
             Form::Fixed(size) => {
-                ptr::copy_nonoverlapping(source.cast::<u8>(), index.cast::<u8>(), rows * size);
+                ptr::copy_nonoverlapping(
+                    source.cast::<u8>(),
+                    destination.cast::<u8>(),
+                    rows * size,
+                );
                 true
             }
             Form::Bytes => {
@@ -71,20 +80,27 @@ pub(super) unsafe fn copy_vector(
             }
             Form::List => {
                 let entries = source.cast::<ffi::duckdb_list_entry>();
-                ptr::copy_nonoverlapping(entries, index.cast::<ffi::duckdb_list_entry>(), rows);
+                ptr::copy_nonoverlapping(
+                    entries,
+                    destination.cast::<ffi::duckdb_list_entry>(),
+                    rows,
+                );
                 let values = ffi::duckdb_list_vector_get_size(from);
                 reserve_list(to, values);
                 ffi::duckdb_list_vector_set_size(to, values);
-                let children = (
-                    ffi::duckdb_list_vector_get_child(from),
-                    ffi::duckdb_list_vector_get_child(to),
-                );
-                copy_vector(children.0, children.1, values as usize)
+                let from_child = ffi::duckdb_list_vector_get_child(from);
+                let to_child = ffi::duckdb_list_vector_get_child(to);
+                copy_vector(from_child, to_child, values as usize)
             }
-            Form::Struct(children) => (0..children).all(|child| {
-                let child = |vector| ffi::duckdb_struct_vector_get_child(vector, child);
-                copy_vector(child(from), child(to), rows)
-            }),
+            Form::Struct(children) => {
+                for index in 0..children {
+                    let child = |vector| ffi::duckdb_struct_vector_get_child(vector, index);
+                    if !copy_vector(child(from), child(to), rows) {
+                        return false;
+                    }
+                }
+                true
+            }
             Form::Array(size) => {
                 let child = |vector| ffi::duckdb_array_vector_get_child(vector);
                 copy_vector(child(from), child(to), rows * size)
