@@ -1,6 +1,6 @@
 //! Finds the tables of a lake's catalog. See docs/design/lakes.md#schema-pins.
 
-use maniac_duckdb_host::{Session, quoted_catalog};
+use maniac_duckdb_host::{Row, Session, quoted_catalog};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
@@ -23,27 +23,30 @@ impl CatalogLocation {
     /// Asks DuckLake for the location, and verifies it. The session must have no open transaction.
     pub(crate) fn resolve(session: &Session, lake: &str) -> Result<CatalogLocation> {
         let settings = sql!("FROM ducklake_settings({})", literal(lake));
-        // No function reports the location, but DuckLake puts it into the message for this time.
+        // No function reports the location. But DuckLake expands this placeholder in a timestamp,
+        // and quotes the result in its error message, so the location is parsed from that error.
         let probe = sql!(
             "FROM {}.main.t AT (TIMESTAMP => {})",
             ident(lake),
             literal("<{METADATA_CATALOG}>")
         );
-        let named = session
-            .bind(&probe)
-            .err()
-            .and_then(|error| quoted_catalog(&error));
-        let is_named = named.is_some();
-        let row = session
-            .query(&sql!("SELECT catalog_type, data_path {settings}"))?
-            .concat();
-        let is_postgres = row[0].as_deref() == Some("postgres");
-        let has_remote_files = row[1]
-            .as_ref()
-            .is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
+        let reported_location = match session.bind(&probe) {
+            Ok(()) => None,
+            Err(error) => quoted_catalog(&error),
+        };
+        let is_named = reported_location.is_some();
+
+        let rows = session.query(&sql!("SELECT catalog_type, data_path {settings}"))?;
+        let mut row = Row::from(rows.concat());
+        let catalog_type: Option<String> = row.optional()?;
+        let data_path: Option<String> = row.optional()?;
+        let is_postgres = catalog_type.as_deref() == Some("postgres");
+        let has_remote_files =
+            data_path.is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
+
         let default_schema = if is_postgres { "public" } else { "main" };
-        let (catalog, schema) =
-            named.unwrap_or_else(|| (format!("__ducklake_metadata_{lake}"), default_schema.into()));
+        let (catalog, schema) = reported_location
+            .unwrap_or_else(|| (format!("__ducklake_metadata_{lake}"), default_schema.into()));
         let location = CatalogLocation {
             catalog,
             schema,
@@ -51,11 +54,13 @@ impl CatalogLocation {
             is_sqlite: false,
             has_remote_files,
         };
+
         let snapshot = session.value(&sql!(
             "SELECT id::VARCHAR FROM {}.main.current_snapshot()",
             ident(lake)
         ))?;
-        // The default location may belong to another lake, which has another data path.
+        // The default location may belong to another lake, so it is accepted only if it records
+        // this lake's data path.
         let verified = session.value(&sql!(
             "SELECT typeof(snapshot_time) FROM {} WHERE snapshot_id >= {} AND ({is_named} OR (SELECT data_path {settings}) IN \
              (SELECT value FROM {} WHERE key = 'data_path')) LIMIT 1",
@@ -64,7 +69,8 @@ impl CatalogLocation {
             location.table("ducklake_metadata"),
         ));
         match verified {
-            // DuckLake reports the type `duckdb` for a file that DuckDB has recognized as SQLite's.
+            // DuckLake reports the type `duckdb` for a file that DuckDB has recognized as SQLite's,
+            // so SQLite is recognized by its storing times as text.
             Ok(Some(time_type)) => Ok(CatalogLocation {
                 is_sqlite: time_type == "VARCHAR",
                 ..location

@@ -6,7 +6,7 @@ use super::{Continuity, Locators, Owner, SchemaPin, Target};
 use maniac_base::SourceName;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::config::Attachment;
-use maniac_model::error::{DatabaseCause, Result};
+use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::{Identity, Source};
 use maniac_model::sql::{literal, sql};
 use parking_lot::Mutex;
@@ -32,9 +32,8 @@ pub struct Connection {
 impl Connection {
     /// Calls `work` if the target is in a lake.
     pub fn with_continuity<T>(&self, work: impl FnOnce(&mut Continuity) -> T) -> Option<T> {
-        self.continuity
-            .as_ref()
-            .map(|continuity| work(&mut continuity.lock()))
+        let continuity = self.continuity.as_ref()?;
+        Some(work(&mut continuity.lock()))
     }
 
     /// Returns true if `name` is a table, and not a view, in the mirror's schema.
@@ -56,7 +55,8 @@ impl Connection {
     }
 
     fn comment_on(&self, kind: &'static str, name: &str) -> Result<()> {
-        // A URL's settings are paths of this machine, which mean nothing to a reader.
+        // A URL's settings are paths of this machine, which mean nothing to a reader, so they are
+        // left out.
         let Identity {
             branch, location, ..
         } = &self.branch;
@@ -84,8 +84,10 @@ impl Connection {
     /// # Errors
     /// Fails if it does not, or if it cannot be read.
     pub fn verify(&self) -> Result<()> {
-        self.with_continuity(|continuity| continuity.verify(&self.session))
-            .unwrap_or(Ok(()))
+        if let Some(continuity) = &self.continuity {
+            continuity.lock().verify(&self.session)?;
+        }
+        Ok(())
     }
 
     /// Begins a transaction.
@@ -93,10 +95,12 @@ impl Connection {
     /// # Errors
     /// Fails if a transaction is already open or the database is unusable.
     pub fn begin(&self) -> Result<()> {
-        self.with_continuity(|continuity| continuity.begin(&self.session))
-            .transpose()?;
+        if let Some(continuity) = &self.continuity {
+            continuity.lock().begin(&self.session)?;
+        }
         self.session.run_recurring("BEGIN")?;
-        Ok(SchemaPin::install(&self.session, &self.target))
+        SchemaPin::install(&self.session, &self.target);
+        Ok(())
     }
 
     /// Commits or rolls back the transaction.
@@ -105,38 +109,43 @@ impl Connection {
     /// Fails if a commit fails, whose outcome is then unknown. Fails with the cause
     /// `SchemaReloaded` if the transaction had to be rolled back.
     pub fn end(&self, commit: bool) -> Result<()> {
-        let run = || self.session.run_recurring("COMMIT").map(drop);
-        let checked = |continuity: &mut Continuity| continuity.commit(&self.session, run);
-        let ended = if commit {
-            self.with_continuity(checked).unwrap_or_else(run)
-        } else {
-            Ok(())
-        };
-        if !commit || ended.is_err() {
-            // ROLLBACK fails if the transaction has already ended, which is harmless.
-            let rolled_back = self.session.run("ROLLBACK");
-            let is_stuck = rolled_back
-                .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::Invalidated));
-            // Closing the connection would roll back again, and that failure aborts the process.
-            if is_stuck
-                && self.with_continuity(|continuity| continuity.is_on_server()) == Some(true)
-            {
-                self.session.leak_connection();
-            }
-            // After any other failure, the catalog may have gone back.
-            let cause = ended
-                .as_ref()
-                .err()
-                .and_then(|error| error.database_cause());
-            if cause == Some(&DatabaseCause::SnapshotTaken) {
-                self.locators.lake.roll_back();
-            } else {
-                self.locators.clear();
-            }
-        } else {
+        let outcome = if commit { self.commit() } else { Ok(()) };
+        if commit && outcome.is_ok() {
             self.locators.lake.commit();
+        } else {
+            self.roll_back(outcome.as_ref().err());
         }
-        self.session.release_guard().and(ended)
+        // The guard is released even after a failure, and its error takes precedence.
+        self.session.release_guard()?;
+        outcome
+    }
+
+    fn commit(&self) -> Result<()> {
+        let run_commit = || self.session.run_recurring("COMMIT").map(drop);
+        match &self.continuity {
+            Some(continuity) => continuity.lock().commit(&self.session, run_commit),
+            None => run_commit(),
+        }
+    }
+
+    /// Rolls back the transaction, and discards what the locators have learned from it.
+    fn roll_back(&self, commit_error: Option<&Error>) {
+        // ROLLBACK fails if the transaction has already ended, which is harmless.
+        let rolled_back = self.session.run("ROLLBACK");
+        let is_stuck = rolled_back
+            .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::Invalidated));
+        // Closing the connection would roll back again, and that failure aborts the process, so
+        // the connection is leaked.
+        if is_stuck && self.with_continuity(|continuity| continuity.is_on_server()) == Some(true) {
+            self.session.leak_connection();
+        }
+
+        if commit_error.and_then(Error::database_cause) == Some(&DatabaseCause::SnapshotTaken) {
+            self.locators.lake.roll_back();
+        } else {
+            // After any other failure, the catalog may have gone back, so no locator is trusted.
+            self.locators.clear();
+        }
     }
 }
 
@@ -149,16 +158,15 @@ impl Connection {
 pub fn repeat_aborted<T>(mut transaction: impl FnMut() -> Result<T>) -> Result<T> {
     const MAX_ATTEMPTS: u32 = 50;
     for _ in 1..MAX_ATTEMPTS {
-        let outcome = transaction();
-        match outcome
-            .as_ref()
-            .err()
-            .and_then(|error| error.database_cause())
-        {
+        let error = match transaction() {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        match error.database_cause() {
             Some(cause @ (DatabaseCause::SchemaReloaded | DatabaseCause::SnapshotTaken)) => {
                 tracing::debug!(?cause, "repeating a transaction");
             }
-            _ => return outcome,
+            _ => return Err(error),
         }
     }
     transaction()

@@ -15,14 +15,14 @@
 use std::time::Duration;
 
 use maniac_base::Kind;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::{Identity, now_ms};
 use maniac_model::sql::{Sql, literal, sql};
 
 use crate::Target;
 use crate::ducklake::metadata::{MetadataWriter, Snapshot};
-use crate::lake_files::{LakeFiles, number};
+use crate::lake_files::LakeFiles;
 
 /// The number of ids that are skipped after a set-back, beyond the highest one that the mirror has
 /// seen. It covers those that other clients have used since its last check.
@@ -85,8 +85,19 @@ pub struct Continuity {
     has_lost_ids: bool,
 }
 
+/// The result of [`Continuity::snapshots_from`].
+struct RecentSnapshots {
+    /// The snapshots in the order of their ids.
+    snapshots: Vec<Snapshot>,
+    /// True if a snapshot after the first requested id has the unseen mark.
+    has_mark: bool,
+}
+
 impl Continuity {
     /// Starts at the lake's newest snapshot.
+    ///
+    /// # Errors
+    /// Fails if the lake's settings cannot be read, or like [`Continuity::restart`].
     pub fn open(session: &Session, target: &Target, branch: &Identity) -> Result<Continuity> {
         let schema = serde_json::Value::from(target.schema.as_str());
         let mut continuity = Continuity {
@@ -107,7 +118,8 @@ impl Continuity {
             discontinuity: None,
             has_lost_ids: false,
         };
-        // This process may have used the lake before it went back.
+        // This process may have used the lake before it went back. Its last commit serves as the
+        // anchor, so that `restart` notices the loss and outdates DuckLake's caches.
         continuity.anchor.id = continuity.last_committed(session)?.unwrap_or(0);
         continuity.restart(session)?;
         Ok(continuity)
@@ -144,6 +156,9 @@ impl Continuity {
     }
 
     /// Accepts the lake's present state. The caller must then check its files and reread it.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be accessed, or while a dump of it is being restored.
     pub fn restart(&mut self, session: &Session) -> Result<()> {
         self.attachment = self.read_attachment(session)?;
         if self.is_on_server {
@@ -162,13 +177,18 @@ impl Continuity {
 
     /// Fails unless the lake has all of the mirror's commits. After a failure, also checks their
     /// files. Call it between transactions.
+    ///
+    /// # Errors
+    /// Returns the error of a [`Discontinuity`]. Also fails if the lake is detached, is being
+    /// restored, or cannot be accessed.
     pub fn verify(&mut self, session: &Session) -> Result<()> {
         self.check_commits(session)?;
         if !self.is_in_doubt {
             return Ok(());
         }
         self.check_restored(session)?;
-        // A commit that is still under way cannot succeed once its snapshot id is taken.
+        // A commit that is still under way cannot succeed once its snapshot id is taken, so an
+        // empty snapshot takes that id. Failing to add it is harmless if another commit has the id.
         let next = Snapshot {
             id: self.anchor.id + 1,
             ..self.anchor
@@ -179,15 +199,19 @@ impl Continuity {
             added?;
         }
         self.check_files(session)?;
-        Ok(self.is_in_doubt = false)
+        self.is_in_doubt = false;
+        Ok(())
     }
 
     /// Fails if files are missing that the loss of an answer to a commit may have cost.
+    ///
+    /// # Errors
+    /// Returns the error of a [`Discontinuity`], or that of accessing the catalog or the files.
     pub fn check_files(&mut self, session: &Session) -> Result<()> {
         if self.is_on_server && !self.files.restore(session, false)?.is_empty() {
             self.interrupt(Discontinuity::MissingFiles);
         }
-        self.outcome()
+        self.check_continuous()
     }
 
     /// Adds a snapshot that asks other mirrors not to commit for `duration`.
@@ -208,6 +232,9 @@ impl Continuity {
     }
 
     /// Returns true if an applier has written to the mirror that attached later than this one.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be read.
     pub fn has_successor(&self, session: &Session) -> Result<bool> {
         let later = sql!(
             "(TRY_CAST(commit_extra_info AS JSON)->>'attached_ms')::BIGINT > {}",
@@ -220,11 +247,11 @@ impl Continuity {
         if self.is_in_doubt {
             self.verify(session)?;
         }
-        self.transactions = self.transactions + 1;
+        self.transactions += 1;
         self.began_ms = now_ms();
         self.is_marked = false;
         self.files.begin();
-        self.outcome()
+        self.check_continuous()
     }
 
     /// Returns the members to add to the current transaction's `extra_info`.
@@ -259,12 +286,18 @@ impl Continuity {
             return commit();
         }
         self.files.save_new(session, self.began_ms)?;
-        let before = self.last_committed(session)?;
-        commit().inspect_err(|error| {
-            self.is_in_doubt |= error.database_cause() != Some(&DatabaseCause::SnapshotTaken)
-        })?;
-        // A transaction without changes creates no snapshot.
-        self.unseen_mark = (self.last_committed(session).ok() != Some(before)).then(|| self.mark());
+        let committed_before = self.last_committed(session)?;
+        if let Err(error) = commit() {
+            // Only a commit that has lost its snapshot id is known to have had no effect.
+            if error.database_cause() != Some(&DatabaseCause::SnapshotTaken) {
+                self.is_in_doubt = true;
+            }
+            return Err(error);
+        }
+
+        // A transaction without changes creates no snapshot, so there is no mark to look for.
+        let is_empty = self.last_committed(session).ok() == Some(committed_before);
+        self.unseen_mark = if is_empty { None } else { Some(self.mark()) };
         Ok(())
     }
 
@@ -295,68 +328,85 @@ impl Continuity {
         }
     }
 
-    fn outcome(&self) -> Result<()> {
-        self.discontinuity
-            .map_or(Ok(()), |reason| Err(reason.error(&self.files.target)))
+    /// Fails if a discontinuity has been recorded.
+    fn check_continuous(&self) -> Result<()> {
+        match self.discontinuity {
+            Some(reason) => Err(reason.error(&self.files.target)),
+            None => Ok(()),
+        }
     }
 
     fn check_commits(&mut self, session: &Session) -> Result<()> {
-        self.outcome()?;
+        self.check_continuous()?;
         if self.is_on_server {
-            self.discontinuity = self.advance_anchor(session).map_err(|error| {
-                match self.read_attachment(session) {
-                    Ok(None) => {
-                        let lake = &self.files.target.catalog;
-                        Error::input(format!(
-                            "{lake} is detached: attach it again, and the mirror resumes"
-                        ))
-                    }
-                    _ => error,
-                }
-            })?;
+            self.discontinuity = self
+                .advance_anchor(session)
+                .map_err(|error| self.explain_if_detached(session, error))?;
             self.has_lost_ids = self.discontinuity.is_some();
-        } else if self
-            .read_attachment(session)?
-            .is_some_and(|now| Some(now) != self.attachment)
-        {
-            self.interrupt(Discontinuity::Unproven);
+        } else {
+            let attachment = self.read_attachment(session)?;
+            if attachment.is_some() && attachment != self.attachment {
+                self.interrupt(Discontinuity::Unproven);
+            }
         }
-        self.outcome()
+        self.check_continuous()
     }
 
+    /// Replaces `error` with advice if the lake is no longer attached.
+    fn explain_if_detached(&self, session: &Session, error: Error) -> Error {
+        let Ok(None) = self.read_attachment(session) else {
+            return error;
+        };
+        let lake = &self.files.target.catalog;
+        Error::input(format!(
+            "{lake} is detached: attach it again, and the mirror resumes"
+        ))
+    }
+
+    /// Moves the anchor to the newest snapshot if the lake is proven to continue the mirror's
+    /// state. Otherwise returns the reason why it is not.
     fn advance_anchor(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
         let anchor = self.anchor;
-        let (snapshots, has_mark) = self.snapshots_from(session, self.anchor.id)?;
-        let found = snapshots.first().filter(|first| first.id == anchor.id);
-        let Some(newest) = snapshots
-            .last()
-            .filter(|_| found.is_none_or(|found| found.time_us == anchor.time_us))
-        else {
-            let mark = self.unseen_mark.as_ref();
-            let is_spliced = mark.map_or(Ok(false), |mark| {
-                self.has_label(session, mark, &Sql::new("true"))
-            })?;
-            return Ok(Some(if is_spliced {
-                Discontinuity::Spliced
-            } else {
-                Discontinuity::SetBack
-            }));
+        let RecentSnapshots {
+            snapshots,
+            has_mark,
+        } = self.snapshots_from(session, anchor.id)?;
+        let listed_anchor = snapshots.first().filter(|first| first.id == anchor.id);
+
+        // The catalog has gone back if it ends before the anchor, or has reused the anchor's id.
+        let is_id_reused = listed_anchor.is_some_and(|listed| listed.time_us != anchor.time_us);
+        let newest = match snapshots.last() {
+            Some(newest) if !is_id_reused => newest,
+            _ => return self.classify_set_back(session).map(Some),
         };
-        if has_mark || (found.is_some() && self.unseen_mark.is_none()) {
+
+        if has_mark || (listed_anchor.is_some() && self.unseen_mark.is_none()) {
             self.anchor = *newest;
             self.unseen_mark = None;
             return Ok(None);
         }
+
+        // The evidence is missing. If some ids are missing too, it may only have expired.
         let has_gaps = newest.id - anchor.id >= snapshots.len() as i64;
-        Ok(Some(if has_gaps {
-            Discontinuity::Unproven
+        if has_gaps {
+            Ok(Some(Discontinuity::Unproven))
         } else {
-            Discontinuity::SetBack
-        }))
+            Ok(Some(Discontinuity::SetBack))
+        }
+    }
+
+    /// Finds out whether the mirror's last commit has landed in a catalog that had gone back.
+    fn classify_set_back(&self, session: &Session) -> Result<Discontinuity> {
+        if let Some(mark) = &self.unseen_mark
+            && self.has_label(session, mark, &Sql::new("true"))?
+        {
+            return Ok(Discontinuity::Spliced);
+        }
+        Ok(Discontinuity::SetBack)
     }
 
     /// Returns the snapshots from `first` on in order, and whether one has the unseen mark.
-    fn snapshots_from(&self, session: &Session, first: i64) -> Result<(Vec<Snapshot>, bool)> {
+    fn snapshots_from(&self, session: &Session, first: i64) -> Result<RecentSnapshots> {
         let catalog = &self.files.catalog;
         let mark = self
             .unseen_mark
@@ -369,52 +419,62 @@ impl Continuity {
              WHERE snapshot_id > {first} AND instr(commit_extra_info, {mark}) > 0 AND instr(commit_extra_info, {}) > 0",
             literal(&self.label)
         ))?;
-        let snapshots = rows.iter().filter(|row| row[0].is_some()).map(|row| {
-            let [id, time_us, schema_version, next_catalog_id, next_file_id] =
-                std::array::from_fn(|at| number(row, at));
-            Snapshot {
+
+        let mut snapshots = Vec::new();
+        let mut has_mark = false;
+        for mut row in rows.into_iter().map(Row::from) {
+            // The second half of the query reports the mark as a row of NULLs.
+            let Some(id) = row.optional()? else {
+                has_mark = true;
+                continue;
+            };
+            snapshots.push(Snapshot {
                 id,
-                time_us,
-                schema_version,
-                next_catalog_id,
-                next_file_id,
-            }
-        });
-        let mut snapshots: Vec<Snapshot> = snapshots.collect();
+                time_us: row.optional()?.unwrap_or(0),
+                schema_version: row.optional()?.unwrap_or(0),
+                next_catalog_id: row.optional()?.unwrap_or(0),
+                next_file_id: row.optional()?.unwrap_or(0),
+            });
+        }
         snapshots.sort_by_key(|snapshot| snapshot.id);
-        let has_mark = snapshots.len() < rows.len();
-        Ok((snapshots, has_mark))
+        Ok(RecentSnapshots {
+            snapshots,
+            has_mark,
+        })
     }
 
     fn newest(&self, session: &Session) -> Result<Snapshot> {
         let target = &self.files.target;
-        let id = session.query(&sql!(
+        let rows = session.query(&sql!(
             "SELECT id::VARCHAR FROM ducklake_current_snapshot({})",
             literal(&target.catalog)
         ))?;
-        let (mut snapshots, _) =
-            self.snapshots_from(session, id.first().map_or(0, |row| number(row, 0)))?;
+        let id = match rows.into_iter().next() {
+            Some(row) => Row::from(row).optional()?.unwrap_or(0),
+            None => 0,
+        };
+        let mut snapshots = self.snapshots_from(session, id)?.snapshots;
         snapshots
             .pop()
             .ok_or_else(|| Discontinuity::SetBack.error(target))
     }
 
+    /// Returns true if a snapshot that meets `condition` has `text` in its `extra_info`.
     fn has_label(&self, session: &Session, text: &str, condition: &Sql) -> Result<bool> {
-        let found = session.value(&sql!(
+        let first_match = session.value(&sql!(
             "SELECT 'yes' FROM {}.ducklake_snapshot_changes WHERE instr(commit_extra_info, {}) > 0 AND {condition} LIMIT 1",
             self.files.catalog,
             literal(text)
         ))?;
-        Ok(found.is_some())
+        Ok(first_match.is_some())
     }
 
     /// Returns the last snapshot that this process has committed. It does not ask the catalog.
     fn last_committed(&self, session: &Session) -> Result<Option<i64>> {
         let lake = literal(&self.files.target.catalog);
-        let id = session.value(&sql!(
+        session.parsed_value(&sql!(
             "SELECT id::VARCHAR FROM ducklake_last_committed_snapshot({lake})"
-        ))?;
-        Ok(id.and_then(|id| id.parse().ok()))
+        ))
     }
 
     fn read_attachment(&self, session: &Session) -> Result<Option<String>> {
@@ -428,14 +488,15 @@ impl Continuity {
     /// statistics by them.
     fn outdate_caches(&self, session: &Session) -> Result<()> {
         session.query("SELECT NULL::VARCHAR FROM pg_clear_cache()")?;
-        let now = self.newest(session)?;
-        let skip = |of: fn(&Snapshot) -> i64| of(&now).max(of(&self.anchor)) + ID_GAP;
+        let newest = self.newest(session)?;
+        let skip =
+            |counter: fn(&Snapshot) -> i64| counter(&newest).max(counter(&self.anchor)) + ID_GAP;
         let next = Snapshot {
-            id: now.id + 1,
+            id: newest.id + 1,
             schema_version: skip(|snapshot| snapshot.schema_version),
             next_catalog_id: skip(|snapshot| snapshot.next_catalog_id),
             next_file_id: skip(|snapshot| snapshot.next_file_id),
-            ..now
+            ..newest
         };
         session.in_transaction(|| {
             // The first snapshot makes a concurrent commit conflict.
@@ -447,7 +508,8 @@ impl Continuity {
 
     /// Adds a snapshot that changes nothing, after `skipped` unused ids.
     fn add_snapshot(&self, session: &Session, snapshot: Snapshot, skipped: i64) -> Result<()> {
-        // Times must rise with the ids, whatever this machine's clock says.
+        // Times must rise with the ids, whatever this machine's clock says, so the time is derived
+        // from that of an earlier snapshot.
         let snapshot = Snapshot {
             time_us: snapshot.time_us + 1 + skipped.signum(),
             ..snapshot

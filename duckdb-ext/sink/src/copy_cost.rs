@@ -31,11 +31,8 @@ const ROW_MEMORY: u64 = 300;
 
 /// Returns true if the changes are too large to decode at once.
 pub fn is_large(extent: Extent) -> bool {
-    extent
-        .rows
-        .saturating_mul(ROW_MEMORY)
-        .saturating_add(extent.bytes)
-        > MAX_MEMORY
+    let overhead = extent.rows.saturating_mul(ROW_MEMORY);
+    overhead.saturating_add(extent.bytes) > MAX_MEMORY
 }
 
 /// A table's size is estimated again when its changed rows have grown by this percentage.
@@ -45,7 +42,11 @@ pub const RESIZE_PERCENT: u64 = 25;
 /// than from its changesets. Both arguments are in bytes. Reading a changeset byte takes ten times
 /// as long as comparing a page byte.
 pub fn is_worth_joining(changesets: u64, pages: u64) -> bool {
-    cfg!(feature = "copy-all") || (changesets > 1 << 20 && changesets.saturating_mul(10) > pages)
+    /// Changesets of up to this many bytes are always applied one by one.
+    const SMALL_BACKLOG_BYTES: u64 = 1 << 20;
+
+    cfg!(feature = "copy-all")
+        || (changesets > SMALL_BACKLOG_BYTES && changesets.saturating_mul(10) > pages)
 }
 
 /// The cost accounting since the mirror was last up to date.
@@ -140,14 +141,14 @@ impl CopyCosts {
         }
         self.tables.retain(|_, table| !table.copied);
         for table in self.tables.values_mut() {
-            let any = Size {
+            // Without an estimate, assume that the table has only the rows that changed.
+            let assumed_size = Size {
                 before: table.rows,
                 after: table.rows,
                 at: 0,
             };
-            table.spent = table
-                .spent
-                .saturating_add(costs.follow(table.rows, table.size.unwrap_or(any)));
+            let cost = costs.follow(table.rows, table.size.unwrap_or(assumed_size));
+            table.spent = table.spent.saturating_add(cost);
             table.rows = 0;
             table.size = None;
         }

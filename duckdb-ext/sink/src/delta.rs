@@ -117,10 +117,10 @@ pub(crate) fn add_keys(
         table.key_list()
     );
     if target.lake || !join.as_sql().is_empty() {
-        session.run(&insert)
+        session.run(&insert)?;
     } else {
-        session.run_recurring(&insert)
-    }?;
+        session.run_recurring(&insert)?;
+    }
     Ok(())
 }
 
@@ -173,24 +173,22 @@ pub(crate) fn write(
     if keys.is_empty() {
         return Ok(Outcome::Applied);
     }
-    upsert::delete_by(
-        connection,
-        &MirrorTable {
-            name: name.to_string(),
-            ..table.clone()
-        },
-        search,
-        &keys,
-    )?;
+
+    // Remove the delta's earlier rows and tombstones for these keys.
+    let delta = MirrorTable {
+        name: name.to_string(),
+        ..table.clone()
+    };
+    upsert::delete_by(connection, &delta, search, &keys)?;
+
     if table.projection.is_none() {
-        return append(connection, table, name, changes).map(|()| Outcome::Applied);
+        append(connection, table, name, changes)?;
+        return Ok(Outcome::Applied);
     }
-    hide(
-        connection,
-        table,
-        name,
-        &changes.keys(|net| matches!(net, Net::Delete) || has_row_filter(table)),
-    )?;
+
+    // A row filter may drop the new version of any row, so then every key gets a tombstone.
+    let hidden_keys = changes.keys(|net| matches!(net, Net::Delete) || has_row_filter(table));
+    hide(connection, table, name, &hidden_keys)?;
     if let Some(rows) = &changes.mapped {
         connection.session.run(&sql!(
             "INSERT INTO {} SELECT false, * FROM {rows}",
@@ -207,21 +205,25 @@ fn append(
     name: &str,
     changes: &NetTable,
 ) -> Result<()> {
-    let row = |(key, net): &(Row, Net)| -> Row {
-        let value = |index: usize| match net.row() {
-            Some(row) => row.get(index),
-            None => key.get(table.key.iter().position(|part| *part == index)?),
-        };
-        let values =
-            (0..table.columns.len()).map(|index| value(index).cloned().unwrap_or(Value::Null));
-        once(Value::Integer(net.row().is_none().into()))
-            .chain(values)
-            .collect()
-    };
-    let rows: Vec<Row> = changes.changes.iter().map(row).collect();
+    let rows: Vec<Row> = changes
+        .changes
+        .iter()
+        .map(|(key, net)| delta_row(table, key, net))
+        .collect();
     upsert::append(
         connection,
         &delta_table(table, name, ColumnType::Boolean, table.columns.iter()),
         rows.iter(),
     )
+}
+
+/// Returns the `GONE` flag followed by the new row. A tombstone is NULL outside the key.
+fn delta_row(table: &MirrorTable, key: &Row, net: &Net) -> Row {
+    let value = |index: usize| match net.row() {
+        Some(row) => row.get(index),
+        None => key.get(table.key.iter().position(|part| *part == index)?),
+    };
+    let is_gone = net.row().is_none();
+    let values = (0..table.columns.len()).map(|index| value(index).cloned().unwrap_or(Value::Null));
+    once(Value::Integer(is_gone.into())).chain(values).collect()
 }

@@ -74,9 +74,11 @@ impl KeyFilter {
             .clone()
             .map(|key| key.abs_diff(min) / ROW_GROUP)
             .collect();
-        let by_list =
+        // Both costs are in scanned rows.
+        let list_cost =
             keys.count() as u64 * ROWS_PER_LISTED_KEY + groups.len() as u64 * 2 * ROW_GROUP;
-        min < max && min.abs_diff(max) < by_list
+        let filter_cost = min.abs_diff(max);
+        min < max && filter_cost < list_cost
     }
 
     /// Returns a predicate on a BIGINT column. It includes the key range, for pruning.
@@ -149,18 +151,21 @@ impl NumberSet for KeySet {
             let near = self.sorted[from..]
                 .iter()
                 .take_while(|number| numbers.last() >= Some(number));
-            for index in near.filter_map(|number| numbers.binary_search(number).ok()) {
-                marks[index] = true;
+            for key in near {
+                if let Ok(index) = numbers.binary_search(key) {
+                    marks[index] = true;
+                }
             }
             if let Some(tail) = self.tail {
                 marks[numbers.partition_point(|number| *number < tail)..].fill(true);
             }
             return;
         }
+
         for (number, mark) in numbers.iter().zip(marks) {
             let index = hash(*number) >> self.shift;
-            let may_be = self.bits[(index / 64) as usize] >> (index % 64) & 1 == 1;
-            *mark = (may_be && self.sorted.binary_search(number).is_ok())
+            let passes_bloom_filter = (self.bits[(index / 64) as usize] >> (index % 64)) & 1 == 1;
+            *mark = (passes_bloom_filter && self.sorted.binary_search(number).is_ok())
                 || self.tail.is_some_and(|tail| *number >= tail);
         }
     }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use maniac_duckdb_host::{Session, TextRow};
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
     BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, OVERLAYS_TABLE,
@@ -52,6 +52,14 @@ pub struct LakeFiles {
     pub(crate) written: Vec<&'static str>,
 }
 
+/// A data or delete file that the catalog lists.
+struct ListedFile {
+    table: String,
+    path: String,
+    /// The id of the data file, or of the one to which a delete file belongs.
+    data_file_id: i64,
+}
+
 impl LakeFiles {
     pub(crate) fn new(session: &Session, target: &Target) -> Result<LakeFiles> {
         let data_path = session.value(&sql!(
@@ -74,7 +82,7 @@ impl LakeFiles {
 
     /// Declares that the transaction writes no metadata table but `table`, which saves listings.
     pub(crate) fn writes_only(&mut self, table: &str) {
-        self.written.retain(|known| *known == table);
+        self.written.retain(|name| *name == table);
     }
 
     /// Returns a relation with the schema's `schema_id` and `directory`.
@@ -100,15 +108,19 @@ impl LakeFiles {
     }
 
     /// Returns the ids of the schema's tables by name.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be read.
     pub fn table_ids(&self, session: &Session) -> Result<BTreeMap<String, i64>> {
         let rows = session.query(&sql!(
             "SELECT table_name, table_id::VARCHAR FROM {}",
             self.tables()
         ))?;
-        Ok(rows
-            .iter()
-            .map(|row| (row[0].clone().unwrap_or_default(), number(row, 1)))
-            .collect())
+        let mut ids = BTreeMap::new();
+        for mut row in rows.into_iter().map(Row::from) {
+            ids.insert(row.get()?, row.get()?);
+        }
+        Ok(ids)
     }
 
     fn directory(&mut self, session: &Session) -> Result<Option<String>> {
@@ -123,35 +135,38 @@ impl LakeFiles {
         let Some(schema) = self.directory(session)? else {
             return Ok(());
         };
+
+        // The catalog does not list the tables that this transaction creates, so the default
+        // directory of each table is searched as well as the listed one.
         let names = &self.histories;
-        // The catalog does not list the tables that this transaction creates.
         let mut directories: BTreeSet<String> = names
             .iter()
             .map(|name| format!("{schema}{name}/"))
             .collect();
         if !names.is_empty() {
-            let known = sql!(
+            let listed_directories = sql!(
                 "SELECT directory FROM {} WHERE table_name IN ({})",
                 self.tables(),
                 literals(names)
             );
-            directories.extend(texts(session, &known)?);
+            directories.extend(texts(session, &listed_directories)?);
         }
         directories.extend(self.written.iter().map(|table| format!("{schema}{table}/")));
+
+        // A file's name begins with its time, so list only the prefix that the interval shares.
         let first = name_at(since_ms);
         let last = name_at(now_ms());
-        let common = first
+        let common_length = first
             .bytes()
             .zip(last.bytes())
             .take_while(|(one, other)| one == other)
             .count();
-        let mut new = list(
-            session,
-            directories
-                .iter()
-                .map(|directory| format!("{directory}{}", &first[..common])),
-        )?;
+        let prefixes = directories
+            .iter()
+            .map(|directory| format!("{directory}{}", &first[..common_length]));
+        let mut new = list(session, prefixes)?;
         new.retain(|path| base_name(path) >= first.as_str());
+
         if !new.is_empty() {
             session.run(&sql!(
                 "COPY (SELECT parse_filename(filename) AS name, content FROM read_blob([{}])) TO {} \
@@ -165,6 +180,9 @@ impl LakeFiles {
 
     /// Checks the current files, and restores missing ones from the spare file. Returns those that
     /// are still missing. Cold storage is optional, because a mirror runs while it is unavailable.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be read, or if a directory cannot be listed or written.
     pub fn restore(&mut self, session: &Session, includes_cold: bool) -> Result<MissingFiles> {
         self.restore_where(
             session,
@@ -200,29 +218,40 @@ impl LakeFiles {
             live("delete"),
             self.tables()
         ))?;
-        let paths = || rows.iter().map(|row| row[1].as_deref().unwrap_or_default());
-        let directories: BTreeSet<&str> = paths()
-            .map(|path| &path[..path.len() - base_name(path).len()])
-            .collect();
-        let listed = list(session, directories.into_iter().map(String::from))?;
-        let listed: BTreeSet<&str> = listed.iter().map(|path| base_name(path)).collect();
-        let mut missing = MissingFiles::new();
-        for (row, path) in rows
+        let mut files = Vec::new();
+        for mut row in rows.into_iter().map(Row::from) {
+            files.push(ListedFile {
+                table: row.get()?,
+                path: row.optional()?.unwrap_or_default(),
+                data_file_id: row.optional()?.unwrap_or(0),
+            });
+        }
+
+        let directories: BTreeSet<&str> = files
             .iter()
-            .zip(paths())
-            .filter(|(_, path)| !listed.contains(base_name(path)))
-        {
-            if !self.restore_file(session, path)? {
-                tracing::warn!(table = row[0], "a file of the lake is missing");
+            .map(|file| &file.path[..file.path.len() - base_name(&file.path).len()])
+            .collect();
+        let stored_paths = list(session, directories.into_iter().map(String::from))?;
+        let stored_names: BTreeSet<&str> =
+            stored_paths.iter().map(|path| base_name(path)).collect();
+
+        let mut missing = MissingFiles::new();
+        for file in files {
+            if stored_names.contains(base_name(&file.path)) {
+                continue;
+            }
+            if !self.restore_file(session, &file.path)? {
+                tracing::warn!(table = file.table, "a file of the lake is missing");
                 missing
-                    .entry(row[0].clone().unwrap_or_default())
+                    .entry(file.table)
                     .or_default()
-                    .push(number(row, 2));
+                    .push(file.data_file_id);
             }
         }
         Ok(missing)
     }
 
+    /// Writes a file back from the spare file. Returns false if that has no copy of it.
     fn restore_file(&mut self, session: &Session, path: &str) -> Result<bool> {
         let spare = format!(
             "{}{SPARE_FILE}",
@@ -239,13 +268,15 @@ impl LakeFiles {
         match session.value(&sql!("SELECT name {copy}")) {
             Ok(Some(_)) => {}
             Err(error) if error.is_transient() => return Err(error),
-            // A process that died while it wrote the spare file has not committed.
+            // An unreadable spare file counts as empty: a process that died while it wrote the file
+            // has not committed.
             Ok(None) | Err(_) => return Ok(false),
         }
+
         let is_local = !path.contains("://");
-        if let Some(directory) = Path::new(path)
-            .parent()
-            .filter(|_| is_local && !path.starts_with('~'))
+        if is_local
+            && !path.starts_with('~')
+            && let Some(directory) = Path::new(path).parent()
         {
             std::fs::create_dir_all(directory)
                 .map_err(|error| Error::input(format!("{path}: {error}")))?;
@@ -259,6 +290,9 @@ impl LakeFiles {
     }
 
     /// Fails if the lake's local directory is absent. Its files are then probably elsewhere.
+    ///
+    /// # Errors
+    /// Returns a not-found error with advice.
     pub fn check_data_path(&self) -> Result<()> {
         if self.local_data_path().is_none_or(Path::exists) {
             return Ok(());
@@ -272,6 +306,9 @@ impl LakeFiles {
 
     /// Fails if the data path is relative, and has none of the lake's files in this working
     /// directory. Anything that a mirror wrote here, even in a resync, would split the lake.
+    ///
+    /// # Errors
+    /// Returns a not-found error with advice, or the error of reading the catalog.
     pub fn check_working_directory(&self, session: &Session) -> Result<()> {
         if !self.local_data_path().is_some_and(Path::is_relative) {
             return Ok(());
@@ -314,6 +351,9 @@ impl LakeFiles {
 
     /// Removes data files from the newest snapshot, so that the rest of their table can be read.
     /// Its statistics are wrong until the caller replaces the table.
+    ///
+    /// # Errors
+    /// Fails if the catalog has an unknown format, or cannot be written.
     pub fn abandon(&self, session: &Session, files: &[i64]) -> Result<()> {
         MetadataWriter::open(session, &self.catalog)?.abandon_files(files)
     }
@@ -352,11 +392,4 @@ fn texts(session: &Session, query: &Sql) -> Result<Vec<String>> {
         .flatten()
         .flatten()
         .collect())
-}
-
-pub(crate) fn number(row: &TextRow, index: usize) -> i64 {
-    row[index]
-        .as_ref()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(0)
 }

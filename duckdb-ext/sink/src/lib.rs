@@ -3,6 +3,10 @@
 //! An applier calls [`open`] and then uses only the [`Sink`] trait. To add a kind of sink,
 //! implement that trait in a new folder and select it in `open`.
 //!
+//! A [`Target`] names the database and the schema, and a [`Connection`] is the session that writes
+//! to them. [`netting`] reduces a batch to the changes that a sink writes. Reading the source and
+//! deciding when to apply a batch are left to the `mirror` crate, and DuckDB's C API to `host`.
+//!
 //! ```text
 //!   traits, capabilities   the interface of a sink
 //!   native/                tables in a DuckDB database

@@ -59,11 +59,11 @@ pub struct NetTable {
 }
 
 impl NetTable {
-    /// Returns the keys of the changes that match `wanted`.
-    pub fn keys(&self, wanted: impl Fn(&Net) -> bool) -> Vec<&[Value]> {
+    /// Returns the keys of the changes for which `is_selected` returns true.
+    pub fn keys(&self, is_selected: impl Fn(&Net) -> bool) -> Vec<&[Value]> {
         self.changes
             .iter()
-            .filter(|(_, net)| wanted(net))
+            .filter(|(_, net)| is_selected(net))
             .map(|(key, _)| key.as_slice())
             .collect()
     }
@@ -111,6 +111,7 @@ pub fn net(commits: &[Commit]) -> Vec<(String, NetTable)> {
 pub struct Nets<'c> {
     /// Each table has a sequence number in the order of its first change.
     tables: HashMap<&'c str, (usize, Netting)>,
+    /// The last sequence number that was assigned.
     begun: usize,
 }
 
@@ -140,8 +141,10 @@ impl<'c> Nets<'c> {
     }
 }
 
+/// The net changes of one table so far.
 #[derive(Default)]
 struct Netting {
+    /// The position of each key in `changes`.
     indexes: HashMap<Key, usize>,
     /// `None` marks a key that was inserted and deleted again.
     changes: Vec<(Row, Option<Net>)>,
@@ -164,12 +167,12 @@ impl Netting {
                 Entry::Occupied(occupied) => *occupied.get(),
                 Entry::Vacant(vacant) => {
                     vacant.insert(self.changes.len());
-                    self.changes.push((key_values, Some(first(change))));
+                    self.changes.push((key_values, Some(first_net(change))));
                     continue;
                 }
             };
             let (_, net) = &mut self.changes[index];
-            *net = next(net.take(), change);
+            *net = combine(net.take(), change);
         }
     }
 
@@ -182,15 +185,16 @@ impl Netting {
                 None => transient.push(key),
             }
         }
+
         let number = |(key, _): &(Row, Net)| key.first().and_then(Value::as_integer);
-        if changes
+        let has_integer_keys = changes
             .iter()
-            .all(|change| change.0.len() == 1 && number(change).is_some())
-        {
+            .all(|change| change.0.len() == 1 && number(change).is_some());
+        if has_integer_keys {
             changes.sort_by_key(number);
         }
         NetTable {
-            unchanged: unchanged(&changes),
+            unchanged: unchanged_columns(&changes),
             changes,
             mapped: None,
             transient,
@@ -198,21 +202,24 @@ impl Netting {
     }
 }
 
-fn unchanged(changes: &[(Row, Net)]) -> Vec<usize> {
+/// Computes [`NetTable::unchanged`].
+fn unchanged_columns(changes: &[(Row, Net)]) -> Vec<usize> {
     let mut unchanged: Option<Vec<usize>> = None;
     for (_, net) in changes {
         match net {
             Net::Replace(_) => return Vec::new(),
-            Net::Patch(values) => unchanged
-                .get_or_insert_with(|| (0..values.len()).collect())
-                .retain(|index| values.get(*index) == Some(&None)),
+            Net::Patch(values) => {
+                let columns = unchanged.get_or_insert_with(|| (0..values.len()).collect());
+                columns.retain(|index| values.get(*index) == Some(&None));
+            }
             Net::Insert(_) | Net::Delete => {}
         }
     }
     unchanged.unwrap_or_default()
 }
 
-fn first(change: &RowChange) -> Net {
+/// Returns the net effect of a key's first change in a batch.
+fn first_net(change: &RowChange) -> Net {
     match change {
         RowChange::Insert(row) => Net::Insert(row.clone()),
         RowChange::Update { new, .. } => whole_or_patch(new.clone()),
@@ -222,7 +229,7 @@ fn first(change: &RowChange) -> Net {
 
 /// Combines a net change with the next change. `earlier` is `None` if the key exists neither before
 /// the batch nor now.
-fn next(earlier: Option<Net>, change: &RowChange) -> Option<Net> {
+fn combine(earlier: Option<Net>, change: &RowChange) -> Option<Net> {
     match (earlier, change) {
         (None, RowChange::Insert(row)) => Some(Net::Insert(row.clone())),
         (None | Some(Net::Insert(_)), RowChange::Delete(_)) => None,
@@ -251,6 +258,7 @@ fn next(earlier: Option<Net>, change: &RowChange) -> Option<Net> {
     }
 }
 
+/// Overwrites the values of `row` that an update has set.
 fn overlay(row: Row, new: &[Option<Value>]) -> Row {
     row.into_iter()
         .zip(new)

@@ -29,10 +29,10 @@ impl Owner {
     /// Parses a token. Returns `None` if it is empty or malformed.
     pub fn parse(token: &str) -> Option<Owner> {
         let mut parts = token.splitn(4, '/');
-        let mut number = || parts.next()?.parse::<u64>().ok();
-        let process = number()?;
-        let started = number()?;
-        let number = number()?;
+        let mut next_number = || parts.next()?.parse::<u64>().ok();
+        let process = next_number()?;
+        let started = next_number()?;
+        let number = next_number()?;
         let host = parts.next()?.to_string();
         Some(Owner {
             host,

@@ -15,13 +15,13 @@ pub struct Ranges(Vec<(i64, i64)>);
 
 impl FromIterator<(i64, i64)> for Ranges {
     fn from_iter<I: IntoIterator<Item = (i64, i64)>>(ranges: I) -> Ranges {
-        let mut given: Vec<(i64, i64)> = ranges
+        let mut sorted: Vec<(i64, i64)> = ranges
             .into_iter()
             .filter(|(first, last)| first <= last)
             .collect();
-        given.sort_unstable();
+        sorted.sort_unstable();
         let mut joined: Vec<(i64, i64)> = Vec::new();
-        for (first, last) in given {
+        for (first, last) in sorted {
             match joined.last_mut() {
                 Some((_, end)) if first <= end.saturating_add(1) => *end = last.max(*end),
                 _ => joined.push((first, last)),
@@ -59,7 +59,10 @@ impl Ranges {
         self.complement().with(other).complement()
     }
 
+    /// Returns the integers that are not in the set.
     pub(crate) fn complement(&self) -> Ranges {
+        // Each gap begins after one range and ends before the next. An overflow means that a range
+        // touches a limit, and leaves no gap there.
         let firsts = [Some(i64::MIN)]
             .into_iter()
             .chain(self.0.iter().map(|(_, last)| last.checked_add(1)));
@@ -82,7 +85,9 @@ impl Ranges {
             let from = i128::from(first.max(min));
             let counted = (i128::from(last.min(max)) - from + 1).max(0);
             if counted > left {
-                taken.extend((left > 0).then(|| (first, (from + left - 1) as i64)));
+                if left > 0 {
+                    taken.push((first, (from + left - 1) as i64));
+                }
                 break;
             }
             left -= counted;
@@ -117,24 +122,27 @@ impl Ranges {
         table: &MirrorTable,
         changes: &'c NetTable,
     ) -> Option<Cow<'c, NetTable>> {
-        let is_ours = |change: &&(Row, Net)| rowid(&change.0).is_some_and(|key| self.contains(key));
-        match changes.changes.iter().filter(is_ours).count() {
-            0 => None,
-            count if count == changes.changes.len() => Some(Cow::Borrowed(changes)),
-            _ => {
-                let condition = self.condition(&sql!("c{}", table.output_key_index()));
-                let mapped = changes
-                    .mapped
-                    .as_ref()
-                    .map(|rows| sql!("(FROM {rows} WHERE {condition})"));
-                Some(Cow::Owned(NetTable {
-                    changes: changes.changes.iter().filter(is_ours).cloned().collect(),
-                    mapped,
-                    transient: Vec::new(),
-                    unchanged: changes.unchanged.clone(),
-                }))
-            }
+        let is_in_set =
+            |change: &&(Row, Net)| rowid(&change.0).is_some_and(|key| self.contains(key));
+        let count = changes.changes.iter().filter(is_in_set).count();
+        if count == 0 {
+            return None;
         }
+        if count == changes.changes.len() {
+            return Some(Cow::Borrowed(changes));
+        }
+
+        let condition = self.condition(&sql!("c{}", table.output_key_index()));
+        let mapped = changes
+            .mapped
+            .as_ref()
+            .map(|rows| sql!("(FROM {rows} WHERE {condition})"));
+        Some(Cow::Owned(NetTable {
+            changes: changes.changes.iter().filter(is_in_set).cloned().collect(),
+            mapped,
+            transient: Vec::new(),
+            unchanged: changes.unchanged.clone(),
+        }))
     }
 }
 

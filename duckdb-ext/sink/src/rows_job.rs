@@ -35,7 +35,8 @@ impl RowsJob {
     /// the handle is dropped.
     pub fn register(self: &Arc<Self>, session: &Session) -> (Handle, Sql) {
         let handle = session.register_reusable(self.clone());
-        // Plans are cached by their text, so the text must differ if the columns do.
+        // Plans are cached by their text, which must therefore differ if the columns do. A comment
+        // with their hash ensures that.
         let columns = BuildHasherDefault::<DefaultHasher>::new().hash_one(self.table.scanned());
         let from = sql!("_maniac_rows({} /* {columns} */)", handle.number);
         (handle, from)
@@ -49,8 +50,8 @@ pub(crate) fn register_rows(
     rows: Vec<Row>,
 ) -> Result<(Handle, Sql)> {
     let types = table.types();
-    for row in rows.iter() {
-        fitted(&table, row.iter().map(Some), &types).map(drop)?;
+    for row in &rows {
+        fitted(&table, row.iter().map(Some), &types)?;
     }
     Ok(Arc::new(RowsJob { table, rows }).register(session))
 }

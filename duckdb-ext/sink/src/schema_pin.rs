@@ -41,7 +41,8 @@ impl SchemaPin {
         }
     }
 
-    /// One schema is enough, because DuckLake loads all schemas together.
+    /// Returns the object id of the cached load. One schema is enough, because DuckLake loads all
+    /// schemas together.
     fn cached_id(&self, session: &Session) -> Result<Option<String>> {
         let lake = literal(&self.target.catalog);
         let schema = literal(&self.target.schema);
@@ -58,6 +59,7 @@ impl DdlGuard<Session> for SchemaPin {
         if id.is_some() && id == self.pinned {
             return Ok(true);
         }
+
         let holder = self
             .holder
             .take()
@@ -69,18 +71,21 @@ impl DdlGuard<Session> for SchemaPin {
             )
         };
         let holder = self.holder.insert(holder.ok_or_else(busy)?);
+
         let snapshot = session.value(&sql!(
             "SELECT id::VARCHAR FROM {}()",
             self.target.function("current_snapshot")
         ))?;
         let table = self.target.table(STATE_TABLE);
         let snapshot = Sql::unchecked(snapshot.unwrap_or_default());
-        // The schema is pinned even if it lacks the table. The snapshot itself may have expired.
         let bound = holder.bind(&sql!("DESCRIBE FROM {table} AT (VERSION => {snapshot})"));
-        let is_pinned = bound
-            .err()
-            .is_none_or(|error| error.database_cause() == Some(&DatabaseCause::MissingObject));
-        self.pinned = id.filter(|_| is_pinned);
+        let is_pinned = match bound {
+            Ok(()) => true,
+            // The schema is pinned even if it lacks the table. After another error, such as that of
+            // an expired snapshot, it is not.
+            Err(error) => error.database_cause() == Some(&DatabaseCause::MissingObject),
+        };
+        self.pinned = if is_pinned { id } else { None };
         Ok(self.pinned.is_some())
     }
 
@@ -91,7 +96,8 @@ impl DdlGuard<Session> for SchemaPin {
 
 impl Drop for SchemaPin {
     fn drop(&mut self) {
-        for holder in self.holder.iter() {
+        // Any query makes the connection release the schema that it holds.
+        if let Some(holder) = &self.holder {
             drop(holder.run("SELECT 1"));
         }
     }

@@ -13,7 +13,7 @@ use maniac_base::Version;
 use maniac_model::config::{Attachment, Interval, Options};
 
 use super::{Connection, MaintenanceSettings, Owner, Target};
-use maniac_duckdb_host::{Session, TableWriter, Texts};
+use maniac_duckdb_host::{Row, Session, TableWriter, Texts};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch,
@@ -116,12 +116,12 @@ impl StoredOptions {
     fn attachment_literal(&self, target: &Target) -> Result<Sql> {
         let mut attachment = self.attachment.clone();
         if target.lake {
-            // Every reader of the lake sees this row, and none needs to know where the key is.
+            // Every reader of the lake sees this row, and none needs to know where the key is, so
+            // its path is not stored.
             attachment.options.mirror.keyfile = None;
         }
-        Ok(literal(
-            &serde_json::to_string(&attachment).map_err(Error::source)?,
-        ))
+        let json = serde_json::to_string(&attachment).map_err(Error::source)?;
+        Ok(literal(&json))
     }
 }
 
@@ -142,7 +142,7 @@ pub struct VersionChange {
 /// # Errors
 /// Fails if a catalog or the state row cannot be read.
 pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<StateRow>)> {
-    // This is much cheaper than listing the tables of all mirrors.
+    // Try a direct lookup first, which is much cheaper than listing the tables of all mirrors.
     if !target.lake && target.columns(session, STATE_TABLE).is_some() {
         return Ok((true, Some(read(session, target)?)));
     }
@@ -167,15 +167,21 @@ pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool
     if !target.lake {
         return Ok(target.columns(session, table).is_some());
     }
-    let lake = literal(&target.catalog);
     let is_found = || target.columns(session, table).is_some();
-    // The lookup reports no errors, so it is repeated between two that do.
-    let probe = || {
-        session.value(&sql!(
-            "SELECT id::VARCHAR FROM ducklake_current_snapshot({lake})"
-        ))
-    };
-    Ok(is_found() || probe().map(|_| is_found())? || probe().map(|_| false)?)
+    if is_found() {
+        return Ok(true);
+    }
+
+    // The lookup also finds nothing if the catalog is unreachable. So it is repeated between two
+    // queries that would report that as an error.
+    let lake = literal(&target.catalog);
+    let probe = sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({lake})");
+    session.value(&probe)?;
+    if is_found() {
+        return Ok(true);
+    }
+    session.value(&probe)?;
+    Ok(false)
 }
 
 /// Returns true if the state table has exactly one row.
@@ -183,10 +189,8 @@ pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool
 /// # Errors
 /// Fails if the table cannot be read.
 pub fn has_row(session: &Session, target: &Target) -> Result<bool> {
-    Ok(session
-        .query(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?
-        .len()
-        == 1)
+    let rows = session.query(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?;
+    Ok(rows.len() == 1)
 }
 
 /// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history.
@@ -218,13 +222,12 @@ pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String,
     let rows = session.query(&sql!(
         "SELECT config, stopped FROM {name} ORDER BY number DESC LIMIT 1"
     ))?;
-    Ok(rows
-        .into_iter()
-        .next()
-        .and_then(|row| match <[Option<String>; 2]>::try_from(row) {
-            Ok([Some(config), Some(stopped)]) => Some((config, stopped)),
-            _ => None,
-        }))
+    let Some(mut row) = rows.into_iter().next().map(Row::from) else {
+        return Ok(None);
+    };
+    let config = row.optional()?;
+    let stopped = row.optional()?;
+    Ok(config.zip(stopped))
 }
 
 /// Appends the state of the mirror's evolutions, as JSON.
@@ -290,11 +293,11 @@ pub fn read_document<T: serde::de::DeserializeOwned>(
     if !has_table(session, target, table)? {
         return Ok(None);
     }
-    let document = session.value(&sql!("SELECT document FROM {}", target.table(table)))?;
-    document
-        .map(|document| serde_json::from_str(&document))
-        .transpose()
-        .map_err(Error::source)
+    let Some(json) = session.value(&sql!("SELECT document FROM {}", target.table(table)))? else {
+        return Ok(None);
+    };
+    let document = serde_json::from_str(&json).map_err(Error::source)?;
+    Ok(Some(document))
 }
 
 /// Records the source, the selection and the version of a mirror whose tables were reloaded. The
@@ -306,13 +309,10 @@ pub fn read_document<T: serde::de::DeserializeOwned>(
 pub fn rebase(connection: &Connection, version: Version, selection: &Selection) -> Result<()> {
     let identity = &connection.branch;
     let committed = committed(connection, version);
-    let [location, store, branch, selection] = [
-        &identity.location,
-        &identity.store,
-        &identity.branch,
-        &selection.to_text(),
-    ]
-    .map(|text| literal(text));
+    let location = literal(&identity.location);
+    let store = literal(&identity.store);
+    let branch = literal(&identity.branch);
+    let selection = literal(&selection.to_text());
     let set = sql!(
         "source = {location}, store = {store}, branch = {branch}, branch_id = {}, selection = {selection}, \
          version = {version}, committed = {committed}",
@@ -327,7 +327,8 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
 /// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
 /// unreadable or invalid.
 pub fn read(session: &Session, target: &Target) -> Result<StateRow> {
-    // The table of an earlier release lacks `thin_after_s` and `attachment`.
+    // The table of an earlier release lacks `thin_after_s` and `attachment`. The union with an
+    // empty relation adds them as NULLs.
     let rows = session.query(&sql!(
         "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
          open_since::VARCHAR, thin_after_s::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
@@ -336,6 +337,7 @@ pub fn read(session: &Session, target: &Target) -> Result<StateRow> {
         target.table(STATE_TABLE)
     ));
     let rows = rows.map_err(|error| unreadable(session, target, &error))?;
+
     let invalid = || {
         Error::input(format!(
             "{} does not hold the state of a mirror: drop the schema {} to start over",
@@ -343,59 +345,56 @@ pub fn read(session: &Session, target: &Target) -> Result<StateRow> {
             target.display_name()
         ))
     };
-    let [row] = rows.as_slice() else {
+    let Ok([row]) = <[_; 1]>::try_from(rows) else {
         return Err(invalid());
     };
-    let [
-        Some(store),
-        Some(branch_id),
-        Some(branch),
-        Some(location),
-        Some(version),
-        committed,
-        open_since,
+    parse_state_row(Row::from(row)).map_err(|_| invalid())
+}
+
+/// Reads the columns of the query in [`read`].
+fn parse_state_row(mut row: Row) -> Result<StateRow> {
+    let store = row.get()?;
+    let branch_id = row.get()?;
+    let branch = row.get()?;
+    let location = row.get()?;
+    let version = Version(row.get()?);
+    let committed_ms = row.optional()?;
+    let open_since = row.optional()?;
+    let thin_after = match row.optional()? {
+        Some(seconds) => Duration::from_secs(seconds),
+        None => MaintenanceSettings::default().thin_after,
+    };
+    let maintenance = MaintenanceSettings {
+        every: Duration::from_secs(row.get()?),
+        keep: Duration::from_secs(row.get()?),
         thin_after,
-        every,
-        keep,
-        owner,
-        Some(selection),
-        Some(on_mismatch),
-        attachment,
-    ] = row.as_slice()
-    else {
-        return Err(invalid());
     };
-    let seconds = |text: &Option<String>| Some(Duration::from_secs(text.as_ref()?.parse().ok()?));
+    let owner = row.optional()?.unwrap_or_default();
+    let selection = Selection::from_text(&row.get::<String>()?)
+        .ok_or_else(|| Error::input("the selection of tables is not valid"))?;
     Ok(StateRow {
-        store: store.clone(),
-        branch_id: branch_id.parse().map_err(|_| invalid())?,
-        branch: branch.clone(),
-        location: location.clone(),
-        version: Version(version.parse().map_err(|_| invalid())?),
-        committed_ms: committed.as_ref().and_then(|time| time.parse().ok()),
-        open_since: open_since
-            .as_ref()
-            .map(|since| since.parse())
-            .transpose()
-            .map_err(|_| invalid())?,
-        maintenance: MaintenanceSettings {
-            every: seconds(every).ok_or_else(invalid)?,
-            keep: seconds(keep).ok_or_else(invalid)?,
-            thin_after: seconds(thin_after).unwrap_or(MaintenanceSettings::default().thin_after),
-        },
-        owner: owner.clone().unwrap_or_default(),
-        selection: Selection::from_text(selection).ok_or_else(invalid)?,
-        on_mismatch: on_mismatch.parse().map_err(|()| invalid())?,
-        attachment: attachment.clone(),
+        store,
+        branch_id,
+        branch,
+        location,
+        version,
+        committed_ms,
+        open_since,
+        maintenance,
+        owner,
+        selection,
+        on_mismatch: row.get()?,
+        attachment: row.optional()?,
     })
 }
 
 /// Turns a failure to read a metadata table into an error that explains the remedy.
 pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
-    let attached =
-        "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower";
-    let attached = session.value(&sql!("{attached}({})", literal(&target.catalog)));
-    match attached {
+    let attached_count = session.value(&sql!(
+        "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower({})",
+        literal(&target.catalog)
+    ));
+    match attached_count {
         Ok(Some(count)) if count == "0" => Error::input(format!(
             "the state of the mirror cannot be read: {error}. {} is detached: attach it again, and the mirror resumes",
             target.catalog
@@ -480,14 +479,15 @@ pub(crate) fn advance(
     }: &Connection,
     change: VersionChange,
 ) -> Result<()> {
+    // The new values are looked up by the row's version instead of being literals, so that the
+    // statement's plan can be cached. Each lookup is NULL unless that version is `from`.
     let from = change.from.0 as i64;
-    let values = [
-        change.to.to_string(),
-        change.time_ms.saturating_mul(1000).to_string(),
-        owner.token(),
+    let register = |value: String| Texts::register(session, [(from, value)].into());
+    let handles = [
+        register(change.to.to_string()),
+        register(change.time_ms.saturating_mul(1000).to_string()),
+        register(owner.token()),
     ];
-    let handles = values.map(|value| Texts::register(session, [(from, value)].into()));
-    // Each expression is NULL unless the row's version is `from`.
     let [to, time, token] = handles.each_ref().map(|value| value.of("version"));
     let updated = session.run_recurring(&sql!(
         "UPDATE {} SET version = {to}::BIGINT, committed = make_timestamp({time}::BIGINT) WHERE owner = {token}",
@@ -559,8 +559,8 @@ pub fn check_owner(
         ..
     }: &Connection,
 ) -> Result<()> {
-    let now = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?;
-    if now == Some(owner.token()) {
+    let stored_owner = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?;
+    if stored_owner == Some(owner.token()) {
         Ok(())
     } else {
         Err(fenced(target))
@@ -589,6 +589,8 @@ pub fn claim(
     options: &StoredOptions,
 ) -> Result<()> {
     let table = target.table(STATE_TABLE);
+
+    // The table of an earlier release may lack these two columns.
     let mut thinning = Sql::default();
     if options.maintenance.thin_after != read.maintenance.thin_after {
         session.run(&sql!(
@@ -604,6 +606,7 @@ pub fn claim(
             "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS attachment VARCHAR"
         ))?;
     }
+
     let updated = session.run(&sql!(
         "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}, \
          attachment = {}{thinning} WHERE owner = {}",
@@ -614,13 +617,13 @@ pub fn claim(
         options.attachment_literal(target)?,
         literal(&read.owner),
     ))?;
-    match updated {
-        1 => Ok(()),
-        _ => Err(Error::input(format!(
+    if updated != 1 {
+        return Err(Error::input(format!(
             "{} was just attached or detached by another process: try again",
             target.display_name()
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// Replaces the column `attachment` of a mirror that does not run.
@@ -672,17 +675,18 @@ pub fn write_tables(
     before: &Tables,
     tables: &Tables,
 ) -> Result<()> {
-    let gone: Vec<Sql> = before
+    let outdated: Vec<Sql> = before
         .unlike(tables)
         .map(|table| literal(&table.source))
         .collect();
-    if !gone.is_empty() {
+    if !outdated.is_empty() {
         let name = target.table(COLUMNS_TABLE);
         session.run(&sql!(
             "DELETE FROM {name} WHERE table_name IN ({})",
-            gone.iter().joined(", ")
+            outdated.iter().joined(", ")
         ))?;
     }
+
     let mut new = tables.unlike(before).peekable();
     if new.peek().is_none() {
         return Ok(());
@@ -690,17 +694,16 @@ pub fn write_tables(
     let mut writer = TableWriter::open(session, &target.catalog, &target.schema, COLUMNS_TABLE)?;
     for table in new {
         for (index, column) in table.columns.iter().enumerate() {
-            let key = table
+            // Positions in the key count from 1, and other columns have 0.
+            let key_position = table
                 .key
                 .iter()
                 .position(|key| *key == index)
                 .map_or(0, |at| at + 1);
-            let types = column.steps()
-                + if column.has_numeric_times {
-                    FROM_NUMBERS
-                } else {
-                    ""
-                };
+            let mut types = column.steps();
+            if column.has_numeric_times {
+                types.push_str(FROM_NUMBERS);
+            }
             writer.push([
                 Cell::Bytes(table.source.as_bytes()),
                 Cell::Bytes(table.name.as_bytes()),
@@ -709,7 +712,7 @@ pub fn write_tables(
                 Cell::Bytes(column.name.as_bytes()),
                 Cell::Bytes(column.declared.as_bytes()),
                 Cell::Bytes(types.as_bytes()),
-                Cell::Integer(key as i64),
+                Cell::Integer(key_position as i64),
                 Cell::Bool(table.key_is_rowid),
             ])?;
         }
@@ -728,63 +731,72 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
         target.table(COLUMNS_TABLE)
     ));
     let rows = rows.map_err(|error| unreadable(session, target, &error))?;
-    let mut tables: Vec<MirrorTable> = Vec::new();
-    let mut keys: Vec<Vec<(usize, usize)>> = Vec::new();
+
+    let mut column_rows = Vec::new();
     for row in rows {
-        let row: Vec<String> = row.into_iter().map(Option::unwrap_or_default).collect();
-        let [
-            source,
-            name,
-            column,
-            mirror_column,
-            declared,
-            mirror_type,
-            key,
-            rowid,
-        ] = row.as_slice()
-        else {
-            continue;
-        };
-        let (narrower, column_type) = MirrorColumn::parse_steps(mirror_type.trim_end_matches(FROM_NUMBERS))
-            .ok_or_else(|| {
-                Error::input(format!(
-                    "{} names the unknown type {mirror_type}: it was written by another version of the extension. \
+        column_rows.push(ColumnRow::parse(Row::from(row), target)?);
+    }
+    let tables = column_rows.chunk_by(|one, next| one.table_source == next.table_source);
+    Ok(tables.map(table_of).collect())
+}
+
+/// A row of `_maniac_columns`.
+struct ColumnRow {
+    table_source: String,
+    table_name: String,
+    column: MirrorColumn,
+    /// The column's position in the key, counting from 1. It is 0 for other columns.
+    key_position: usize,
+    key_is_rowid: bool,
+}
+
+impl ColumnRow {
+    /// Reads the columns of the query in [`read_tables`].
+    fn parse(mut row: Row, target: &Target) -> Result<ColumnRow> {
+        let table_source = row.optional()?.unwrap_or_default();
+        let table_name = row.optional()?.unwrap_or_default();
+        let source = row.optional()?.unwrap_or_default();
+        let name = row.optional()?.unwrap_or_default();
+        let declared = row.optional()?.unwrap_or_default();
+        let mirror_type: String = row.optional()?.unwrap_or_default();
+        let steps = MirrorColumn::parse_steps(mirror_type.trim_end_matches(FROM_NUMBERS));
+        let Some((narrower, column_type)) = steps else {
+            return Err(Error::input(format!(
+                "{} names the unknown type {mirror_type}: it was written by another version of the extension. \
                  Drop the schema {} to start over",
-                    target.table(COLUMNS_TABLE),
-                    target.display_name()
-                ))
-            })?;
-        if tables.last().is_none_or(|table| table.source != *source) {
-            let source = source.clone();
-            let name = name.clone();
-            let key_is_rowid = rowid == "true";
-            tables.push(MirrorTable {
+                target.table(COLUMNS_TABLE),
+                target.display_name()
+            )));
+        };
+        Ok(ColumnRow {
+            table_source,
+            table_name,
+            column: MirrorColumn {
                 source,
                 name,
-                key_is_rowid,
-                ..MirrorTable::default()
-            });
-            keys.push(Vec::new());
-        }
-        let (Some(table), Some(keys)) = (tables.last_mut(), keys.last_mut()) else {
-            continue;
-        };
-        match key.parse::<usize>() {
-            Ok(position) if position > 0 => keys.push((position, table.columns.len())),
-            _ => {}
-        }
-        table.columns.push(MirrorColumn {
-            source: column.clone(),
-            name: mirror_column.clone(),
-            declared: declared.clone(),
-            column_type,
-            narrower,
-            has_numeric_times: mirror_type.ends_with(FROM_NUMBERS),
-        });
+                declared,
+                column_type,
+                narrower,
+                has_numeric_times: mirror_type.ends_with(FROM_NUMBERS),
+            },
+            key_position: row.optional()?.unwrap_or(0),
+            key_is_rowid: row.optional()?.unwrap_or(false),
+        })
     }
-    for (table, mut keys) in tables.iter_mut().zip(keys) {
-        keys.sort_unstable();
-        table.key = keys.into_iter().map(|(_, index)| index).collect();
+}
+
+/// Builds a table from the rows of its columns, of which there is at least one.
+fn table_of(rows: &[ColumnRow]) -> MirrorTable {
+    let mut key: Vec<usize> = (0..rows.len())
+        .filter(|index| rows[*index].key_position > 0)
+        .collect();
+    key.sort_by_key(|index| rows[*index].key_position);
+    MirrorTable {
+        source: rows[0].table_source.clone(),
+        name: rows[0].table_name.clone(),
+        columns: rows.iter().map(|row| row.column.clone()).collect(),
+        key,
+        key_is_rowid: rows[0].key_is_rowid,
+        ..MirrorTable::default()
     }
-    Ok(tables.into_iter().collect())
 }

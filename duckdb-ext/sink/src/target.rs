@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::catalog_location::CatalogLocation;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
@@ -23,6 +23,60 @@ pub struct Target {
     pub location: Option<CatalogLocation>,
 }
 
+/// A row of `duckdb_databases()`.
+struct AttachedDatabase {
+    name: String,
+    /// The database's type, such as `duckdb` or `ducklake`.
+    kind: String,
+    is_read_only: bool,
+}
+
+impl AttachedDatabase {
+    fn list(session: &Session) -> Result<Vec<AttachedDatabase>> {
+        let rows = session.catalog_query(
+"SELECT database_name, type, readonly::VARCHAR FROM duckdb_databases() WHERE NOT internal ORDER BY 1",
+)?;
+        let mut databases = Vec::new();
+        for mut row in rows.iter().cloned().map(Row::from) {
+            let name = row.get()?;
+            let Some(kind) = row.optional()? else {
+                continue;
+            };
+            let is_read_only = row.optional()?.unwrap_or(false);
+            databases.push(AttachedDatabase {
+                name,
+                kind,
+                is_read_only,
+            });
+        }
+        Ok(databases)
+    }
+}
+
+/// Returns the error for a name that is not attached. It lists the lakes or the other databases.
+fn not_attached(name: &str, is_lake: bool, databases: &[AttachedDatabase]) -> Error {
+    let names: Vec<&str> = databases
+        .iter()
+        .filter(|database| (database.kind == "ducklake") == is_lake)
+        .map(|database| database.name.as_str())
+        .collect();
+    let attached = if names.is_empty() {
+        "none".to_string()
+    } else {
+        names.join(", ")
+    };
+    if is_lake {
+        Error::input(format!(
+            "no DuckLake named \"{name}\" is attached (attached: {attached}): run ATTACH 'ducklake:<path>' AS {} first",
+            ident(name)
+        ))
+    } else {
+        Error::input(format!(
+            "no database named \"{name}\" is attached (attached: {attached})"
+        ))
+    }
+}
+
 impl Target {
     /// Resolves the named lake, the named database, or else the default database.
     ///
@@ -35,51 +89,22 @@ impl Target {
         database: Option<&str>,
         schema: &str,
     ) -> Result<Target> {
-        let rows = session.catalog_query(
-            "SELECT database_name, type, readonly::VARCHAR FROM duckdb_databases() WHERE NOT internal ORDER BY 1",
-        )?;
-        let databases: Vec<(String, String, bool)> = rows
-            .iter()
-            .filter_map(|row| match <[Option<String>; 3]>::try_from(row.clone()) {
-                Ok([Some(name), Some(kind), readonly]) => {
-                    Some((name, kind, readonly.as_deref() == Some("true")))
-                }
-                _ => None,
-            })
-            .collect();
-        let wanted = match lake.or(database) {
+        let databases = AttachedDatabase::list(session)?;
+        let requested = match lake.or(database) {
             Some(name) => name.to_string(),
             None => session
                 .catalog_value("SELECT current_database()")?
                 .unwrap_or_default(),
         };
-        let known = || {
-            let of_kind = databases
-                .iter()
-                .filter(|(_, kind, _)| (kind == "ducklake") == lake.is_some());
-            let names: Vec<&str> = of_kind.map(|(name, ..)| name.as_str()).collect();
-            if names.is_empty() {
-                "none".to_string()
-            } else {
-                names.join(", ")
-            }
-        };
-        let Some((catalog, kind, readonly)) = databases
+        let Some(attached) = databases
             .iter()
-            .find(|(name, ..)| name.eq_ignore_ascii_case(&wanted))
+            .find(|attached| attached.name.eq_ignore_ascii_case(&requested))
         else {
-            return Err(Error::input(match lake {
-                Some(_) => format!(
-                    "no DuckLake named \"{wanted}\" is attached (attached: {}): run ATTACH 'ducklake:<path>' AS {} first",
-                    known(),
-                    ident(&wanted)
-                ),
-                None => format!(
-                    "no database named \"{wanted}\" is attached (attached: {})",
-                    known()
-                ),
-            }));
+            return Err(not_attached(&requested, lake.is_some(), &databases));
         };
+
+        let catalog = &attached.name;
+        let kind = &attached.kind;
         match (lake, kind.as_str()) {
             (Some(_), "ducklake") | (None, "duckdb" | "ducklake") => {}
             (Some(_), _) => {
@@ -93,7 +118,7 @@ impl Target {
                 )));
             }
         }
-        if *readonly {
+        if attached.is_read_only {
             return Err(Error::input(format!(
                 "{catalog} is attached read only, and a mirror has to write to it"
             )));
@@ -112,9 +137,11 @@ impl Target {
         schema: String,
     ) -> Result<Target> {
         let lake = kind == "ducklake";
-        let location = lake
-            .then(|| CatalogLocation::resolve(session, &catalog))
-            .transpose()?;
+        let location = if lake {
+            Some(CatalogLocation::resolve(session, &catalog)?)
+        } else {
+            None
+        };
         Ok(Target {
             catalog,
             schema,
@@ -152,9 +179,9 @@ impl Target {
     /// Returns the default batch interval of a lake. Every batch leaves a snapshot and files, and
     /// object storage bills each of them.
     pub fn batch_interval(&self) -> Option<Duration> {
-        self.location
-            .as_ref()
-            .map(|location| Duration::from_secs(if location.has_remote_files { 60 } else { 2 }))
+        let location = self.location.as_ref()?;
+        let seconds = if location.has_remote_files { 60 } else { 2 };
+        Some(Duration::from_secs(seconds))
     }
 
     /// Returns true if a mapping may partition its table.
@@ -164,12 +191,16 @@ impl Target {
 
     /// Returns the reason why a column cannot have this type, or `None` if it can.
     pub fn unsupported_type(&self, data_type: &str) -> Option<&'static str> {
-        Target::unsupported_in_lake(data_type).filter(|_| self.has_lake)
+        if !self.has_lake {
+            return None;
+        }
+        Target::unsupported_in_lake(data_type)
     }
 
     /// Returns the reserved column names of the tier that later receives this target's rows.
     pub fn downstream_reserved_names(&self) -> Option<Names> {
-        (self.has_lake && !self.lake).then(|| Names::of_columns(true))
+        let is_hot_tier = self.has_lake && !self.lake;
+        is_hot_tier.then(|| Names::of_columns(true))
     }
 
     /// Returns the fully qualified name of a table.
@@ -202,7 +233,8 @@ impl Target {
     /// # Errors
     /// Fails if the catalog of any attached database cannot be read.
     pub fn relation_names(&self, session: &Session) -> Result<Vec<String>> {
-        let [tables, views] = ["tables", "views"].map(|objects| self.listing(objects));
+        let tables = self.listing("tables");
+        let views = self.listing("views");
         let rows = session.query(&sql!(
             "SELECT table_name FROM {tables} UNION ALL SELECT view_name FROM {views}"
         ))?;
@@ -215,20 +247,31 @@ impl Target {
     /// # Errors
     /// Fails if the table is missing or unreadable.
     pub fn describe(&self, session: &Session, table: &str) -> Result<Vec<(String, String)>> {
-        let known = || {
-            let columns = self.columns(session, table)?.into_iter();
-            columns
-                .map(|(name, data_type)| Some((name, data_type?.to_string())))
-                .collect::<Option<Vec<_>>>()
-        };
-        if let Some(columns) = (!self.lake).then(known).flatten() {
+        if !self.lake
+            && let Some(columns) = self.describe_without_statement(session, table)
+        {
             return Ok(columns);
         }
-        let rows = session.query(&sql!("DESCRIBE {}", self.table(table)))?;
-        Ok(rows
+        let mut columns = Vec::new();
+        for row in session.query(&sql!("DESCRIBE {}", self.table(table)))? {
+            let mut row = Row::from(row);
+            let name = row.get()?;
+            let data_type = row.get()?;
+            columns.push((name, data_type));
+        }
+        Ok(columns)
+    }
+
+    /// Returns `None` if the table is missing, or if one of its types is not a [`ColumnType`].
+    fn describe_without_statement(
+        &self,
+        session: &Session,
+        table: &str,
+    ) -> Option<Vec<(String, String)>> {
+        self.columns(session, table)?
             .into_iter()
-            .filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?)))
-            .collect())
+            .map(|(name, data_type)| Some((name, data_type?.to_string())))
+            .collect()
     }
 
     /// Returns the name by which a view definition should refer to a table.
@@ -273,7 +316,7 @@ impl Target {
     pub(crate) fn schema_id(&self) -> Sql {
         let catalog = self.metadata();
         let schema = literal(&self.schema);
-        // DuckDB ignores the case of ASCII letters only.
+        // DuckDB ignores the case of ASCII letters only, so `lower()` would match too much.
         let lower = |name| {
             sql!("translate({name}, 'ABCDEFGHIJKLMNOPQRSTUVWXYZ', 'abcdefghijklmnopqrstuvwxyz')")
         };
@@ -361,23 +404,19 @@ impl Target {
     /// Returns the CREATE TABLE statement. `fsst_columns` are the indexes of the columns to
     /// compress with FSST.
     pub(crate) fn create_table(&self, table: &MirrorTable, fsst_columns: &[usize]) -> Sql {
-        let columns =
-            table
-                .output_columns()
-                .into_iter()
-                .enumerate()
-                .map(|(index, (name, data_type))| {
-                    let method = if fsst_columns.contains(&index) {
-                        " USING COMPRESSION fsst"
-                    } else {
-                        ""
-                    };
-                    sql!("{} {data_type}{method}", ident(name))
-                });
+        let mut columns = Vec::new();
+        for (index, (name, data_type)) in table.output_columns().into_iter().enumerate() {
+            let method = if fsst_columns.contains(&index) {
+                " USING COMPRESSION fsst"
+            } else {
+                ""
+            };
+            columns.push(sql!("{} {data_type}{method}", ident(name)));
+        }
         sql!(
             "CREATE TABLE {} ({})",
             self.table(&table.name),
-            columns.joined(", ")
+            columns.iter().joined(", ")
         )
     }
 
@@ -388,7 +427,7 @@ impl Target {
     pub(crate) fn statement(&self, step: &Step) -> Result<Sql> {
         let alter = |table: &str| sql!("ALTER TABLE {}", self.table(table));
         Ok(match step {
-            // A user may have dropped the table already.
+            // A user may have dropped the table already, hence IF EXISTS.
             Step::Drop { table } => sql!("DROP TABLE IF EXISTS {}", self.table(table)),
             Step::RenameTable { from, to } => sql!("{} RENAME TO {}", alter(from), ident(to)),
             Step::RenameColumn { table, from, to } => {

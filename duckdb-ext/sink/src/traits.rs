@@ -83,15 +83,24 @@ pub trait SchemaWriter: Send {
     fn is_composite(&self, table: &str) -> bool;
 
     /// Executes one step of a schema change.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement, or if a new column's default does not fit its type.
     fn alter(&mut self, step: &Step) -> Result<()>;
 
     /// Drops a table if it exists. Its forks are preserved if its rows can be trusted
     /// (`is_valid`), and are dropped otherwise.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement. The caller must then roll back.
     fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()>;
 
     /// Like `drop_table`, for a table that the transaction may create again. A lake then keeps the
     /// table and replaces its rows, so that its change feed continues. The table may stay visible
     /// to statements until [`SchemaWriter::drop_retired`] or the commit.
+    ///
+    /// # Errors
+    /// Fails like `drop_table`, or if a lake's files cannot be checked.
     fn retire_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
         self.drop_table(table, is_valid)
     }
@@ -102,12 +111,18 @@ pub trait SchemaWriter: Send {
     }
 
     /// Drops the retired tables that have not been created again.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement. The caller must then roll back.
     fn drop_retired(&mut self) -> Result<()> {
         Ok(())
     }
 
     /// Gives the rows of a table another name, and retires the table. A lake copies the rows, so
     /// that the change feeds of both names continue.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement. The caller must then roll back.
     fn move_rows(&mut self, table: &MirrorTable, to: &str) -> Result<()> {
         self.alter(&Step::RenameTable {
             from: table.name.clone(),
@@ -116,6 +131,9 @@ pub trait SchemaWriter: Send {
     }
 
     /// Creates an empty table. The sink may sample `scan` to choose a compression method.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement, or if `scan` cannot be read.
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()>;
 }
 
@@ -126,32 +144,54 @@ pub trait SchemaWriter: Send {
 /// roll back.
 pub trait RowWriter: SchemaWriter {
     /// Runs `statement`, which inserts the source's rows into a new table. Returns their number.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects the statement, or if the source cannot be read.
     fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64>;
 
     /// Finishes the load of a table that now has `rows` rows, for example by indexing it.
+    ///
+    /// # Errors
+    /// Fails if DuckDB cannot create the primary key or an index.
     fn filled(&mut self, _table: &MirrorTable, _rows: u64) -> Result<()> {
         Ok(())
     }
 
     /// If a table's mapping declares indexes, replaces the table with a sorted copy that has them.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement. The caller must then roll back.
     fn reindex(&mut self, _table: &MirrorTable) -> Result<()> {
         Ok(())
     }
 
     /// Returns true if the caller should reload the table instead of applying `changes`, for
     /// example because they would leave too many dead rows. The sink may count those rows.
+    ///
+    /// # Errors
+    /// Fails if the table cannot be measured.
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool>;
 
     /// Writes a table's net changes. Every value must fit the type of its column.
+    ///
+    /// # Errors
+    /// Fails if a value does not fit, or if DuckDB rejects a statement. Unexpected rows are
+    /// reported as an [`Outcome`] instead.
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome>;
 
     /// Writes one of several pieces of a table's changes. No key may be in two pieces. A lake keeps
     /// the old rows visible until [`RowWriter::finish_pieces`].
+    ///
+    /// # Errors
+    /// Fails like [`RowWriter::write`].
     fn write_piece(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         self.write(table, changes)
     }
 
     /// Completes a table's changes after their last piece.
+    ///
+    /// # Errors
+    /// Fails if DuckDB cannot delete the old rows.
     fn finish_pieces(&mut self, _table: &MirrorTable) -> Result<Outcome> {
         Ok(Outcome::Applied)
     }
@@ -164,13 +204,24 @@ pub trait RowWriter: SchemaWriter {
 /// applier has taken over the mirror.
 pub trait Transactional: RowWriter {
     /// Begins a transaction. Transactions do not nest.
+    ///
+    /// # Errors
+    /// Fails if the database is unusable. A lake also fails if its format or settings make writing
+    /// unsafe, or if it has lost commits.
     fn begin(&mut self) -> Result<()>;
 
     /// Commits or rolls back. If a commit fails, its outcome is unknown.
+    ///
+    /// # Errors
+    /// Fails if the commit fails, for example because another client has committed first. Pass the
+    /// whole transaction to [`crate::repeat_aborted`] to repeat it in that case.
     fn end(&mut self, commit: bool) -> Result<()>;
 
     /// Verifies that this applier still owns the mirror. Call it first in a transaction that does
     /// not call `advance`.
+    ///
+    /// # Errors
+    /// Returns a fencing error if another applier has taken over, or DuckDB's error.
     fn check_owner(&mut self) -> Result<()> {
         Ok(())
     }
@@ -180,10 +231,16 @@ pub trait Transactional: RowWriter {
     fn mark_insert_only(&mut self) {}
 
     /// Records the version that the batch reaches. `altered` is true if it changed the schema.
+    ///
+    /// # Errors
+    /// Returns a fencing error if the state row has another owner or version, or DuckDB's error.
     fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()>;
 
     /// Labels the transaction in the target's history, if it keeps one. `version` is the mirror's
     /// version after the transaction.
+    ///
+    /// # Errors
+    /// Fails if DuckLake rejects the label.
     fn set_commit_message(&self, _message: &str, _version: Option<Version>) -> Result<()> {
         Ok(())
     }
@@ -205,20 +262,32 @@ pub trait Sink: Transactional {
 
     /// Reads the sink's bookkeeping from the target. Call it after attaching, and after tables
     /// were written outside a batch.
+    ///
+    /// # Errors
+    /// Fails if a metadata table cannot be read, or has invalid contents.
     fn reload(&mut self, tables: &Tables) -> Result<()>;
 
     /// Discards everything that the sink knows about its target, which may have gone back.
+    ///
+    /// # Errors
+    /// Fails if a lake's catalog cannot be read, or if its format or settings make writing unsafe.
     fn reset(&mut self) -> Result<()> {
         Ok(())
     }
 
     /// Creates the mirror's schema and returns true if that needs a separate transaction.
     /// Otherwise returns false, and the caller creates the schema with the initial load.
+    ///
+    /// # Errors
+    /// Fails if the schema exists already, or if its options cannot be set.
     fn create_schema(&mut self) -> Result<bool> {
         Ok(false)
     }
 
     /// Does the work that must precede a batch's transaction.
+    ///
+    /// # Errors
+    /// Fails if unused forks cannot be removed.
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()>;
 
     /// Builds the indexes that have become worthwhile. Call it while the mirror is idle. A build
@@ -227,6 +296,9 @@ pub trait Sink: Transactional {
 
     /// Returns the parts of the mirror that other clients have invalidated. The sink may limit how
     /// often it checks, and returns no drift in between.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be read, or if a repair that precedes the check fails.
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift>;
 
     /// Returns the maintenance interface, or `None` if the sink needs no maintenance.
@@ -242,9 +314,15 @@ pub trait Sink: Transactional {
     /// Preserves the current rows of a table for the mirror in the schema `reader`. The fork is
     /// kept while that mirror uses it, and at least until `guard` is dropped. A tiered mirror
     /// refuses this with an input error.
+    ///
+    /// # Errors
+    /// Fails for a tiered mirror, or if DuckDB rejects a statement.
     fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork>;
 
     /// Creates `table` as a writable overlay that starts with the rows of `fork`.
+    ///
+    /// # Errors
+    /// Fails if the fork no longer exists, or if DuckDB rejects another statement.
     fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()>;
 
     /// Returns the tiering interface, or `None` unless the sink is a hot tier.
@@ -303,8 +381,11 @@ pub trait Tier {
     fn set_load_source(&mut self, source: LoadSource);
 
     /// Returns the inventory from which a table that is loaded at version `at` should get its rows,
-    /// or `None` if it should get them from the source. Fails with `LakeBehind` if
-    /// [`LoadSource::AwaitLake`] is set, and the lake has yet to reach that version.
+    /// or `None` if it should get them from the source.
+    ///
+    /// # Errors
+    /// Returns `LakeBehind` if [`LoadSource::AwaitLake`] is set, and the lake has yet to reach that
+    /// version. Also fails if the source cannot be read.
     fn inventory_for_load(
         &self,
         table: &MirrorTable,
@@ -315,6 +396,9 @@ pub trait Tier {
     /// Creates a table that shows the inventory's rows, inside the caller's transaction, and adopts
     /// the lake's column types. The caller must then write the changes from the inventory's version
     /// to `at`. Returns the row count, or `None` if the table must be loaded from the source.
+    ///
+    /// # Errors
+    /// Fails if the lake or the source cannot be read, or if DuckDB rejects a statement.
     fn load_from_lake(
         &mut self,
         inventory: &LakeInventory,
@@ -331,6 +415,9 @@ pub trait Tier {
 
     /// Moves at most one slice of one table, in its own transaction. Call it after each batch. A
     /// move that fails may have been committed, so call [`Sink::reload`] after an error.
+    ///
+    /// # Errors
+    /// Fails if the lake or the source cannot be read, or if the transaction fails.
     fn make_move(&mut self, tables: &Tables, source: &dyn Source, version: Version) -> Result<()>;
 
     /// Returns the names of a merged table's hot table and delta table, or `None` for other tables.

@@ -7,7 +7,6 @@ use super::Target;
 use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
 use super::rows_job::{fitted, register_rows};
-
 use crate::locator::Keys;
 use crate::{Connection, Locators};
 use maniac_duckdb_host::{Session, TableWriter};
@@ -74,11 +73,12 @@ pub(crate) enum Search {
 impl Search {
     /// Splits the keys into one chunk per statement.
     pub(crate) fn parts<K>(self, keys: &[K]) -> impl Iterator<Item = &[K]> {
-        keys.chunks(if self == Search::Index {
+        let size = if self == Search::Index {
             LISTED_KEYS
         } else {
             keys.len().max(1)
-        })
+        };
+        keys.chunks(size)
     }
 
     /// Adds a WHERE clause for the keys to a DELETE or UPDATE on alias `t`, and runs it. Returns
@@ -109,22 +109,24 @@ impl Search {
         keys: &[&[Value]],
     ) -> Option<(Sql, Option<KeyFilter>)> {
         let by_list = || {
-            Some((
-                listed(table, keys, "t.").filter(|_| table.key.len() == 1)?,
-                None,
-            ))
+            // For a composite key, the lists may match other rows too.
+            if table.key.len() != 1 {
+                return None;
+            }
+            Some((listed(table, keys, "t.")?, None))
         };
         let by_filter = || {
             let (filter, column) = key_filter(session, table, keys)?;
             Some((filter.condition(&sql!("t.{column}")), Some(filter)))
         };
+
         let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
-        let scans = if target.lake {
+        let prefers_filter = if target.lake {
             keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers)
         } else {
             self == Search::Scan && keys.len() > 1
         };
-        if scans {
+        if prefers_filter {
             by_filter().or_else(by_list)
         } else {
             by_list().or_else(by_filter)
@@ -151,7 +153,7 @@ pub(crate) fn apply_with(
     changes: &NetTable,
     delete: impl FnOnce(&[&[Value]]) -> Result<u64>,
 ) -> Result<Outcome> {
-    let gone = changes.keys(Net::was_there);
+    // Complete the patches while the old rows still exist.
     let patches: Vec<&[Option<Value>]> = changes
         .changes
         .iter()
@@ -171,12 +173,16 @@ pub(crate) fn apply_with(
     if completed != patches.len() as u64 {
         return Ok(Outcome::of_count(table, completed, patches.len()));
     }
-    let found = delete(&gone)?;
-    // A mapping's row filter may have omitted some of the deleted rows from the mirror.
-    let all_there = !has_row_filter(table);
-    if found > gone.len() as u64 || (all_there && found < gone.len() as u64) {
-        return Ok(Outcome::of_count(table, found, gone.len()));
+
+    let old_keys = changes.keys(Net::was_there);
+    let expected = old_keys.len() as u64;
+    let deleted = delete(&old_keys)?;
+    // A mapping's row filter may have omitted some of the rows from the mirror, so only without one
+    // is a shortfall a sign of drift.
+    if deleted > expected || (deleted < expected && !has_row_filter(table)) {
+        return Ok(Outcome::of_count(table, deleted, old_keys.len()));
     }
+
     if let Some(rows) = &changes.mapped {
         connection.session.run(&sql!(
             "INSERT INTO {} FROM {rows}",
@@ -216,6 +222,7 @@ pub(crate) fn append<'r>(
     if rows.is_empty() {
         return Ok(());
     }
+
     let bytes = || {
         rows.iter()
             .copied()
@@ -226,20 +233,17 @@ pub(crate) fn append<'r>(
     if !target.lake && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
         let (_handle, from) =
             register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
-        return session
-            .run_recurring(&sql!(
-                "INSERT INTO {} FROM {from}",
-                target.table(&table.name)
-            ))
-            .map(drop);
+        session.run_recurring(&sql!(
+            "INSERT INTO {} FROM {from}",
+            target.table(&table.name)
+        ))?;
+        return Ok(());
     }
+
     let mut writer = TableWriter::open(session, &target.catalog, &target.schema, &table.name)?;
     for row in rows {
-        writer.push(
-            fitted(table, row.iter().map(Some), &types)?
-                .iter()
-                .map(Fitted::cell),
-        )?;
+        let cells = fitted(table, row.iter().map(Some), &types)?;
+        writer.push(cells.iter().map(Fitted::cell))?;
     }
     writer.finish()
 }
@@ -259,29 +263,29 @@ pub(crate) fn delete_by(
     if !keys.is_empty() && Locators::suit(table) {
         return locators.delete(session, target, table, keys);
     }
-    let name = target.table(&table.name);
-    let delete = |keys| {
-        if let Some(deleted) = search.change(
-            session,
-            (target, table),
-            &sql!("DELETE FROM {name} AS t"),
-            keys,
-        ) {
-            return deleted;
+
+    let delete = sql!("DELETE FROM {} AS t", target.table(&table.name));
+    let mut deleted = 0;
+    for keys in search.parts(keys) {
+        if let Some(count) = search.change(session, (target, table), &delete, keys) {
+            deleted += count?;
+            continue;
         }
+
+        // No predicate selects exactly these keys, so join a temporary table of them.
         write_keys(session, table, keys)?;
-        let condition =
-            listed(table, keys, "t.").map_or(Sql::default(), |condition| sql!(" AND {condition}"));
+        let condition = match listed(table, keys, "t.") {
+            Some(condition) => sql!(" AND {condition}"),
+            None => Sql::default(),
+        };
         let same = same_key(table, "k");
-        target.change(
-            session,
-            &sql!(
-                "DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}",
-                temporary(KEYS)
-            ),
-        )
-    };
-    search.parts(keys).map(delete).sum()
+        let joined = sql!(
+            "{delete} USING {} AS k WHERE {same}{condition}",
+            temporary(KEYS)
+        );
+        deleted += target.change(session, &joined)?;
+    }
+    Ok(deleted)
 }
 
 /// Returns the rowids of the rows with these keys in a lake's table, which has no column `rowid`.
@@ -311,8 +315,7 @@ pub(crate) fn lake_rowids(
     let mut rowids = Vec::with_capacity(keys.len());
     of_keys(session, target, table, keys, |rows| {
         session.for_each_row(&sql!("SELECT t.rowid::VARCHAR FROM {rows}"), &mut |row| {
-            let rowid = row[0].as_deref().unwrap_or_default();
-            rowids.push(rowid.parse().map_err(Error::source)?);
+            rowids.push(maniac_duckdb_host::Row::from(row).get()?);
             Ok(())
         })
     })?;
@@ -326,12 +329,12 @@ pub(crate) fn is_intact(
     }: &Connection,
     table: &MirrorTable,
 ) -> bool {
-    let found = target.columns(session, &table.name).unwrap_or_default();
+    let actual = target.columns(session, &table.name).unwrap_or_default();
     let expected = table
         .output_columns()
         .into_iter()
         .map(|(name, data_type)| (name, data_type.parse().ok()));
-    found
+    actual
         .iter()
         .map(|(name, column_type)| (name.as_str(), *column_type))
         .eq(expected)
@@ -350,43 +353,52 @@ pub fn drifted_tables(
     /// Beyond this, a query per table may cost more than listing the columns of all mirrors.
     const MAX_DESCRIBED_TABLES: usize = 100;
     let is_described = |table: &Arc<MirrorTable>| {
-        target.describe(session, &table.name).is_ok_and(|found| {
-            let found = found
-                .iter()
-                .map(|(name, data_type)| (name.as_str(), data_type.as_str()));
-            found.eq(table
-                .output_columns()
-                .iter()
-                .map(|(name, data_type)| (*name, data_type.as_str())))
-        })
+        let Ok(described) = target.describe(session, &table.name) else {
+            return false;
+        };
+        let actual = described
+            .iter()
+            .map(|(name, data_type)| (name.as_str(), data_type.as_str()));
+        has_columns(table, actual)
     };
     if !target.lake && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described) {
         return Ok(HashSet::new());
     }
+
     let columns = session.query(&sql!(
         "SELECT table_name, column_name, data_type FROM {} ORDER BY table_name, column_index",
         target.listing("columns")
     ))?;
-    let mut found: HashMap<&str, Vec<(&str, &str)>> = HashMap::new();
+    let mut columns_by_table: HashMap<&str, Vec<(&str, &str)>> = HashMap::new();
     for row in &columns {
         if let [Some(table), Some(column), Some(data_type)] = row.as_slice() {
-            found.entry(table).or_default().push((column, data_type));
+            columns_by_table
+                .entry(table)
+                .or_default()
+                .push((column, data_type));
         }
     }
-    let intact = |table: &&Arc<MirrorTable>| {
-        let visible = table.output_columns();
-        let expected = visible
-            .iter()
-            .map(|(name, data_type)| (*name, data_type.as_str()));
-        found
+
+    let mut drifted = HashSet::new();
+    for table in tables.iter() {
+        let is_intact = columns_by_table
             .get(table.name.as_str())
-            .is_some_and(|columns| expected.eq(columns.iter().copied()))
-    };
-    Ok(tables
+            .is_some_and(|actual| has_columns(table, actual.iter().copied()));
+        if !is_intact {
+            drifted.insert(table.source.clone());
+        }
+    }
+    Ok(drifted)
+}
+
+/// Returns true if these names and types are exactly those of the table's visible columns.
+fn has_columns<'c>(table: &MirrorTable, actual: impl Iterator<Item = (&'c str, &'c str)>) -> bool {
+    let actual: Vec<_> = actual.collect();
+    let visible = table.output_columns();
+    let expected = visible
         .iter()
-        .filter(|table| !intact(table))
-        .map(|table| table.source.clone())
-        .collect())
+        .map(|(name, data_type)| (*name, data_type.as_str()));
+    expected.eq(actual)
 }
 
 /// Counts the rows that have one of the keys.
@@ -452,6 +464,8 @@ fn complete(
     table: &MirrorTable,
     patches: &[&[Option<Value>]],
 ) -> Result<u64> {
+    // Write the patches to a temporary table. Its columns are the key (`k0`, ...), each value that
+    // some patch sets (`v3`), and flags that say whether a patch sets it (`f3`).
     let patched: Vec<usize> = (0..table.columns.len())
         .filter(|index| !table.key.contains(index))
         .filter(|index| {
@@ -501,6 +515,7 @@ fn complete(
     }
     writer.finish()?;
 
+    // Join them with the table, and take each value from the patch if it has one.
     let selected = table.columns.iter().enumerate().map(|(index, column)| {
         let old = sql!("t.{}", ident(&column.name));
         let value = match (patched.contains(&index), flagged.contains(&index)) {
@@ -511,6 +526,7 @@ fn complete(
         sql!("{value} AS c{index}")
     });
     let selected = selected.joined(", ");
+
     let keys: Option<Vec<Vec<Value>>> = patches
         .iter()
         .map(|values| {
@@ -572,8 +588,10 @@ fn key_filter(
         return None;
     };
     let column = &table.columns[*index];
-    (column.column_type == ColumnType::BigInt)
-        .then(|| Some((KeyFilter::new(session, keys)?, ident(&column.name))))?
+    if column.column_type != ColumnType::BigInt {
+        return None;
+    }
+    Some((KeyFilter::new(session, keys)?, ident(&column.name)))
 }
 
 /// Returns a value's literal for an IN list. Returns `None` for NULL, for text with NUL, and for

@@ -30,10 +30,14 @@ impl Wal {
             .as_ref()
             .map_or(&target.catalog, |location| &location.catalog);
         let statement = sql!("CHECKPOINT {}", ident(database));
-        let path = target
-            .file(session)?
-            .filter(|_| session.bind(&statement).is_ok());
-        Ok(path.map(|path| Wal {
+        let Some(path) = target.file(session)? else {
+            return Ok(None);
+        };
+        // A database that DuckDB cannot checkpoint has no log to manage.
+        if session.bind(&statement).is_err() {
+            return Ok(None);
+        }
+        Ok(Some(Wal {
             statement,
             file: format!("{path}.wal").into(),
         }))
@@ -49,12 +53,10 @@ impl Wal {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn threshold(session: &Session) -> Result<u64> {
-        let bytes = session.value(
+        let bytes = session.parsed_value(&Sql::new(
             "SELECT parse_formatted_bytes(current_setting('wal_autocheckpoint'))::VARCHAR",
-        )?;
-        Ok(bytes
-            .and_then(|bytes| bytes.parse().ok())
-            .unwrap_or(u64::MAX))
+        ))?;
+        Ok(bytes.unwrap_or(u64::MAX))
     }
 
     /// Runs a checkpoint. Returns false if it is blocked by a transaction that writes, or that
@@ -64,11 +66,12 @@ impl Wal {
     /// Fails if the checkpoint fails for any other reason.
     pub fn checkpoint(&self, session: &Session) -> Result<bool> {
         match session.run(&self.statement) {
+            Ok(_) => Ok(true),
             Err(Error::Database {
                 cause: Some(DatabaseCause::CheckpointBlocked),
                 ..
             }) => Ok(false),
-            done => done.map(|_| true),
+            Err(error) => Err(error),
         }
     }
 }

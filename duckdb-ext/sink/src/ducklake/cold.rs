@@ -30,14 +30,16 @@ pub(crate) fn move_file(
     let Some(old) = old.as_deref().map(literal) else {
         return Ok(());
     };
+
     // The timestamp keeps the new path distinct from earlier ones, which will be deleted. The
     // directory alone does not ensure that, because it may be the same one spelled differently.
-    let own_name = name.find("ducklake-").map_or(name, |start| &name[start..]);
-    let new = format!("{directory}/{}-{own_name}", now_ms());
+    let original_name = name.find("ducklake-").map_or(name, |start| &name[start..]);
+    let new = format!("{directory}/{}-{original_name}", now_ms());
     if !directory.contains("://") {
         std::fs::create_dir_all(directory)
             .map_err(|error| Error::input(format!("{directory}: {error}")))?;
     }
+
     let copy = literal(&new);
     let mut content = sql!("SELECT content FROM read_blob({old})");
     if old.to_ascii_lowercase().contains("/content=") {
@@ -47,6 +49,7 @@ pub(crate) fn move_file(
         content = sql!("SELECT content FROM read_blob([{old}, {copy}]) WHERE filename = {old}");
     }
     session.run(&sql!("COPY ({content}) TO {copy} (FORMAT blob)"))?;
+
     let bytes = session.value(&sql!("SELECT size::VARCHAR FROM read_blob({copy})"))?;
     if bytes != Some(file.bytes.to_string()) {
         return Err(Error::input(format!(

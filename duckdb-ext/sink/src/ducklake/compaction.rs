@@ -88,11 +88,10 @@ pub(crate) fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
 
 /// Plans a rewrite of each base file in which the share of deleted rows exceeds `ratio`.
 pub(crate) fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
-    let dirty = bases_and_deltas(files)
-        .0
+    let (bases, _) = bases_and_deltas(files);
+    bases
         .into_iter()
-        .filter(|file| is_dirty(file, ratio));
-    dirty
+        .filter(|file| is_dirty(file, ratio))
         .filter_map(|file| Some(Compaction::Keys(file.keys?, 1)))
         .collect()
 }
@@ -133,21 +132,31 @@ fn is_dirty(file: &DataFile, ratio: f64) -> bool {
 /// Cold and warm files are merged separately.
 pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
     let (bases, deltas) = bases_and_deltas(files);
-    let of_bases = bases
-        .chunk_by(|one, other| one.is_cold() == other.is_cold())
-        .flat_map(runs)
-        .filter_map(|run| Some(Compaction::Keys(keys_of(run)?, run.len())));
+    let mut compactions = Vec::new();
+
+    // Deltas come first, because compacting a key range may empty them.
     let (cold, warm): (Vec<&DataFile>, _) = deltas.into_iter().partition(|file| file.is_cold());
-    let of_deltas = [cold, warm].into_iter().filter_map(|mut deltas| {
+    for mut deltas in [cold, warm] {
         let mut chosen: Vec<&DataFile> = deltas
             .extract_if(.., |file| file.deleted > file.live())
             .collect();
         deltas.sort_by_key(|file| Reverse(file.bytes));
-        chosen.extend(runs(&deltas).into_iter().next().unwrap_or_default());
-        (!chosen.is_empty()).then(|| Compaction::of(&chosen))
-    });
-    // Deltas come first, because compacting a key range may empty them.
-    of_deltas.chain(of_bases).collect()
+        if let Some(run) = runs(&deltas).first() {
+            chosen.extend_from_slice(run);
+        }
+        if !chosen.is_empty() {
+            compactions.push(Compaction::of(&chosen));
+        }
+    }
+
+    for same_tier in bases.chunk_by(|one, other| one.is_cold() == other.is_cold()) {
+        for run in runs(same_tier) {
+            if let Some(keys) = keys_of(run) {
+                compactions.push(Compaction::Keys(keys, run.len()));
+            }
+        }
+    }
+    compactions
 }
 
 /// Plans merges of small files within each partition and tier, ignoring their keys.
@@ -180,7 +189,7 @@ fn keys_of(files: &[&DataFile]) -> Option<(i64, i64)> {
 /// Returns the base files in key order, and the deltas. A base file has more rows than all other
 /// files have in its key range, assuming uniformly distributed keys.
 fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
-    let within = |other: &DataFile, (first, last): (i64, i64)| {
+    let rows_within = |other: &DataFile, (first, last): (i64, i64)| {
         let Some((min, max)) = other.keys else {
             return 0.0;
         };
@@ -188,9 +197,12 @@ fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
         other.live() as f64 * shared.max(0) as f64 / (max.abs_diff(min) as f64 + 1.0)
     };
     let is_base = |file: &&DataFile| {
+        let Some(keys) = file.keys else {
+            return false;
+        };
         let others = files.iter().filter(|other| other.id != file.id);
-        file.keys
-            .is_some_and(|keys| file.rows as f64 > others.map(|other| within(other, keys)).sum())
+        let other_rows: f64 = others.map(|other| rows_within(other, keys)).sum();
+        file.rows as f64 > other_rows
     };
     let (mut bases, deltas): (Vec<&DataFile>, _) = files.iter().partition(is_base);
     bases.sort_by_key(|file| file.keys);
@@ -203,16 +215,22 @@ fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
     let mut runs = Vec::new();
     let mut start = 0;
     while start < files.len() {
-        let fitting = files[start..].iter().scan(0, |sum, file| {
-            *sum += file.bytes;
-            (*sum <= FILE_BYTES).then_some(())
-        });
-        let run = &files[start..start + fitting.count()];
-        let bytes: u64 = run.iter().map(|file| file.bytes).sum();
+        let mut end = start;
+        let mut bytes = 0;
+        while end < files.len() && bytes + files[end].bytes <= FILE_BYTES {
+            bytes += files[end].bytes;
+            end += 1;
+        }
+
+        let run = &files[start..end];
         let is_worthwhile =
             run.len() >= MANY_FILES && run.iter().all(|file| file.bytes * 2 <= bytes);
-        runs.extend(is_worthwhile.then_some(run));
-        start += if is_worthwhile { run.len() } else { 1 };
+        if is_worthwhile {
+            runs.push(run);
+            start = end;
+        } else {
+            start += 1;
+        }
     }
     runs
 }
@@ -252,13 +270,18 @@ impl Compaction {
                 let base = std::slice::from_ref(base);
                 let in_base = is_in(base);
                 let in_any = is_in(&[base, deltas].concat());
-                let Some(&first) = order(rules, table).first().filter(|_| !deltas.is_empty())
-                else {
+                if deltas.is_empty() {
+                    return in_base;
+                }
+                let Some(&first) = order(rules, table).first() else {
                     return in_base;
                 };
                 let column = ident(table.output_columns()[first].0);
-                let [min, max] = ["min", "max"]
-                    .map(|end| sql!("(SELECT {end}({column}) FROM {name} WHERE {in_base})"));
+                let bound = |function: &'static str| {
+                    sql!("(SELECT {function}({column}) FROM {name} WHERE {in_base})")
+                };
+                let min = bound("min");
+                let max = bound("max");
                 sql!("{in_any} AND ({in_base} OR {column} BETWEEN {min} AND {max})")
             }
         }
@@ -274,7 +297,7 @@ impl Compaction {
     ) -> Result<()> {
         let condition = self.condition(&lake.connection, rules, table);
         let order = order_by(rules, table);
-        reinsert(lake, &table.name, (&condition, &order), version)
+        reinsert(lake, &table.name, &condition, &order, version)
     }
 }
 
@@ -287,7 +310,7 @@ pub(crate) fn reinsert_files(
     version: Version,
 ) -> Result<()> {
     let condition = is_in(&lake.connection, table, paths);
-    reinsert(lake, table, (&condition, &Sql::default()), version)
+    reinsert(lake, table, &condition, &Sql::default(), version)
 }
 
 /// Returns the predicate that selects a table's rows in these files.
@@ -303,13 +326,15 @@ fn is_in(
         .map(|path| path.rsplit('/').next().unwrap_or_default());
     let is_in = sql!("parse_filename(filename) IN ({})", literals(names));
     let columns = target.columns(session, table).unwrap_or_default();
-    if !columns
+    let shadows_filename = columns
         .iter()
-        .any(|(name, _)| name.eq_ignore_ascii_case("filename"))
-    {
+        .any(|(name, _)| name.eq_ignore_ascii_case("filename"));
+    if !shadows_filename {
         return is_in;
     }
-    // The aliases uncover DuckLake's virtual column of that name.
+
+    // The table's own column `filename` hides DuckLake's virtual column of that name. Renaming all
+    // of the table's columns uncovers it.
     let aliases = (0..columns.len())
         .map(|index| sql!("c{index}"))
         .joined(", ");
@@ -324,11 +349,13 @@ fn is_in(
 fn reinsert(
     lake: &mut LakeConnection,
     table: &str,
-    (condition, order): (&Sql, &Sql),
+    condition: &Sql,
+    order: &Sql,
     version: Version,
 ) -> Result<()> {
     let name = lake.connection.target.table(table);
-    lake.transaction(&format!("{table}{COMPACTED}{version}"), Some(version), |connection| {
+    let message = format!("{table}{COMPACTED}{version}");
+    lake.transaction(&message, Some(version), |connection| {
         connection.with_continuity(|continuity| continuity.files().writes_only(table));
         let session = &connection.session;
         let _bulk = session.activity().bulk_work();
@@ -336,6 +363,7 @@ fn reinsert(
         let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;
         let inserted = session.run(&sql!("INSERT INTO {name} FROM {STAGING_TABLE}{order}"))?;
         session.run(&sql!("DROP TABLE {STAGING_TABLE}"))?;
+
         if deleted != inserted {
             return Err(Error::source(format!(
                 "compaction of {table} was rolled back: it deleted {deleted} rows but inserted {inserted}"

@@ -64,6 +64,7 @@ impl LakeConnection {
     /// Commits or rolls back. Nothing has changed after the error `Starved`, or after an error with
     /// the cause `SnapshotTaken`.
     pub(crate) fn end(&mut self, commit: bool) -> Result<()> {
+        // Turn off DuckLake's retries. If that fails, the transaction is rolled back.
         let prepared = if commit && !self.is_insert_only {
             self.connection.session.set("ducklake_max_retry_count", 0)
         } else {
@@ -73,12 +74,13 @@ impl LakeConnection {
             .connection
             .end(commit && prepared.is_ok())
             .and(prepared);
-        // The session returns to a pool. A reset fails only if the setting could not be changed.
-        drop(
-            self.connection
-                .session
-                .run("RESET SESSION ducklake_max_retry_count"),
-        );
+        // The session returns to a pool, so the setting is reset. That fails only if the setting
+        // could not be changed in the first place, so the error is ignored.
+        let _ = self
+            .connection
+            .session
+            .run("RESET SESSION ducklake_max_retry_count");
+
         let has_lost = ended
             .as_ref()
             .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::SnapshotTaken));
@@ -87,6 +89,7 @@ impl LakeConnection {
         } else {
             self.contention.record_end(&self.connection);
         }
+
         self.may_have_stats |= commit;
         ended?;
         if let Err(error) = self.delete_column_stats() {
@@ -110,7 +113,8 @@ impl LakeConnection {
                 work(&self.connection)
             };
             let outcome = labelled_work();
-            self.end(outcome.is_ok()).and(outcome)
+            self.end(outcome.is_ok())?;
+            outcome
         })
     }
 
@@ -131,6 +135,7 @@ impl LakeConnection {
             "{} {}: {description}",
             branch.location, branch.branch
         ));
+
         let time = version.and_then(|version| source.time_of(version));
         let time = time.map_or(String::new(), |time| format!(", \"time_ms\": {time}"));
         let version = version.map_or(String::new(), |version| format!(", \"version\": {version}"));
@@ -144,6 +149,7 @@ impl LakeConnection {
             branch.branch_id,
             serde_json::Value::from(target.schema.as_str())
         ));
+
         let set = target.function("set_commit_message");
         session.run(&sql!(
             "CALL {set}('{AUTHOR}', {message}, extra_info => {extra})"
@@ -166,9 +172,11 @@ impl LakeConnection {
                  WHERE schema_id = {}",
                 self.connection.target.schema_id()
             );
-            match numbers(session, &query)?.as_slice() {
-                [] => self.foreign_stats = hash,
-                tables => MetadataWriter::open(session, &catalog)?.delete_column_stats(tables)?,
+            let tables = numbers(session, &query)?;
+            if tables.is_empty() {
+                self.foreign_stats = hash;
+            } else {
+                MetadataWriter::open(session, &catalog)?.delete_column_stats(&tables)?;
             }
         }
         self.may_have_stats = false;
@@ -184,22 +192,23 @@ impl LakeConnection {
             ..
         } = &self.connection;
         let catalog = target.metadata();
-        let own = target.schema_id();
+        let schema_id = target.schema_id();
         let newest = current_snapshot(session, target)?;
         let query = sql!(
             "SELECT table_id::VARCHAR FROM {catalog}.ducklake_table AS t \
              JOIN {catalog}.ducklake_snapshot_changes AS made ON made.snapshot_id = t.begin_snapshot \
-             WHERE made.snapshot_id > {} AND t.end_snapshot IS NULL AND t.schema_id <> {own} AND {} \
+             WHERE made.snapshot_id > {} AND t.end_snapshot IS NULL AND t.schema_id <> {schema_id} AND {} \
              AND t.table_name NOT IN (SELECT table_name FROM {catalog}.ducklake_table \
-             WHERE end_snapshot IS NULL AND schema_id = {own})",
+             WHERE end_snapshot IS NULL AND schema_id = {schema_id})",
             self.placed_until,
             own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)")
         );
         let misplaced = numbers(session, &query)?;
         if !misplaced.is_empty() {
             tracing::warn!(count = misplaced.len(), "repairing misplaced tables");
-            MetadataWriter::open(session, &catalog)?.move_tables(&misplaced, &own)?;
-            // DuckLake has cached the wrong location. This comment makes a new schema version.
+            MetadataWriter::open(session, &catalog)?.move_tables(&misplaced, &schema_id)?;
+            // DuckLake has cached the wrong location. Changing a comment makes a new schema
+            // version, which outdates that cache.
             let comment = sql!("COMMENT ON TABLE {} IS NULL", target.table(STATE_TABLE));
             self.reset();
             self.transaction("misplaced tables repaired", None, |connection| {

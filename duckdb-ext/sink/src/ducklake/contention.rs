@@ -13,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use maniac_base::Backoff;
+use maniac_duckdb_host::Row;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{ident, literal, sql};
 use serde::Deserialize;
@@ -61,13 +62,14 @@ impl Contention {
         if self.losses > 0 {
             thread::sleep(random_share(PAUSES.delay_after(self.losses)));
         }
-        // The mirrors of a catalog that is a file are in one process, and take turns by a lock.
+        // The mirrors of a catalog that is a file are in one process, and take turns by a lock, so
+        // only PostgreSQL needs reservations.
         if connection.target.is_in_postgres() {
             let newest = wait_for_reservation(connection)?;
             let has_lost_for_long = self
                 .losing_since
                 .is_some_and(|since| since.elapsed() >= RESERVE_AFTER);
-            // Other clients would ignore a reservation, and it would only make them retry.
+            // Only mirrors respect a reservation. It would just make other clients retry.
             if has_lost_for_long && newest.is_by_a_mirror {
                 reserve(connection, self.attempt_time * 2 + RESERVATION_MARGIN);
             }
@@ -108,8 +110,9 @@ fn random_share(pause: Duration) -> Duration {
 }
 
 /// The lake's newest snapshot.
+#[derive(Default)]
 struct NewestSnapshot {
-    id: Option<String>,
+    id: Option<i64>,
     is_by_a_mirror: bool,
     /// The time for which another mirror has reserved the next snapshot id.
     reserved_for: Duration,
@@ -128,7 +131,7 @@ impl NewestSnapshot {
             session, target, ..
         } = connection;
         let location = target.location.as_ref().expect("a lake has a catalog");
-        // PostgreSQL answers this from an index. DuckDB would read the whole table.
+        // The query runs in PostgreSQL, which uses an index. DuckDB would read the whole table.
         let query = sql!(
             "SELECT snapshot_id::text, author, commit_extra_info FROM {}.ducklake_snapshot_changes AS changes \
              ORDER BY changes.snapshot_id DESC LIMIT 1",
@@ -139,8 +142,12 @@ impl NewestSnapshot {
             literal(&location.catalog),
             literal(query.as_str())
         ))?;
-        let [id, author, label] =
-            <[Option<String>; 3]>::try_from(rows.concat()).unwrap_or_default();
+        let Some(mut row) = rows.into_iter().next().map(Row::from) else {
+            return Ok(NewestSnapshot::default());
+        };
+        let id = row.optional()?;
+        let author: Option<String> = row.optional()?;
+        let label: Option<String> = row.optional()?;
 
         let reservation = label.and_then(|label| serde_json::from_str::<Reservation>(&label).ok());
         let reserved_ms = match reservation {
@@ -170,7 +177,8 @@ fn wait_for_reservation(connection: &Connection) -> Result<NewestSnapshot> {
     Ok(first)
 }
 
-/// A reservation can lose its own snapshot id. The next attempt then makes another.
+/// Tries to reserve the next snapshot id. A reservation can lose its own id to another commit, so a
+/// failure is only logged, and the next attempt makes another reservation.
 fn reserve(connection: &Connection, duration: Duration) {
     let reserved =
         connection.with_continuity(|continuity| continuity.reserve(&connection.session, duration));

@@ -11,10 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::compaction::COMPACTED;
-use super::files::number;
 use super::snapshots::{current_snapshot, history, own_snapshot_filter};
 use crate::{Connection, MaintenanceSettings};
-use maniac_duckdb_host::TextRow;
+use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::sql::sql;
 
@@ -38,8 +37,10 @@ const THINNINGS: [Thinning; 2] = [
 struct Snapshot {
     id: i64,
     time_ms: i64,
+    /// True if this mirror has committed the snapshot.
     is_own: bool,
-    /// A compaction has made it, so it may have far fewer files than the batches after it.
+    /// True if a compaction has made the snapshot. Thinning prefers to keep such a snapshot, which
+    /// may have far fewer files than the batches after it.
     is_compacted: bool,
 }
 
@@ -64,42 +65,47 @@ impl Expiry {
         older_than: Option<Duration>,
         in_use: impl Fn(i64) -> bool,
     ) -> Result<(Vec<i64>, Expiry)> {
-        let old = read(connection, 0, older_than.unwrap_or(retention))?;
-        let mut expired: BTreeSet<i64> = old
+        let outdated = read(connection, 0, older_than.unwrap_or(retention))?;
+        let mut expired: BTreeSet<i64> = outdated
             .iter()
-            .filter(|old| old.is_own)
-            .map(|old| old.id)
+            .filter(|snapshot| snapshot.is_own)
+            .map(|snapshot| snapshot.id)
             .collect();
+
         for (Thinning { age, period_ms }, cursor) in THINNINGS.iter().zip(&mut self.cursors) {
             let age = thin_after.max(*age);
             if older_than.is_some() || age >= retention {
                 break;
             }
+            // The first snapshot that is superseded but in use. The next run must start there.
             let mut postponed = None;
             let snapshots = read(connection, *cursor, age)?;
             for period in snapshots
                 .chunk_by(|one, other| one.time_ms / period_ms == other.time_ms / period_ms)
             {
-                let own = period.iter().filter(|old| old.is_own);
-                let kept = own
+                let own_snapshots = period.iter().filter(|snapshot| snapshot.is_own);
+                // Keep the last compaction, or else the last snapshot.
+                let kept = own_snapshots
                     .clone()
-                    .max_by_key(|old| old.is_compacted)
-                    .map(|old| old.id);
-                let superseded = own.map(|old| old.id).filter(|id| Some(*id) != kept);
-                postponed = postponed.or(superseded.clone().filter(|id| in_use(*id)).min());
+                    .max_by_key(|snapshot| snapshot.is_compacted)
+                    .map(|snapshot| snapshot.id);
+                let superseded = own_snapshots
+                    .map(|snapshot| snapshot.id)
+                    .filter(|id| Some(*id) != kept);
+                let first_in_use = superseded.clone().filter(|id| in_use(*id)).min();
+                postponed = postponed.or(first_in_use);
                 expired.extend(superseded);
                 // The last period is incomplete, so the next run reads it again.
                 *cursor = postponed.unwrap_or(period[0].id);
             }
         }
+
         let newest = current_snapshot(&connection.session, &connection.target)?;
-        Ok((
-            expired
-                .into_iter()
-                .filter(|id| *id < newest && !in_use(*id))
-                .collect(),
-            self,
-        ))
+        let expirable = expired
+            .into_iter()
+            .filter(|id| *id < newest && !in_use(*id))
+            .collect();
+        Ok((expirable, self))
     }
 }
 
@@ -118,12 +124,13 @@ fn read(
         "snapshot_id >= {first} AND snapshot_time::TIMESTAMPTZ <= now() - to_seconds({})",
         age.as_secs()
     );
-    // The labels are in a table without times. Only constant ids keep its scan short.
+    // The labels are in a table without times, whose scan only constant ids keep short. So the last
+    // id is looked up first.
     let catalog = target.metadata();
-    let last = session.value(&sql!(
+    let last: Option<i64> = session.parsed_value(&sql!(
         "SELECT max(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE {is_old}"
     ))?;
-    let Some(last) = last.and_then(|last| last.parse::<i64>().ok()) else {
+    let Some(last) = last else {
         return Ok(Vec::new());
     };
     let rows = session.query(&sql!(
@@ -133,14 +140,19 @@ fn read(
         own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)"),
         history(target)
     ))?;
-    let snapshot = |row: &TextRow| {
-        let [is_own, is_compacted] = [2, 3].map(|column| row[column].as_deref() == Some("true"));
-        Some(Snapshot {
-            id: number(row, 0)?,
-            time_ms: number(row, 1)?,
-            is_own,
-            is_compacted,
-        })
-    };
-    Ok(rows.iter().filter_map(snapshot).collect())
+
+    let mut snapshots = Vec::new();
+    for mut row in rows.into_iter().map(Row::from) {
+        let id = row.get()?;
+        let Some(time_ms) = row.optional()? else {
+            continue;
+        };
+        snapshots.push(Snapshot {
+            id,
+            time_ms,
+            is_own: row.optional()?.unwrap_or(false),
+            is_compacted: row.optional()?.unwrap_or(false),
+        });
+    }
+    Ok(snapshots)
 }

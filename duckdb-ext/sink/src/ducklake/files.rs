@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use crate::Target;
 use crate::tiered::DataFile;
-use maniac_duckdb_host::{Session, TextRow};
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Pairs, Tables};
 use maniac_model::sql::{Joined, Sql, literal, sql};
@@ -37,6 +37,9 @@ impl CatalogFiles {
             "(SELECT table_id, table_name FROM {catalog}.ducklake_table WHERE end_snapshot IS NULL AND schema_id = {})",
             target.schema_id()
         );
+
+        // Read the current files, with the statistics of each table's key column and time column.
+        // The final row of NULLs keeps the VALUES list valid if there are no tables.
         let text = |name: Option<&str>| name.map_or(Sql::new("NULL::VARCHAR"), literal);
         let columns = tables.iter().map(|table| {
             sql!(
@@ -70,48 +73,28 @@ impl CatalogFiles {
             stats("a"),
         ))?;
         let mut files: HashMap<String, Vec<DataFile>> = HashMap::new();
-        for row in rows {
-            let table = row[0].clone().unwrap_or_default();
-            let path = row[1].clone().unwrap_or_default();
-            let count = |index: usize| number(&row, index).unwrap_or(0) as u64;
-            let times = match age_column.get(&table) {
-                Some(_) => number(&row, 8).zip(number(&row, 9)),
-                None => written_ms(&path).map(|written| (written, written)),
-            };
-            let id = count(2) as i64;
-            let keys = number(&row, 6).zip(number(&row, 7));
-            let rows = count(3);
-            let deleted = count(4);
-            let bytes = count(5);
-            let has_only_null_times = count(10) == rows;
-            let partition = row[11].clone().unwrap_or_default();
-            let file = DataFile {
-                id,
-                path,
-                rows,
-                deleted,
-                bytes,
-                keys,
-                times,
-                has_only_null_times,
-                partition,
-            };
+        for mut row in rows.into_iter().map(Row::from) {
+            let table: String = row.optional()?.unwrap_or_default();
+            let has_time_column = age_column.get(&table).is_some();
+            let file = read_data_file(&mut row, has_time_column)?;
             files.entry(table).or_default().push(file);
         }
+
+        // Sum up the bytes written since `from_id`, including those of files that are now obsolete.
         let rows = session.query(&sql!(
             "SELECT table_name, sum(bytes) FILTER (id >= {from_id})::VARCHAR, (max(id) + 1)::VARCHAR FROM {ours} JOIN \
              (SELECT table_id, data_file_id AS id, file_size_bytes AS bytes FROM {catalog}.ducklake_data_file UNION ALL \
-              SELECT table_id, delete_file_id, file_size_bytes FROM {catalog}.ducklake_delete_file) USING (table_id) GROUP BY 1"
-        ))?;
-        let next_id = rows
-            .iter()
-            .filter_map(|row| number(row, 2))
-            .max()
-            .unwrap_or(0);
-        let written = rows
-            .iter()
-            .filter_map(|row| Some((row[0].clone()?, number(row, 1)? as u64)))
-            .collect();
+             SELECT table_id, delete_file_id, file_size_bytes FROM {catalog}.ducklake_delete_file) USING (table_id) GROUP BY 1"
+))?;
+        let mut written = HashMap::new();
+        let mut next_id = 0;
+        for mut row in rows.into_iter().map(Row::from) {
+            let table: String = row.optional()?.unwrap_or_default();
+            if let Some(bytes) = row.optional()? {
+                written.insert(table, bytes);
+            }
+            next_id = next_id.max(row.optional()?.unwrap_or(0));
+        }
         Ok(CatalogFiles {
             files,
             written,
@@ -120,24 +103,58 @@ impl CatalogFiles {
     }
 }
 
+/// Reads the columns that follow the table's name in the query of [`CatalogFiles::read`].
+fn read_data_file(row: &mut Row, has_time_column: bool) -> Result<DataFile> {
+    let path: String = row.optional()?.unwrap_or_default();
+    let id = row.optional()?.unwrap_or(0);
+    let rows = row.optional()?.unwrap_or(0);
+    let deleted = row.optional()?.unwrap_or(0);
+    let bytes = row.optional()?.unwrap_or(0);
+    // The catalog stores bounds as text. Those that are not integers count as unknown.
+    let as_integer = |bound: Option<String>| bound?.parse::<i64>().ok();
+    let min_key = as_integer(row.optional()?);
+    let max_key = as_integer(row.optional()?);
+    let min_time: Option<i64> = row.optional()?;
+    let max_time: Option<i64> = row.optional()?;
+    let null_times: u64 = row.optional()?.unwrap_or(0);
+    let partition = row.optional()?.unwrap_or_default();
+
+    let times = if has_time_column {
+        min_time.zip(max_time)
+    } else {
+        written_ms(&path).map(|written| (written, written))
+    };
+    Ok(DataFile {
+        id,
+        path,
+        rows,
+        deleted,
+        bytes,
+        keys: min_key.zip(max_key),
+        times,
+        has_only_null_times: null_times == rows,
+        partition,
+    })
+}
+
+/// Returns the name of the table's key column, if the key is a rowid.
 fn key_of(table: &MirrorTable) -> Option<&str> {
-    table
-        .key_is_rowid
-        .then(|| table.output_columns()[table.output_key_index()].0)
+    if !table.key_is_rowid {
+        return None;
+    }
+    let (name, _) = table.output_columns()[table.output_key_index()];
+    Some(name)
 }
 
-/// Returns a column of a row as an integer.
-pub(crate) fn number(row: &TextRow, index: usize) -> Option<i64> {
-    row[index].as_ref()?.parse().ok()
-}
-
-/// Returns the integers of a query's first column.
+/// Returns the integers of a query's first column, without NULLs.
 pub(crate) fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
-    Ok(session
-        .query(query)?
-        .iter()
-        .filter_map(|row| number(row, 0))
-        .collect())
+    let mut numbers = Vec::new();
+    for row in session.query(query)? {
+        if let Some(number) = Row::from(row).optional()? {
+            numbers.push(number);
+        }
+    }
+    Ok(numbers)
 }
 
 /// Returns the Unix time in milliseconds from the UUIDv7 in a file's name (RFC 9562, 5.7).
@@ -146,9 +163,10 @@ fn written_ms(path: &str) -> Option<i64> {
     let high = parts.next()?;
     let low = parts.next()?;
     let version = parts.next()?;
-    i64::from_str_radix(&format!("{high}{low}"), 16)
-        .ok()
-        .filter(|_| version.starts_with('7'))
+    if !version.starts_with('7') {
+        return None;
+    }
+    i64::from_str_radix(&format!("{high}{low}"), 16).ok()
 }
 
 #[cfg(test)]

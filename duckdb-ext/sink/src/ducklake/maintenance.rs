@@ -19,7 +19,7 @@ use super::metadata::MetadataWriter;
 use super::pins::Pins;
 use super::settings;
 use super::statistics;
-use super::table_files::{Job, TableFiles};
+use super::table_files::{CompactionJob, LakeCall, TableFiles};
 use crate::tiered::{DataFile, TierLink};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
@@ -105,32 +105,37 @@ pub(crate) fn run(
     }
     settings::check(&lake.connection)?;
     state::check_owner(&lake.connection)?;
-    let own = OWN_TABLES
+    let auxiliary_tables = OWN_TABLES
         .iter()
         .map(|table| table.to_string())
         .chain(views.iter().cloned())
         .collect();
-    let mut run = Run {
+
+    let mut run = MaintenanceRun {
         lake,
         expiry,
         link: link.as_deref(),
         request,
         settings,
         tables,
-        own,
+        auxiliary_tables,
         version,
         reports: Vec::new(),
         is_starved: false,
     };
     let outcome = run.try_all(&request.steps, |run, step| run.step(*step));
-    for StepReport {
-        step,
-        name,
-        count,
-        unit,
-    } in run.reports.iter().filter(|_| !request.dry_run)
-    {
-        tracing::info!(%step, name, count, unit, "maintenance step finished");
+
+    // The completed work is logged even if a step has failed.
+    if !request.dry_run {
+        for report in &run.reports {
+            let StepReport {
+                step,
+                name,
+                count,
+                unit,
+            } = report;
+            tracing::info!(%step, name, count, unit, "maintenance step finished");
+        }
     }
     outcome?;
     if request.steps == MaintenanceStep::ALL && !request.dry_run {
@@ -140,7 +145,7 @@ pub(crate) fn run(
 }
 
 /// The execution of one maintenance request.
-struct Run<'r> {
+struct MaintenanceRun<'r> {
     lake: &'r mut LakeConnection,
     expiry: &'r mut Expiry,
     link: Option<&'r TierLink>,
@@ -148,14 +153,14 @@ struct Run<'r> {
     settings: MaintenanceSettings,
     tables: &'r Tables,
     /// The metadata tables and auxiliary tables, such as those of materialized views.
-    own: Vec<String>,
+    auxiliary_tables: Vec<String>,
     version: Version,
     reports: Vec<StepReport>,
     /// True once another writer has kept a compaction from committing.
     is_starved: bool,
 }
 
-impl Run<'_> {
+impl MaintenanceRun<'_> {
     /// Runs `work` for each item, and returns the first error. It continues after an error, unless
     /// the lake itself cannot be verified.
     fn try_all<T>(
@@ -163,18 +168,20 @@ impl Run<'_> {
         items: impl IntoIterator<Item = T>,
         work: impl Fn(&mut Self, T) -> Result<()>,
     ) -> Result<()> {
-        let mut first = Ok(());
+        let mut outcome = Ok(());
         for item in items {
             let Err(error) = work(self, item) else {
                 continue;
             };
             self.is_starved |= matches!(error, Error::Starved(_));
-            first = first.and(Err(error));
+            if outcome.is_ok() {
+                outcome = Err(error);
+            }
             if self.lake.connection.verify().is_err() {
                 break;
             }
         }
-        first
+        outcome
     }
 
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {
@@ -198,64 +205,83 @@ impl Run<'_> {
 
     /// Runs targeted compactions in the tiered tables that support them, and DuckLake's elsewhere.
     fn compact(&mut self, step: MaintenanceStep) -> Result<()> {
-        let tier_files = self
-            .link
-            .map(|link| self.catalog_files(link))
-            .transpose()?
-            .unwrap_or_default();
+        let tier_files = match self.link {
+            Some(link) => self.catalog_files(link)?,
+            None => HashMap::new(),
+        };
         let files = TableFiles::read(&self.lake.connection)?;
         let rules = self.link.map(|link| &link.rules);
-        let own = self.own.clone();
+
+        let auxiliary_tables = self.auxiliary_tables.clone();
         let mirrored = self.tables.iter().map(|table| (&table.name, Some(table)));
-        self.try_all(
-            mirrored.chain(own.iter().map(|name| (name, None))),
-            |run, (name, table)| {
-                // Each further table would only delay the batches, and be starved too.
-                if run.is_starved {
-                    return Ok(());
-                }
-                if let (Some(rules), Some(table), Some(files)) =
-                    (rules, table, tier_files.get(name))
-                    && let Some(compactions) = plan_compactions(step, rules, table, files)
-                {
-                    for compaction in compactions {
-                        if !run.request.dry_run {
-                            compaction.run(run.lake, rules, table, run.version)?;
-                        }
-                        run.report_files(step, name, compaction.files());
+        let auxiliary = auxiliary_tables.iter().map(|name| (name, None));
+        self.try_all(mirrored.chain(auxiliary), |run, (name, table)| {
+            // Each further table would only delay the batches and be starved too, so it is skipped.
+            if run.is_starved {
+                return Ok(());
+            }
+
+            if let Some(rules) = rules
+                && let Some(table) = table
+                && let Some(files) = tier_files.get(name)
+                && let Some(compactions) = plan_compactions(step, rules, table, files)
+            {
+                for compaction in compactions {
+                    if !run.request.dry_run {
+                        compaction.run(run.lake, rules, table, run.version)?;
                     }
-                    return Ok(());
+                    run.report_files(step, name, compaction.files());
                 }
-                let Some(files) = files.get(&name.to_ascii_lowercase()) else {
-                    return Ok(());
-                };
-                let jobs = match step {
-                    MaintenanceStep::Rewrite => {
-                        files.rewrites(rules.map_or(DELETED_SHARE, |rules| rules.dirty_ratio))
-                    }
-                    _ => Vec::from_iter(files.merge()),
-                };
-                jobs.iter().try_for_each(|job| {
-                    run.run_job(name, job)
-                        .map(|count| run.report_files(step, name, count))
-                })
-            },
-        )
+                return Ok(());
+            }
+
+            match files.get(&name.to_ascii_lowercase()) {
+                Some(files) => run.compact_untargeted(step, name, files),
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// Compacts a table by the sizes and deletions of its files, without regard to their keys.
+    fn compact_untargeted(
+        &mut self,
+        step: MaintenanceStep,
+        table: &str,
+        files: &TableFiles,
+    ) -> Result<()> {
+        let jobs = if step == MaintenanceStep::Rewrite {
+            let share = self
+                .link
+                .map_or(DELETED_SHARE, |link| link.rules.dirty_ratio);
+            files.rewrites(share)
+        } else {
+            Vec::from_iter(files.merge())
+        };
+        for job in &jobs {
+            let count = self.run_job(table, job)?;
+            self.report_files(step, table, count);
+        }
+        Ok(())
     }
 
     /// Returns the number of compacted files. DuckLake's own compaction is preferred, because
     /// it keeps the rowids of the rows.
-    fn run_job(&mut self, table: &str, Job { call, groups }: &Job) -> Result<u64> {
+    fn run_job(
+        &mut self,
+        table: &str,
+        CompactionJob { call, groups }: &CompactionJob,
+    ) -> Result<u64> {
         let planned = groups.iter().map(|paths| paths.len() as u64).sum();
         if self.request.dry_run {
             return Ok(planned);
         }
-        let Some((function, argument)) = call else {
+        let Some(LakeCall { function, argument }) = call else {
             for paths in groups {
                 compaction::reinsert_files(self.lake, table, paths, self.version)?;
             }
             return Ok(planned);
         };
+
         load_schema_versions(&self.lake.connection, table)?;
         let statement = sql!(
             "SELECT files_processed::VARCHAR FROM {function}({}, {}, schema => {}, {argument})",
@@ -284,16 +310,18 @@ impl Run<'_> {
         statistics::correct_row_counts(self.lake, self.version)
     }
 
+    /// Moves the files whose rows are all old enough to cold storage, if the mirror has any.
     fn move_old(&mut self) -> Result<()> {
         let Some(link) = self.link else { return Ok(()) };
         let Some((directory, age)) = &link.rules.cold else {
             return Ok(());
         };
-        let young_ms = now_ms() - age.as_millis() as i64;
+        let cutoff_ms = now_ms() - age.as_millis() as i64;
         let is_old = |file: &DataFile| {
-            file.has_only_null_times || file.times.is_some_and(|(_, newest)| newest <= young_ms)
+            file.has_only_null_times || file.times.is_some_and(|(_, newest)| newest <= cutoff_ms)
         };
         let is_due = |file: &&DataFile| !file.is_in(directory) && is_old(file);
+
         let files = self.catalog_files(link)?;
         for table in self.tables.iter() {
             let due: Vec<&DataFile> = files
@@ -304,9 +332,9 @@ impl Run<'_> {
                 .collect();
             if !self.request.dry_run {
                 let _bulk = self.lake.connection.session.activity().bulk_work();
-                due.iter().try_for_each(|file| {
-                    move_file(&self.lake.connection, &table.name, file, directory)
-                })?;
+                for file in &due {
+                    move_file(&self.lake.connection, &table.name, file, directory)?;
+                }
             }
             self.report_files(MaintenanceStep::Move, &table.name, due.len() as u64);
         }
@@ -314,14 +342,11 @@ impl Run<'_> {
     }
 
     fn catalog_files(&self, link: &TierLink) -> Result<HashMap<String, Vec<DataFile>>> {
-        Ok(CatalogFiles::read(
-            &self.lake.connection.session,
-            &self.lake.connection.target,
-            self.tables,
-            &link.rules.age_column,
-            0,
-        )?
-        .files)
+        let Connection {
+            session, target, ..
+        } = &self.lake.connection;
+        let catalog = CatalogFiles::read(session, target, self.tables, &link.rules.age_column, 0)?;
+        Ok(catalog.files)
     }
 
     fn expire(&mut self) -> Result<()> {
@@ -334,14 +359,16 @@ impl Run<'_> {
             keep: self.settings.keep.max(retention_of_lake),
             ..self.settings
         };
-        let (old, progress) = self.expiry.plan(
+        let (expired, progress) = self.expiry.plan(
             &self.lake.connection,
             settings,
             self.request.older_than,
             |id| in_use.contains(&id),
         )?;
-        for part in old.chunks(EXPIRED_TOGETHER) {
-            // After a takeover, the list may name snapshots that the successor needs.
+
+        for part in expired.chunks(EXPIRED_TOGETHER) {
+            // After a takeover, the list may name snapshots that the successor needs, so the owner
+            // is checked before each statement.
             state::check_owner(&self.lake.connection)?;
             let _bulk = self.lake.connection.session.activity().bulk_work();
             self.lake.connection.session.query(&sql!(
@@ -352,11 +379,12 @@ impl Run<'_> {
                 self.request.dry_run
             ))?;
         }
+
         if !self.request.dry_run {
             *self.expiry = progress;
         }
-        if !old.is_empty() {
-            self.report(MaintenanceStep::Expire, old.len(), "snapshots");
+        if !expired.is_empty() {
+            self.report(MaintenanceStep::Expire, expired.len(), "snapshots");
         }
         Ok(())
     }
@@ -369,6 +397,8 @@ impl Run<'_> {
         let Connection {
             session, target, ..
         } = &self.lake.connection;
+
+        // Keep the cleanup away from files that Iceberg snapshots or running queries need.
         if let Some(catalog) = Pins::find(session, target) {
             Pins {
                 session,
@@ -379,6 +409,7 @@ impl Run<'_> {
         if target.is_in_sqlite() {
             MetadataWriter::open(session, &target.metadata())?.normalize_deletion_times()?;
         }
+
         let _bulk = session.activity().bulk_work();
         let paths = session.query(&sql!(
             "SELECT path::VARCHAR FROM ducklake_cleanup_old_files({}, \
@@ -409,12 +440,15 @@ impl Run<'_> {
     }
 
     fn report_files(&mut self, step: MaintenanceStep, table: &str, count: u64) {
-        self.reports.extend((count > 0).then(|| StepReport {
+        if count == 0 {
+            return;
+        }
+        self.reports.push(StepReport {
             step,
             name: table.to_string(),
             count,
             unit: "files",
-        }));
+        });
     }
 }
 
@@ -437,7 +471,8 @@ fn load_schema_versions(
         literal(table)
     );
     for snapshot in numbers(session, &snapshots)? {
-        // The query fails if the table did not exist yet, but it still loads the schema version.
+        // The query fails if the table did not exist yet. It still loads the schema version, so the
+        // error is ignored.
         drop(session.query(&sql!(
             "SELECT NULL::VARCHAR FROM {state} AT (VERSION => {snapshot}) LIMIT 0"
         )));
@@ -453,20 +488,25 @@ fn plan_compactions(
     table: &MirrorTable,
     files: &[DataFile],
 ) -> Option<Vec<Compaction>> {
-    let rewrites = step == MaintenanceStep::Rewrite;
+    let is_rewrite = step == MaintenanceStep::Rewrite;
     let ratio = rules.dirty_ratio;
     if compaction::is_by_rowids(table) {
-        return Some(if rewrites {
+        return Some(if is_rewrite {
             compaction::dirty(files, ratio)
         } else {
             compaction::small(files)
         });
     }
-    let is_sorted_here = !compaction::has_layout(table);
-    match (rewrites, is_sorted_here) {
-        (_, false) if !files.iter().any(DataFile::is_cold) => None,
-        (true, true) => Some(compaction::dirty_around(files, ratio)),
-        (true, false) => Some(compaction::dirty_files(files, ratio)),
-        (false, _) => Some(compaction::small_files(files)),
+
+    let has_layout = compaction::has_layout(table);
+    if has_layout && !files.iter().any(DataFile::is_cold) {
+        return None;
     }
+    Some(if !is_rewrite {
+        compaction::small_files(files)
+    } else if has_layout {
+        compaction::dirty_files(files, ratio)
+    } else {
+        compaction::dirty_around(files, ratio)
+    })
 }

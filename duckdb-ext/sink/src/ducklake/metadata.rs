@@ -84,7 +84,8 @@ impl<'w> MetadataWriter<'w> {
             "{}.ducklake_file_column_stats WHERE data_file_id IN ({files})",
             self.catalog
         );
-        // A catalog in SQLite would take its write lock even for a deletion of no rows.
+        // A catalog in SQLite would take its write lock even for a deletion of no rows, so look for
+        // rows first.
         if self.session.count(&stats)? == 0 {
             return Ok(());
         }
@@ -167,15 +168,13 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake's cleanup cannot be asked to spare a file that an Iceberg snapshot needs.
     pub(crate) fn reschedule_deletions(&self, condition: &Sql, time: &Sql) -> Result<()> {
-        // A catalog in SQLite would take its write lock even for an update of no rows.
-        if self
-            .session
-            .value(&sql!(
-                "SELECT path FROM {}.{SCHEDULE} WHERE {condition} LIMIT 1",
-                self.catalog
-            ))?
-            .is_none()
-        {
+        // A catalog in SQLite would take its write lock even for an update of no rows, so look for
+        // a row first.
+        let first_match = self.session.value(&sql!(
+            "SELECT path FROM {}.{SCHEDULE} WHERE {condition} LIMIT 1",
+            self.catalog
+        ))?;
+        if first_match.is_none() {
             return Ok(());
         }
         self.run(&sql!(
@@ -217,7 +216,7 @@ impl<'w> MetadataWriter<'w> {
             "INSERT INTO {catalog}.ducklake_snapshot \
              VALUES ({id}, make_timestamptz({time_us}), {schema_version}, {next_catalog_id}, {next_file_id})"
         ))?;
-        // DuckLake needs a list of changes, and no table has the id 0.
+        // DuckLake needs a list of changes, so claim to have altered table 0, which never exists.
         self.run(&sql!(
             "INSERT INTO {catalog}.ducklake_snapshot_changes \
              VALUES ({id}, 'altered_table:0', '{AUTHOR}', {}, {})",

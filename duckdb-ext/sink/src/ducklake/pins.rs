@@ -11,6 +11,7 @@ use maniac_model::sql::{Sql, sql};
 use super::metadata::MetadataWriter;
 use crate::Target;
 
+/// The time of deletion of a held file.
 const NEVER: &str = "TIMESTAMPTZ '9999-01-01 00:00:00+00'";
 
 /// The pins in a lake's catalog. Methods fail if DuckDB rejects a statement.
@@ -31,8 +32,8 @@ impl Pins<'_> {
     /// Returns the database that holds a lake's catalog, if that has a table of pins.
     pub fn find(session: &Session, target: &Target) -> Option<Sql> {
         let location = target.location.as_ref()?;
-        columns(session, &location.catalog, &location.schema, Pins::TABLE)
-            .map(|_| location.prefix())
+        let has_pins = columns(session, &location.catalog, &location.schema, Pins::TABLE).is_some();
+        has_pins.then(|| location.prefix())
     }
 
     fn table(&self) -> Sql {
@@ -40,6 +41,9 @@ impl Pins<'_> {
     }
 
     /// Creates the table if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be written.
     pub fn create(&self) -> Result<()> {
         let columns = "schema_id BIGINT, table_name VARCHAR, path VARCHAR, is_own BIGINT, last_sequence BIGINT, \
                        manifest VARCHAR";
@@ -59,6 +63,9 @@ impl Pins<'_> {
     }
 
     /// Removes the pins that match `condition`, and schedules their own files for deletion.
+    ///
+    /// # Errors
+    /// Fails if the catalog has an unknown format, or cannot be written.
     pub fn release(&self, condition: &Sql) -> Result<()> {
         let pins = self.table();
         self.schedule_deletion(&sql!(
@@ -70,24 +77,28 @@ impl Pins<'_> {
     }
 
     /// Schedules own files for deletion. `files` is a query with the column `path`.
+    ///
+    /// # Errors
+    /// Fails if the catalog has an unknown format, or cannot be written.
     pub fn schedule_deletion(&self, files: &Sql) -> Result<()> {
         MetadataWriter::open(self.session, self.catalog)?.schedule_deletion(files)
     }
 
     /// Holds the scheduled files that are pinned, and restarts the grace period of held files that
     /// are no longer pinned.
+    ///
+    /// # Errors
+    /// Fails if the catalog has an unknown format, or cannot be read or written.
     pub fn hold(&self) -> Result<()> {
         let pins = self.table();
-        if self
-            .session
-            .value(&sql!(
-                "SELECT path FROM {pins} WHERE {} LIMIT 1",
-                self.is_dropped()
-            ))?
-            .is_some()
-        {
+        let orphaned_pin = self.session.value(&sql!(
+            "SELECT path FROM {pins} WHERE {} LIMIT 1",
+            self.is_dropped()
+        ))?;
+        if orphaned_pin.is_some() {
             self.release(&self.is_dropped())?;
         }
+
         let is_pinned = sql!(
             "(path IN (SELECT path FROM {pins} WHERE is_own = 1) \
              OR parse_filename(path) IN (SELECT path FROM {pins} WHERE is_own = 0))"

@@ -30,10 +30,12 @@ pub(crate) fn acquire(
         return Ok(None);
     };
     path.as_mut_os_string().push("-maniac.lock");
+
     let mut locks = LOCKS.lock();
     if let Some(file) = locks.get(&path).and_then(Weak::upgrade) {
         return Ok(Some(file));
     }
+
     let file = try_lock_whole_file(&path)
         .map_err(|error| Error::input(format!("{}: {error}", path.display())))?;
     let Some(file) = file.map(Arc::new) else {

@@ -52,9 +52,13 @@ pub fn is_reusable(connection: &Connection, table: &str) -> Result<bool> {
     if !connection.target.lake || !connection.has_table(table) {
         return Ok(false);
     }
-    let is_complete = connection
-        .with_continuity(|continuity| continuity.files().is_complete(&connection.session, table))
-        .unwrap_or(Ok(false))?;
+    let Some(continuity) = &connection.continuity else {
+        return Ok(false);
+    };
+    let is_complete = continuity
+        .lock()
+        .files()
+        .is_complete(&connection.session, table)?;
     Ok(is_complete && !inlined_tables(connection)?.contains(table))
 }
 
@@ -98,7 +102,7 @@ pub fn clear_table(
         .target
         .change(session, &sql!("DELETE FROM {name}"))?;
 
-    // DuckLake cannot drop a column that the layout uses.
+    // DuckLake cannot drop a column that the layout uses, so the layout is removed first.
     if has_partitions(layout) {
         session.run(&sql!("ALTER TABLE {name} RESET PARTITIONED BY"))?;
     }
@@ -133,7 +137,11 @@ pub fn replace_rows(connection: &Connection, table: &str, query: &Sql) -> Result
 
 /// Alters an empty table. The feed shows earlier values only in the columns that stay, so as many
 /// stay as possible. DuckLake adds columns only at the end, so those after a new one are new too.
-fn set_columns(connection: &Connection, table: &Sql, wanted: &[ColumnDefinition]) -> Result<()> {
+fn set_columns(
+    connection: &Connection,
+    table: &Sql,
+    new_columns: &[ColumnDefinition],
+) -> Result<()> {
     let alter = |clause: Sql| {
         connection
             .session
@@ -141,9 +149,10 @@ fn set_columns(connection: &Connection, table: &Sql, wanted: &[ColumnDefinition]
     };
     let present = ColumnDefinition::describe(connection, table)?;
 
+    // Keep the longest prefix of the new columns that the table already has in that order.
     let mut remaining = present.iter();
     let mut kept = Vec::new();
-    for column in wanted {
+    for column in new_columns {
         match remaining.find(|old| old.name == column.name) {
             Some(old) if old == column || promote(connection, table, old, column)? => {
                 kept.push(old)
@@ -158,7 +167,7 @@ fn set_columns(connection: &Connection, table: &Sql, wanted: &[ColumnDefinition]
     for old in present.iter().filter(|old| !kept.contains(old)) {
         alter(sql!("DROP COLUMN {}", ident(&old.name)))?;
     }
-    for column in &wanted[kept.len()..] {
+    for column in &new_columns[kept.len()..] {
         alter(sql!(
             "ADD COLUMN {} {}",
             ident(&column.name),

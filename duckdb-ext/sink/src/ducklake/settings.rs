@@ -85,9 +85,13 @@ pub(crate) fn check(connection: &Connection) -> Result<()> {
 /// tables, whatever the session's setting is (findings/ducklake-default-order.sh).
 fn check_default_order(session: &Session) -> Result<()> {
     if let Err(error) = session.run("RESET SESSION default_order") {
-        // This error says how to exempt the setting from `lock_configuration`.
-        return session.set("default_order", "'ASC'").and(Err(error));
+        // If the configuration is locked, `set` fails too. Its error is preferred, because it says
+        // how to exempt the setting from `lock_configuration`.
+        session.set("default_order", "'ASC'")?;
+        return Err(error);
     }
+    // Without its own value, the session shows the global one. The session's value is restored even
+    // if the query fails.
     let global = session.value("SELECT upper(current_setting('default_order'))");
     session.set("default_order", "'ASC'")?;
     if global?.is_some_and(|order| order.starts_with("DESC")) {
@@ -131,7 +135,7 @@ impl Override {
 /// Returns the longest value that an option with an interval has for the lake, the mirror's schema
 /// or one of its tables. The result is zero if the option is not set.
 pub(crate) fn interval(connection: &Connection, option: &'static str) -> Result<Duration> {
-    let seconds = connection.session.value(&sql!(
+    let seconds: Option<i64> = connection.session.parsed_value(&sql!(
         "SELECT max(epoch(TRY_CAST(value AS INTERVAL)))::BIGINT::VARCHAR FROM {}() WHERE option_name = '{option}' \
          AND (scope = 'GLOBAL' OR starts_with(lower(scope_entry) || '.', lower({}) || '.'))",
         connection.target.function("options"),
@@ -140,7 +144,6 @@ pub(crate) fn interval(connection: &Connection, option: &'static str) -> Result<
     let Some(seconds) = seconds else {
         return Ok(Duration::ZERO);
     };
-    let seconds: i64 = seconds.parse().map_err(Error::source)?;
     Ok(Duration::from_secs(seconds.max(0).unsigned_abs()))
 }
 
@@ -155,10 +158,10 @@ pub(crate) fn set_default(
     let schema = literal(&target.schema);
     let options = target.function("options");
     let set = target.function("set_option");
-    let chosen = session.value(&sql!(
+    let current_value = session.value(&sql!(
         "SELECT value FROM {options}() WHERE option_name = '{option}' AND (scope = 'GLOBAL' OR scope_entry = {schema})"
     ))?;
-    if chosen.is_none() {
+    if current_value.is_none() {
         session.run(&sql!("CALL {set}('{option}', {value}, schema => {schema})"))?;
     }
     Ok(())

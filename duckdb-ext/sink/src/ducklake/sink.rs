@@ -182,17 +182,20 @@ impl DuckLakeSink {
         if !self.is_tiered() || !is_by_rowids(table) {
             return upsert(changes);
         }
+
         // Write appended keys and updated rows separately, to get a base file and a delta file.
-        let known = changes
+        let last_existing_rowid = changes
             .changes
             .iter()
-            .filter(|(_, net)| !matches!(net, Net::Insert(_)));
-        let old = Ranges::up_to(known.filter_map(|(key, _)| rowid(key)).max());
-        for part in [old.complement(), old]
-            .iter()
-            .rev()
-            .filter_map(|ranges| ranges.part_of(table, changes))
-        {
+            .filter(|(_, net)| !matches!(net, Net::Insert(_)))
+            .filter_map(|(key, _)| rowid(key))
+            .max();
+        let existing = Ranges::up_to(last_existing_rowid);
+        let appended = existing.complement();
+        for ranges in [&existing, &appended] {
+            let Some(part) = ranges.part_of(table, changes) else {
+                continue;
+            };
             if upsert(&part)? != Outcome::Applied {
                 return Ok(Outcome::Diverged);
             }
@@ -202,15 +205,17 @@ impl DuckLakeSink {
 
     fn remove_idle_forks(&mut self, version: Version) -> Result<()> {
         let idle = self.shared.forks.idle(&self.lake.connection);
-        let mut forks = self.shared.forks.clone();
-        if !idle.is_empty() {
-            self.lake
-                .transaction("forks removed", Some(version), |connection| {
-                    forks.clone_from(&self.shared.forks);
-                    forks.remove(connection, &idle)
-                })?;
-            self.shared.forks = forks;
+        if idle.is_empty() {
+            return Ok(());
         }
+        // The transaction may fail or be repeated, so each attempt changes a fresh copy.
+        let mut forks = self.shared.forks.clone();
+        self.lake
+            .transaction("forks removed", Some(version), |connection| {
+                forks.clone_from(&self.shared.forks);
+                forks.remove(connection, &idle)
+            })?;
+        self.shared.forks = forks;
         Ok(())
     }
 }
@@ -301,14 +306,10 @@ impl SchemaWriter for DuckLakeSink {
 
 impl RowWriter for DuckLakeSink {
     fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
-        let link = self
-            .maintenance
-            .link
-            .as_ref()
-            .filter(|_| !has_layout(table));
-        let order = link
-            .map(|link| order_by(&link.rules, table))
-            .unwrap_or_default();
+        let order = match &self.maintenance.link {
+            Some(link) if !has_layout(table) => order_by(&link.rules, table),
+            _ => Sql::default(),
+        };
         let _bulk = self.session().activity().bulk_work();
         self.session().run(&sql!("{statement}{order}"))
     }
@@ -342,9 +343,9 @@ impl RowWriter for DuckLakeSink {
         }
         let mut rowids = Vec::new();
         let outcome = self.write_with(table, changes, &mut |connection, keys| {
-            let found = upsert::lake_rowids(connection, table, keys)?;
-            rowids.extend(&found);
-            Ok(found.len() as u64)
+            let matches = upsert::lake_rowids(connection, table, keys)?;
+            rowids.extend(&matches);
+            Ok(matches.len() as u64)
         })?;
         self.postponed_deletions.append(&mut rowids);
         Ok(outcome)
@@ -360,11 +361,10 @@ impl RowWriter for DuckLakeSink {
         let rowids = std::mem::take(&mut self.postponed_deletions);
         let expected = rowids.len() as u64;
         let _bulk = session.activity().bulk_work();
-        if locators
+        let deleted = locators
             .lake
-            .delete_rowids(session, target, &table.name, rowids)?
-            == expected
-        {
+            .delete_rowids(session, target, &table.name, rowids)?;
+        if deleted == expected {
             Ok(Outcome::Applied)
         } else {
             Ok(Outcome::Diverged)
@@ -390,12 +390,17 @@ impl Transactional for DuckLakeSink {
             Ok(())
         };
         let ended = self.lake.end(commit && prepared.is_ok()).and(prepared);
+
         if !commit || ended.is_err() {
             self.shared = std::mem::take(&mut self.shared_before);
         } else if self.has_deleted {
             self.maintenance.deleting_batches += 1;
         }
-        self.with_placeholders.retain(|_| commit && ended.is_err());
+        // A placeholder matters only if it may have made the commit fail.
+        let has_commit_failed = commit && ended.is_err();
+        if !has_commit_failed {
+            self.with_placeholders.clear();
+        }
         self.maintenance.is_due = true;
         ended
     }
@@ -441,15 +446,14 @@ impl Sink for DuckLakeSink {
 
     fn reset(&mut self) -> Result<()> {
         self.lake.reset();
-        (self.shared, self.last_check) = Default::default();
+        self.shared = SharedTables::default();
+        self.last_check = None;
         let connection @ Connection {
             session, target, ..
         } = &self.lake.connection;
         settings::check(connection)?;
-        if session
-            .value(&sql!("SELECT {}::VARCHAR", target.schema_id()))?
-            .is_some()
-        {
+        let schema_id = session.value(&sql!("SELECT {}::VARCHAR", target.schema_id()))?;
+        if schema_id.is_some() {
             settings::configure_schema(connection, self.is_tiered())?;
         }
         self.shared.read(connection)
@@ -471,7 +475,8 @@ impl Sink for DuckLakeSink {
             {
                 tracing::warn!(kind = ?error.kind(), "could not set parquet_version");
             }
-            settings::configure_schema(&self.lake.connection, self.is_tiered()).map(|()| true)
+            settings::configure_schema(&self.lake.connection, self.is_tiered())?;
+            Ok(true)
         })
     }
 
@@ -528,13 +533,13 @@ impl Maintain for DuckLakeSink {
         (tables, others): (&Tables, &[String]),
         version: Version,
     ) -> Result<Vec<StepReport>> {
+        // An overlay is a view, which has no files. Its deltas are maintained in its place.
         let mut stored = tables.clone();
         let others = [others, &self.shared.tables()].concat();
-        for overlay in tables
-            .iter()
-            .filter(|table| self.shared.is_overlay(&table.name))
-        {
-            stored.take(&overlay.source);
+        for table in tables.iter() {
+            if self.shared.is_overlay(&table.name) {
+                stored.take(&table.source);
+            }
         }
         maintenance::run(
             &mut self.lake,

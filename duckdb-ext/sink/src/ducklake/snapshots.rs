@@ -32,15 +32,15 @@ pub fn snapshot_at_version(
     let current = current_snapshot(session, target)?;
     let newest_from = |first: i64| {
         session
-            .value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {history} WHERE snapshot_id >= {first} AND {marked}"))
+.parsed_value::<i64>(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {history} WHERE snapshot_id >= {first} AND {marked}"))
     };
-    let own = match newest_from(current - RECENT_SNAPSHOTS)? {
+    let newest_own = match newest_from(current - RECENT_SNAPSHOTS)? {
+        Some(recent) => Some(recent),
         None => newest_from(0)?,
-        own => own,
     };
-    let snapshots = [own.and_then(|own| own.parse().ok()), Some(current)];
+
     state::check_owner(connection)?;
-    for snapshot in snapshots.into_iter().flatten() {
+    for snapshot in [newest_own, Some(current)].into_iter().flatten() {
         let query = sql!(
             "SELECT version::VARCHAR FROM {} AT (VERSION => {snapshot})",
             target.table(STATE_TABLE)
@@ -81,8 +81,7 @@ pub(crate) fn current_snapshot(session: &Session, target: &Target) -> Result<i64
         "SELECT id::VARCHAR FROM {}()",
         target.function("current_snapshot")
     );
-    let id = session.value(&sql)?.and_then(|id| id.parse().ok());
-    id.ok_or_else(|| {
+    session.parsed_value(&sql)?.ok_or_else(|| {
         Error::input(format!(
             "the lake {} has no current snapshot",
             target.catalog

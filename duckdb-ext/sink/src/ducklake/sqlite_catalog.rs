@@ -23,6 +23,8 @@ pub fn prepare_catalog(session: &Session, target: &Target) -> Result<()> {
     }
 }
 
+/// Turns on single-threaded scans if the catalog is in SQLite.
+///
 /// With several threads, DuckDB's SQLite scanner reads outside its transaction. A query that
 /// overlaps a commit then finds no delete file for a data file, and returns the deleted rows
 /// (findings/ducklake-sqlite-scan-leaves-transaction.sh). The setting must be global, because
@@ -49,6 +51,8 @@ pub(crate) fn require_single_threaded_scans(session: &Session, target: &Target) 
     Ok(())
 }
 
+/// Switches the catalog's file to WAL mode, or fails with advice.
+///
 /// In another journal mode, a commit that meets a reader fails, and leaves the file locked until
 /// the process ends. WAL mode is stored in the file, so any connection can select it.
 fn require_wal(session: &Session, target: &Target, location: &CatalogLocation) -> Result<()> {
@@ -65,7 +69,8 @@ fn require_wal(session: &Session, target: &Target, location: &CatalogLocation) -
     if let Err(error) = select_wal_mode(session, &file) {
         cause = format!(" ({})", error.summary());
     }
-    // The lake's connections undo the change if it was attached with another journal mode.
+    // The lake's connections undo the change if it was attached with another journal mode, so the
+    // mode is checked again.
     if is_in_wal_mode(session, &location.catalog)? {
         return Ok(());
     }
@@ -81,7 +86,7 @@ fn select_wal_mode(session: &Session, file: &str) -> Result<()> {
         "ATTACH {} AS {ALIAS} (TYPE sqlite, JOURNAL_MODE 'WAL')",
         literal(file)
     ))?;
-    // DuckDB opens the file for the first query.
+    // DuckDB opens the file only for the first query, so one must run before the DETACH.
     let opened = is_in_wal_mode(session, ALIAS);
     session.run(&sql!("DETACH {ALIAS}"))?;
     opened?;
@@ -99,7 +104,8 @@ fn ask(session: &Session, database: &str, query: &str) -> Result<String> {
         literal(database),
         literal(query)
     );
-    // The function uses the SQLite connection of the transaction in which it was prepared.
+    // The function uses the SQLite connection of the transaction in which it was prepared, so
+    // preparing and running it must share one transaction.
     let value = session.in_transaction(|| session.value(&statement))?;
     Ok(value.unwrap_or_default())
 }

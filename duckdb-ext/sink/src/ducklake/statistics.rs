@@ -2,12 +2,12 @@
 //! as well and as fast as a new one (docs/design/lakes.md#statistics).
 
 use maniac_base::Version;
+use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{Sql, literal, sql};
 
 use super::connection::LakeConnection;
-use super::files::number;
 use super::metadata::MetadataWriter;
 use crate::Connection;
 
@@ -41,7 +41,8 @@ pub(crate) fn delete_those_of_superseded_files(connection: &Connection) -> Resul
 pub(crate) fn correct_row_counts(lake: &mut LakeConnection, version: Version) -> Result<()> {
     let connection = &lake.connection;
     let catalog = connection.target.metadata();
-    // No query joins the state table, and the commit below would always give it another row.
+    // The state table is left out: no query joins it, and the commit below would always inflate its
+    // count again.
     let inflated = connection.session.query(&sql!(
         "WITH live AS (SELECT data.table_id, sum(record_count - ifnull(delete_count, 0)) AS rows \
            FROM {catalog}.ducklake_data_file AS data \
@@ -57,10 +58,10 @@ pub(crate) fn correct_row_counts(lake: &mut LakeConnection, version: Version) ->
         return Ok(());
     }
     let writer = MetadataWriter::open(&connection.session, &catalog)?;
-    for row in &inflated {
-        if let (Some(table), Some(rows)) = (number(row, 0), number(row, 1)) {
-            writer.set_row_count(table, rows)?;
-        }
+    for mut row in inflated.into_iter().map(Row::from) {
+        let table = row.get()?;
+        let rows = row.get()?;
+        writer.set_row_count(table, rows)?;
     }
 
     // Every process caches the counts until a commit adds a file, and our next batch would write

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::compaction::{MANY_FILES, small_runs};
-use super::files::number;
 use crate::Connection;
 use crate::tiered::DataFile;
+use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 
@@ -20,23 +20,37 @@ const NEGLIGIBLE_BYTES: u64 = 256 << 10;
 /// larger than the file.
 const LONG_LIST_ROWS: u64 = 16_384;
 const LIST_WRITES: u64 = 256;
+const BYTES_PER_DELETED_ROW: u64 = 4;
+/// Lowers a threshold slightly, so that rounding it in a statement does not exclude a file.
+const ROUNDING_MARGIN: f64 = 0.999;
 
 /// The current data files of a table.
 #[derive(Default)]
 pub(crate) struct TableFiles(Vec<DataFile>);
 
+/// A call of one of DuckLake's compaction functions.
+pub(crate) struct LakeCall {
+    pub function: &'static str,
+    /// The named argument that selects the files.
+    pub argument: Sql,
+}
+
 /// A compaction in one table.
-pub(crate) struct Job {
-    /// DuckLake's function and its named argument, if they can select the files.
-    pub call: Option<(&'static str, Sql)>,
+pub(crate) struct CompactionJob {
+    /// The call that selects the files. Without one, their rows are deleted and inserted again.
+    pub call: Option<LakeCall>,
     /// The paths of the files, in groups that each become one file.
     pub groups: Vec<Vec<String>>,
 }
 
-impl Job {
-    fn new(call: Option<(&'static str, Sql)>, groups: &[Vec<&DataFile>]) -> Option<Job> {
+impl CompactionJob {
+    /// Returns `None` if there are no files to compact.
+    fn new(call: Option<LakeCall>, groups: &[Vec<&DataFile>]) -> Option<CompactionJob> {
+        if groups.is_empty() {
+            return None;
+        }
         let paths = |group: &Vec<&DataFile>| group.iter().map(|file| file.path.clone()).collect();
-        (!groups.is_empty()).then(|| Job {
+        Some(CompactionJob {
             call,
             groups: groups.iter().map(paths).collect(),
         })
@@ -69,18 +83,15 @@ impl TableFiles {
             target.schema_id()
         ))?;
         let mut tables: HashMap<String, TableFiles> = HashMap::new();
-        for row in rows {
-            let [name, path, partition] =
-                [0, 1, 5].map(|index| row[index].clone().unwrap_or_default());
-            let [rows, deleted, bytes] =
-                [2, 3, 4].map(|index| number(&row, index).unwrap_or(0) as u64);
+        for mut row in rows.into_iter().map(Row::from) {
+            let name: String = row.optional()?.unwrap_or_default();
             let table = tables.entry(name.to_ascii_lowercase()).or_default();
             table.0.push(DataFile {
-                path,
-                rows,
-                deleted,
-                bytes,
-                partition,
+                path: row.optional()?.unwrap_or_default(),
+                rows: row.optional()?.unwrap_or(0),
+                deleted: row.optional()?.unwrap_or(0),
+                bytes: row.optional()?.unwrap_or(0),
+                partition: row.optional()?.unwrap_or_default(),
                 ..DataFile::default()
             });
         }
@@ -89,60 +100,56 @@ impl TableFiles {
 
     /// Plans to rewrite the files of which `share` is deleted, those with an expensive list of
     /// deleted rows, and many small files with deletions.
-    pub(crate) fn rewrites(&self, share: f64) -> Vec<Job> {
-        let call = |share: f64| {
-            Some((
-                "ducklake_rewrite_data_files",
-                sql!("delete_threshold => {share}"),
-            ))
+    pub(crate) fn rewrites(&self, share: f64) -> Vec<CompactionJob> {
+        let rewrite_from = |share: f64| LakeCall {
+            function: "ducklake_rewrite_data_files",
+            argument: sql!("delete_threshold => {share}"),
         };
         let with_deletions = self.0.iter().filter(|file| file.deleted > 0);
         let (due, others): (Vec<&DataFile>, Vec<_>) =
             with_deletions.partition(|file| deleted_share(file) >= share);
+
+        // Of the files that have reached the share, the tiny ones are combined.
         let (tiny, large): (Vec<&DataFile>, Vec<_>) = due
             .into_iter()
             .partition(|file| file.bytes < NEGLIGIBLE_BYTES);
-        let due: Vec<_> = large
-            .into_iter()
-            .map(|file| vec![file])
-            .chain((!tiny.is_empty()).then_some(tiny))
-            .collect();
-        let mut groups = small_runs(
-            others
-                .iter()
-                .copied()
-                .filter(|file| !has_expensive_list(file)),
-        );
-        groups.extend(
-            others
-                .iter()
-                .filter(|file| has_expensive_list(file))
-                .map(|file| vec![*file]),
-        );
-        // The margin covers the rounding of the number in a statement.
-        let threshold = groups
+        let mut due_groups: Vec<_> = large.into_iter().map(|file| vec![file]).collect();
+        if !tiny.is_empty() {
+            due_groups.push(tiny);
+        }
+
+        // Other files are rewritten early if they are small and many, or have an expensive list.
+        let (expensive, cheap): (Vec<&DataFile>, Vec<_>) =
+            others.iter().partition(|file| has_expensive_list(file));
+        let mut early_groups = small_runs(cheap.into_iter());
+        early_groups.extend(expensive.into_iter().map(|file| vec![file]));
+
+        // DuckLake selects files only by their deleted share. A threshold that is low enough for
+        // the early files may select others too, so it is used only if that copies few extra bytes.
+        let threshold = early_groups
             .iter()
             .flatten()
-            .map(|file| deleted_share(file) * 0.999)
+            .map(|file| deleted_share(file) * ROUNDING_MARGIN)
             .fold(share, f64::min);
-        let copied: u64 = others
+        let selected_bytes: u64 = others
             .iter()
             .filter(|file| deleted_share(file) >= threshold)
             .map(|file| file.bytes)
             .sum();
-        let wanted: u64 = groups.iter().flatten().map(|file| file.bytes).sum();
-        if copied <= NEGLIGIBLE_BYTES.max(2 * wanted) {
-            Vec::from_iter(Job::new(call(threshold), &[due, groups].concat()))
+        let early_bytes: u64 = early_groups.iter().flatten().map(|file| file.bytes).sum();
+        let mut jobs = Vec::new();
+        if selected_bytes <= NEGLIGIBLE_BYTES.max(2 * early_bytes) {
+            let groups = [due_groups, early_groups].concat();
+            jobs.extend(CompactionJob::new(Some(rewrite_from(threshold)), &groups));
         } else {
-            Job::new(call(share), &due)
-                .into_iter()
-                .chain(Job::new(None, &groups))
-                .collect()
+            jobs.extend(CompactionJob::new(Some(rewrite_from(share)), &due_groups));
+            jobs.extend(CompactionJob::new(None, &early_groups));
         }
+        jobs
     }
 
     /// Plans to merge many small files without deletions.
-    pub(crate) fn merge(&self) -> Option<Job> {
+    pub(crate) fn merge(&self) -> Option<CompactionJob> {
         let mut partitions: BTreeMap<&str, Vec<&DataFile>> = BTreeMap::new();
         for file in self.0.iter().filter(|file| file.deleted == 0) {
             partitions.entry(&file.partition).or_default().push(file);
@@ -151,24 +158,24 @@ impl TableFiles {
         for mut files in partitions.into_values() {
             let runs = small_runs(files.iter().copied());
             files.retain(|file| file.bytes < NEGLIGIBLE_BYTES);
-            groups.extend(if runs.is_empty() && files.len() >= MANY_FILES {
-                vec![files]
+            if runs.is_empty() && files.len() >= MANY_FILES {
+                groups.push(files);
             } else {
-                runs
-            });
+                groups.extend(runs);
+            }
         }
+
+        // DuckLake selects files by their size, so the limit must exceed that of every chosen file.
         let bytes = groups
             .iter()
             .flatten()
             .map(|file| file.bytes + 1)
             .fold(NEGLIGIBLE_BYTES, u64::max);
-        Job::new(
-            Some((
-                "ducklake_merge_adjacent_files",
-                sql!("max_file_size => {bytes}"),
-            )),
-            &groups,
-        )
+        let call = LakeCall {
+            function: "ducklake_merge_adjacent_files",
+            argument: sql!("max_file_size => {bytes}"),
+        };
+        CompactionJob::new(Some(call), &groups)
     }
 }
 
@@ -177,5 +184,6 @@ fn deleted_share(file: &DataFile) -> f64 {
 }
 
 fn has_expensive_list(file: &DataFile) -> bool {
-    file.deleted >= LONG_LIST_ROWS && file.deleted * 4 * LIST_WRITES >= file.bytes
+    file.deleted >= LONG_LIST_ROWS
+        && file.deleted * BYTES_PER_DELETED_ROW * LIST_WRITES >= file.bytes
 }

@@ -10,7 +10,7 @@ use maniac_base::Version;
 use super::snapshots::{history, own_snapshot_filter};
 use crate::state::StateRow;
 use crate::{Connection, Target};
-use maniac_duckdb_host::{Session, columns};
+use maniac_duckdb_host::{Row, Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::source::Identity;
@@ -39,14 +39,14 @@ pub fn applied_version(
         own_snapshot_filter(target, identity, info),
         history(target),
     ))?;
-    let row = rows.into_iter().next().unwrap_or_default();
-    let mut columns = row.into_iter().map(Option::unwrap_or_default);
-    let whole = columns.next().unwrap_or_default();
-    let newest = columns.next().unwrap_or_default();
-    if whole != "true" {
+    let Some(mut row) = rows.into_iter().next().map(Row::from) else {
+        return Ok(None);
+    };
+    let has_all_snapshots = row.optional()?.unwrap_or(false);
+    if !has_all_snapshots {
         return Ok(None);
     }
-    let newest = newest.parse().map_or(Version(0), Version);
+    let newest = Version(row.optional()?.unwrap_or(0));
     Ok(Some(newest.max(state.version)))
 }
 
@@ -64,14 +64,12 @@ pub fn applied_time(
         return Ok(state.committed_ms);
     };
     let info = "TRY_CAST(commit_extra_info AS JSON)";
-    let newest = session.value(&sql!(
+    let newest: Option<i64> = session.parsed_value(&sql!(
         "SELECT max(TRY_CAST(({info}->>'time_ms') AS BIGINT))::VARCHAR FROM {} WHERE snapshot_id > {since} AND {}",
         history(target),
         own_snapshot_filter(target, identity, info),
     ))?;
-    Ok(newest
-        .and_then(|time| time.parse().ok())
-        .max(state.committed_ms))
+    Ok(newest.max(state.committed_ms))
 }
 
 /// Rewrites each table's comment unchanged, so that a batch conflicts even if it does not write the
@@ -109,7 +107,7 @@ pub fn inlined_tables(
         session, target, ..
     }: &Connection,
 ) -> Result<BTreeSet<String>> {
-    let (Some(location), mut inlined) = (&target.location, BTreeSet::new()) else {
+    let Some(location) = &target.location else {
         return Ok(BTreeSet::new());
     };
     let catalog = location.prefix();
@@ -119,8 +117,12 @@ pub fn inlined_tables(
          WHERE end_snapshot IS NULL AND schema_id = {}",
         target.schema_id()
     ))?;
-    for row in rows {
-        let Ok([Some(table), Some(holder)]) = <[_; 2]>::try_from(row) else {
+
+    let mut inlined = BTreeSet::new();
+    for mut row in rows.into_iter().map(Row::from) {
+        let table: String = row.get()?;
+        // The catalog's table that would hold the inlined rows or deletions, if it exists.
+        let Some(holder) = row.optional::<String>()? else {
             continue;
         };
         let first = sql!("SELECT 'a row' FROM {catalog}.{} LIMIT 1", ident(&holder));

@@ -13,12 +13,13 @@ use std::sync::{Arc, Weak};
 use crate::forking::Fork;
 use crate::netting::{Net, NetTable};
 use crate::{Connection, Locators, delta, upsert};
-use maniac_duckdb_host::columns;
+use maniac_duckdb_host::{Row, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, FORKS_TABLE, MirrorTable};
 use maniac_model::source::Value;
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
+/// The forks that other mirrors hold of this mirror's tables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Forks {
     list: Vec<ForkEntry>,
@@ -53,23 +54,18 @@ impl Forks {
             "SELECT number::VARCHAR, reader, table_name, bound::VARCHAR FROM {}",
             target.table(FORKS_TABLE)
         ))?;
-        for row in rows {
-            if let Ok([Some(number), Some(reader), table, Some(bound)]) =
-                <[Option<String>; 4]>::try_from(row)
-                && let (Ok(number), Ok(bound)) = (number.parse(), bound.parse())
-            {
-                let fork = Fork {
-                    schema: target.schema.clone(),
-                    number,
-                    rows: 0,
-                };
-                self.list.push(ForkEntry {
-                    fork,
-                    reader,
-                    table,
-                    bound,
-                });
-            }
+        for mut row in rows.into_iter().map(Row::from) {
+            let fork = Fork {
+                schema: target.schema.clone(),
+                number: row.get()?,
+                rows: 0,
+            };
+            self.list.push(ForkEntry {
+                fork,
+                reader: row.get()?,
+                table: row.optional()?,
+                bound: row.get()?,
+            });
         }
         Ok(())
     }
@@ -88,21 +84,22 @@ impl Forks {
         session.run(&sql!(
             "CREATE TABLE IF NOT EXISTS {list} (number BIGINT, reader VARCHAR, table_name VARCHAR, bound BIGINT)"
         ))?;
-        let first = table
+
+        // If the key begins with an integer, its maximum bounds the fork. Rows that are appended
+        // later then need no tombstones.
+        let integer_key = table
             .key_columns()
             .next()
-            .filter(|first| first.column_type == ColumnType::BigInt);
-        let first = first.map(|first| ident(&first.name));
+            .filter(|first| first.column_type == ColumnType::BigInt)
+            .map(|first| ident(&first.name));
         let name = target.table(&table.name);
-        let number = |sql: &Sql| -> Result<Option<i64>> {
-            Ok(session.value(sql)?.and_then(|text| text.parse().ok()))
-        };
         let rows = session.count(&name)?;
-        let (bound, within) = match first {
+        let (bound, within) = match integer_key {
             None => (i64::MAX, Sql::new("true")),
             Some(first) => {
-                let bound =
-                    number(&sql!("SELECT max({first})::VARCHAR FROM {name}"))?.unwrap_or(i64::MIN);
+                let max =
+                    session.parsed_value(&sql!("SELECT max({first})::VARCHAR FROM {name}"))?;
+                let bound = max.unwrap_or(i64::MIN);
                 let or_null = if table.key_is_rowid {
                     Sql::default()
                 } else {
@@ -111,10 +108,11 @@ impl Forks {
                 (bound, sql!("{first} <= {bound}{or_null}"))
             }
         };
-        // The clock prevents reuse of a number even after the schema was dropped and recreated. An
-        // overlay may still refer to the old number.
+
+        // An overlay may still refer to a number from before the schema was dropped and recreated.
+        // Taking numbers from the clock prevents their reuse.
         let unused = sql!("SELECT greatest(max(number) + 1, epoch_us(now()))::VARCHAR FROM {list}");
-        let unused = number(&unused)?.unwrap_or_default();
+        let unused = session.parsed_value(&unused)?.unwrap_or_default();
         let fork = Fork {
             schema: target.schema.clone(),
             number: unused,
@@ -126,6 +124,7 @@ impl Forks {
             literal(reader),
             literal(&table.name)
         ))?;
+
         delta::create(connection, table, &fork.kept())?;
         let names = delta::columns_of(table);
         let rows = sql!(
@@ -136,6 +135,7 @@ impl Forks {
             "CREATE VIEW {} AS {rows}",
             target.table(&fork.unchanged())
         ))?;
+
         self.guards.push((fork.number, Arc::downgrade(guard)));
         let reader = reader.to_string();
         let table = Some(table.name.clone());
@@ -148,14 +148,16 @@ impl Forks {
         Ok(fork)
     }
 
+    /// Returns true if a fork still depends on this table.
     pub(crate) fn has(&self, table: &str) -> bool {
         self.list
             .iter()
             .any(|entry| entry.table.as_deref() == Some(table))
     }
 
+    /// Returns the names of the tables that store the forks' rows.
     pub(crate) fn tables(&self) -> Vec<String> {
-        let filled = self
+        let materialized = self
             .list
             .iter()
             .filter(|entry| entry.table.is_none())
@@ -163,7 +165,7 @@ impl Forks {
         self.list
             .iter()
             .map(|entry| entry.fork.kept())
-            .chain(filled)
+            .chain(materialized)
             .collect()
     }
 
@@ -192,10 +194,13 @@ impl Forks {
     }
 
     pub(crate) fn remove(&mut self, connection: &Connection, forks: &[Fork]) -> Result<()> {
-        let mut removed = self
+        for entry in self
             .list
-            .extract_if(.., |entry| forks.contains(&entry.fork));
-        removed.try_for_each(|entry| entry.remove(connection))
+            .extract_if(.., |entry| forks.contains(&entry.fork))
+        {
+            entry.remove(connection)?;
+        }
+        Ok(())
     }
 
     /// Saves the rows that are about to change in each fork of the table.
@@ -206,11 +211,12 @@ impl Forks {
         is_overlay: bool,
         changes: &NetTable,
     ) -> Result<()> {
-        let mut forks = self
-            .list
-            .iter()
-            .filter(|entry| entry.table.as_ref() == Some(&table.name));
-        forks.try_for_each(|entry| entry.preserve_rows(connection, table, is_overlay, changes))
+        for entry in &self.list {
+            if entry.table.as_ref() == Some(&table.name) {
+                entry.preserve_rows(connection, table, is_overlay, changes)?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes the forks independent of a table that is about to be dropped or altered. If its rows
@@ -221,7 +227,7 @@ impl Forks {
         table: &str,
         is_valid: bool,
     ) -> Result<()> {
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for mut entry in std::mem::take(&mut self.list) {
             if entry.table.as_deref() == Some(table) {
                 if !is_valid || !entry.materialize(connection)? {
@@ -230,9 +236,9 @@ impl Forks {
                 }
                 entry.table = None;
             }
-            left.push(entry);
+            remaining.push(entry);
         }
-        self.list = left;
+        self.list = remaining;
         Ok(())
     }
 }
@@ -247,8 +253,8 @@ impl ForkEntry {
         is_overlay: bool,
         changes: &NetTable,
     ) -> Result<()> {
-        let keys = |wanted: &dyn Fn(&Net) -> bool| {
-            let mut keys = changes.keys(wanted);
+        let keys_in_fork = |is_selected: &dyn Fn(&Net) -> bool| {
+            let mut keys = changes.keys(is_selected);
             keys.retain(|key| {
                 key.first()
                     .and_then(Value::as_integer)
@@ -256,8 +262,10 @@ impl ForkEntry {
             });
             keys
         };
-        // After type conversion, a new key may equal that of an existing row.
-        let with_rows = keys(&|net| net.was_there() || table.keys_may_clash());
+
+        // Save the rows that exist. After type conversion, a new key may equal that of an existing
+        // row, so then all keys are looked up.
+        let with_rows = keys_in_fork(&|net| net.was_there() || table.keys_may_clash());
         let kept = self.fork.kept();
         if !with_rows.is_empty() {
             // Use the delta's columns after `GONE`. The table may have gained columns since the
@@ -277,24 +285,20 @@ impl ForkEntry {
                     "INSERT INTO {kept} SELECT false, {names} FROM (SELECT t.* FROM {rows}) ANTI JOIN {kept} USING ({key})"
                 ))
             };
-            // An overlay is a view, which has no rowids.
+            // An overlay is a view, which has no rowids, so a locator cannot find its rows.
             if Locators::suit(table) && !is_overlay {
-                save(&sql!(
-                    "{} AS t",
-                    connection
-                        .locators
-                        .select(session, target, table, &with_rows)?
-                ))?
+                let located = connection
+                    .locators
+                    .select(session, target, table, &with_rows)?;
+                save(&sql!("{located} AS t"))?;
             } else {
-                upsert::of_keys(session, target, table, &with_rows, save)?
-            };
+                upsert::of_keys(session, target, table, &with_rows, save)?;
+            }
         }
-        delta::hide_new(
-            connection,
-            table,
-            &kept,
-            &keys(&|net| !net.was_there() || upsert::has_row_filter(table)),
-        )
+
+        // Hide the rows that the fork never had.
+        let new_keys = keys_in_fork(&|net| !net.was_there() || upsert::has_row_filter(table));
+        delta::hide_new(connection, table, &kept, &new_keys)
     }
 
     /// Replaces the view with a table. Returns false if the view cannot be copied, for example

@@ -16,13 +16,13 @@ use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::upsert::{Outcome, Search};
 use crate::{Connection, Target, upsert};
 use maniac_base::Version;
-use maniac_duckdb_host::{Session, columns};
+use maniac_duckdb_host::{Row, Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};
 
 /// The number of differing rows that never triggers a full copy, however small the table is.
-const TOLERATED: u64 = 100_000;
+const TOLERATED_ROWS: u64 = 100_000;
 /// A full copy replaces a large overlay once more than one row in this many differs.
 const ROWS_PER_DIFFERING: u64 = 10;
 
@@ -48,19 +48,18 @@ impl Overlays {
             "SELECT table_name, fork_schema, fork_number::VARCHAR, fork_rows::VARCHAR FROM {}",
             target.table(OVERLAYS_TABLE)
         ))?;
-        let overlays = rows.into_iter().filter_map(|row| {
-            let [table, schema, number, rows] = <[Option<String>; 4]>::try_from(row).ok()?;
-            Some((
-                table?,
-                Fork {
-                    schema: schema?,
-                    number: number?.parse().ok()?,
-                    rows: rows?.parse().ok()?,
-                },
-            ))
-        });
+        let mut forks = HashMap::new();
+        for mut row in rows.into_iter().map(Row::from) {
+            let table = row.get()?;
+            let fork = Fork {
+                schema: row.get()?,
+                number: row.get()?,
+                rows: row.get()?,
+            };
+            forks.insert(table, fork);
+        }
         Ok(Overlays {
-            forks: overlays.collect(),
+            forks,
             ..Overlays::default()
         })
     }
@@ -80,46 +79,20 @@ impl Overlays {
 
     /// Returns the overlays whose forks no longer exist. With `bind_views`, also returns those
     /// whose views are unreadable.
-    pub(crate) fn lost(
-        &self,
-        connection @ Connection {
-            session, target, ..
-        }: &Connection,
-        bind_views: bool,
-    ) -> Result<HashSet<&str>> {
-        let mut forks: HashMap<&str, HashSet<String>> = HashMap::new();
-        for fork in self
-            .forks
-            .values()
-            .filter(|fork| !forks.contains_key(fork.schema.as_str()))
-            .collect::<Vec<_>>()
-        {
-            let known = match columns(session, &target.catalog, &fork.schema, FORKS_TABLE) {
-                Some(_) => {
-                    let list = target.with_schema(&fork.schema).table(FORKS_TABLE);
-                    session.query(&sql!("SELECT number::VARCHAR FROM {list}"))?
-                }
-                None => Vec::new(),
-            };
-            forks.insert(
-                &fork.schema,
-                known.into_iter().flatten().flatten().collect(),
-            );
+    pub(crate) fn lost(&self, connection: &Connection, bind_views: bool) -> Result<HashSet<&str>> {
+        let mut numbers_by_schema: HashMap<&str, HashSet<i64>> = HashMap::new();
+        for fork in self.forks.values() {
+            numbers_by_schema.insert(&fork.schema, fork_numbers(connection, &fork.schema)?);
         }
-        let is_known = |fork: &Fork| {
-            forks
-                .get(fork.schema.as_str())
-                .is_some_and(|known| known.contains(&fork.number.to_string()))
-        };
-        let is_lost = |(table, fork): &(&String, &Fork)| {
-            !is_known(fork) || (bind_views && !is_readable(connection, table))
-        };
-        Ok(self
-            .forks
-            .iter()
-            .filter(is_lost)
-            .map(|(table, _)| table.as_str())
-            .collect())
+
+        let mut lost = HashSet::new();
+        for (table, fork) in &self.forks {
+            let exists = numbers_by_schema[fork.schema.as_str()].contains(&fork.number);
+            if !exists || (bind_views && !is_readable(connection, table)) {
+                lost.insert(table.as_str());
+            }
+        }
+        Ok(lost)
     }
 
     /// Creates an overlay on a fork.
@@ -180,8 +153,8 @@ impl Overlays {
         Ok(true)
     }
 
-    /// Writes the changes of a batch that ends with version `at`. Returns `None` unless the table is
-    /// an overlay.
+    /// Writes the changes of a batch that ends with version `at`. Returns `None` unless the table
+    /// is an overlay.
     pub(crate) fn write(
         &mut self,
         connection: &Connection,
@@ -189,7 +162,7 @@ impl Overlays {
         changes: &NetTable,
         at: Option<Version>,
     ) -> Result<Option<Outcome>> {
-        let Some(own) = self.fork(&table.name).map(Fork::own) else {
+        let Some(delta_name) = self.fork(&table.name).map(Fork::own) else {
             return Ok(None);
         };
         if self.may_clash(connection, table, changes, at)?
@@ -197,10 +170,11 @@ impl Overlays {
         {
             return Ok(Some(Outcome::Clashed));
         }
-        delta::write(connection, table, &own, Search::Scan, changes).map(Some)
+        delta::write(connection, table, &delta_name, Search::Scan, changes).map(Some)
     }
 
-    /// Returns false if no changed key can collide with another one. The source's keys are read once.
+    /// Returns false if no changed key can collide with another one. The source's keys are read
+    /// only once.
     fn may_clash(
         &mut self,
         connection: &Connection,
@@ -208,12 +182,15 @@ impl Overlays {
         changes: &NetTable,
         at: Option<Version>,
     ) -> Result<bool> {
-        let Some(at) = at.filter(|_| table.keys_may_clash()) else {
-            return Ok(table.keys_may_clash());
+        if !table.keys_may_clash() {
+            return Ok(false);
+        }
+        let Some(at) = at else {
+            return Ok(true);
         };
         let are_plain = changes_plain_keys(table, changes)
             && match self.has_plain_keys.get(&table.name) {
-                Some(known) => *known,
+                Some(cached) => *cached,
                 None => has_plain_keys(&*connection.source, table, at)?,
             };
         self.has_plain_keys.insert(table.name.clone(), are_plain);
@@ -221,9 +198,27 @@ impl Overlays {
     }
 }
 
+/// Returns the numbers of the forks that the mirror in `schema` lists.
+fn fork_numbers(
+    Connection {
+        session, target, ..
+    }: &Connection,
+    schema: &str,
+) -> Result<HashSet<i64>> {
+    let mut numbers = HashSet::new();
+    if columns(session, &target.catalog, schema, FORKS_TABLE).is_none() {
+        return Ok(numbers);
+    }
+    let list = target.with_schema(schema).table(FORKS_TABLE);
+    for row in session.query(&sql!("SELECT number::VARCHAR FROM {list}"))? {
+        numbers.insert(Row::from(row).get()?);
+    }
+    Ok(numbers)
+}
+
 /// Returns true if a changed key collides with the key of another row, which the change would hide.
 fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
-    let found = |keys: &[&_]| {
+    let count_rows = |keys: &[&_]| {
         if keys.is_empty() {
             Ok(0)
         } else {
@@ -232,7 +227,7 @@ fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable
     };
     let new = changes.keys(|net| !net.was_there());
     let old = changes.keys(Net::was_there);
-    Ok(found(&new)? > 0 || found(&old)? > old.len() as u64)
+    Ok(count_rows(&new)? > 0 || count_rows(&old)? > old.len() as u64)
 }
 
 /// Returns a value that changes whenever a schema or view is created or dropped in any database.
@@ -262,11 +257,10 @@ pub(crate) fn is_worth_copying(
 ) -> Result<bool> {
     let kept = target.with_schema(&fork.schema).table(&fork.kept());
     let own = target.table(&fork.own());
-    let differing = session.value(&sql!(
+    let differing: Option<u64> = session.parsed_value(&sql!(
         "SELECT ((SELECT count(*) FROM {own}) + (SELECT count(*) FROM {kept}))::VARCHAR"
     ))?;
-    let differing = differing.and_then(|count| count.parse().ok()).unwrap_or(0);
-    Ok(differing > (fork.rows / ROWS_PER_DIFFERING).max(TOLERATED))
+    Ok(differing.unwrap_or(0) > (fork.rows / ROWS_PER_DIFFERING).max(TOLERATED_ROWS))
 }
 
 /// Returns the view's query. A single anti join removes the base rows that either delta hides.

@@ -12,6 +12,7 @@ use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::sql::sql;
 
+/// The tables that a mirror shares with the mirrors of other branches, in either direction.
 #[derive(Clone, Default)]
 pub(crate) struct SharedTables {
     pub forks: Forks,
@@ -65,9 +66,10 @@ impl SharedTables {
 
     /// Returns true if the table is an overlay that a full copy should replace.
     pub(crate) fn is_worth_copying(&self, connection: &Connection, table: &str) -> Result<bool> {
-        self.overlays.fork(table).map_or(Ok(false), |fork| {
-            overlays::is_worth_copying(connection, fork)
-        })
+        match self.overlays.fork(table) {
+            Some(fork) => overlays::is_worth_copying(connection, fork),
+            None => Ok(false),
+        }
     }
 
     /// Executes a schema change step, whether or not the table is shared.
@@ -98,17 +100,15 @@ impl SharedTables {
     ) -> Result<()> {
         connection.locators.forget(table);
         self.forks.detach(connection, table, is_valid)?;
-        match self.overlays.remove(connection, table)? {
-            true => Ok(()),
-            // A user may have dropped the table already.
-            false => connection
+        let was_overlay = self.overlays.remove(connection, table)?;
+        if !was_overlay {
+            // A user may have dropped the table already, hence IF EXISTS.
+            let name = connection.target.table(table);
+            connection
                 .session
-                .run(&sql!(
-                    "DROP TABLE IF EXISTS {}",
-                    connection.target.table(table)
-                ))
-                .map(drop),
+                .run(&sql!("DROP TABLE IF EXISTS {name}"))?;
         }
+        Ok(())
     }
 
     /// Saves the affected rows for the table's forks. For an overlay, also writes the changes and

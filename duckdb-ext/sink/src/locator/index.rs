@@ -1,4 +1,8 @@
 //! A hash index from keys to the rowids that their rows had when they were last seen.
+//!
+//! ```text
+//!   entry   [ the key's hash: 32 bits | tombstone: 1 bit | the lower 31 bits of the rowid ]
+//! ```
 
 /// One indexed row in this many becomes an anchor. Fewer rows than this stay unindexed.
 const ROWS_PER_ANCHOR: usize = 256;
@@ -8,6 +12,9 @@ const MAX_RUN: usize = 1 << 20;
 const LOW_BITS: u32 = 31;
 /// The bit of an entry that marks a deleted row.
 const TOMBSTONE: u64 = 1 << LOW_BITS;
+const LOW_MASK: u64 = TOMBSTONE - 1;
+/// The position of the hash in an entry.
+const HASH_SHIFT: u32 = 32;
 
 /// A row of the table, with the hash of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +25,7 @@ pub(crate) struct HashedRow {
 
 impl HashedRow {
     fn entry(self) -> u64 {
-        u64::from(self.hash) << 32 | self.rowid as u64 & (TOMBSTONE - 1)
+        (u64::from(self.hash) << HASH_SHIFT) | (self.rowid as u64 & LOW_MASK)
     }
 }
 
@@ -32,16 +39,17 @@ struct Run {
 
 impl Run {
     fn rowid(last: i64, entry: u64) -> i64 {
-        last >> LOW_BITS << LOW_BITS | (entry & (TOMBSTONE - 1)) as i64
+        let upper_bits = (last >> LOW_BITS) << LOW_BITS;
+        upper_bits | (entry & LOW_MASK) as i64
     }
 
     /// Returns the positions of the live entries with a hash.
     fn find(&self, hash: u32) -> impl Iterator<Item = usize> {
         let first = self
             .entries
-            .partition_point(|entry| entry >> 32 < u64::from(hash));
+            .partition_point(|entry| entry >> HASH_SHIFT < u64::from(hash));
         let same = (first..self.entries.len())
-            .take_while(move |at| self.entries[*at] >> 32 == u64::from(hash));
+            .take_while(move |at| self.entries[*at] >> HASH_SHIFT == u64::from(hash));
         same.filter(|at| self.entries[*at] & TOMBSTONE == 0)
     }
 
@@ -55,9 +63,10 @@ impl Run {
     }
 
     fn can_merge(&self, newer: &Run) -> bool {
-        let own = self.entries.len();
-        let its = newer.entries.len();
-        own <= its && own + its <= MAX_RUN && self.last >> LOW_BITS == newer.last >> LOW_BITS
+        let older_len = self.entries.len();
+        let newer_len = newer.entries.len();
+        let has_same_upper_bits = self.last >> LOW_BITS == newer.last >> LOW_BITS;
+        older_len <= newer_len && older_len + newer_len <= MAX_RUN && has_same_upper_bits
     }
 }
 
@@ -92,9 +101,14 @@ impl RowIndex {
 
     /// Returns up to `count` anchors at doubling distances from the end, newest first.
     pub(crate) fn sample_anchors(&self, count: u32) -> Vec<HashedRow> {
-        (0..count)
-            .map_while(|n| Some(self.anchors[self.anchors.len().checked_sub(1 << n)?]))
-            .collect()
+        let mut sample = Vec::new();
+        for exponent in 0..count {
+            let Some(index) = self.anchors.len().checked_sub(1 << exponent) else {
+                break;
+            };
+            sample.push(self.anchors[index]);
+        }
+        sample
     }
 
     /// Stops covering the rows after the last anchor that precedes the rowid `end`.
@@ -102,11 +116,12 @@ impl RowIndex {
         self.anchors
             .truncate(self.anchors.partition_point(|anchor| anchor.rowid < end));
         let end = self.end();
-        self.runs
-            .iter_mut()
-            .rev()
-            .take_while(|run| run.last >= end)
-            .for_each(|run| run.compact(end));
+        for run in self.runs.iter_mut().rev() {
+            if run.last < end {
+                break;
+            }
+            run.compact(end);
+        }
         self.runs.retain(|run| !run.entries.is_empty());
     }
 
@@ -117,34 +132,39 @@ impl RowIndex {
             let Some(run) = self.runs.get_mut(number) else {
                 break;
             };
-            let found = run
+            let position = run
                 .find(row.hash)
                 .find(|at| Run::rowid(run.last, run.entries[*at]) == row.rowid);
-            let Some(at) = found else { continue };
+            let Some(at) = position else { continue };
             run.entries[at] |= TOMBSTONE;
             run.tombstones += 1;
             if run.tombstones > run.entries.len() / 2 {
                 run.compact(i64::MAX);
             }
         }
-        if rows
+
+        // The index ends at its last anchor, so losing an anchor may shorten it.
+        let has_lost_anchor = rows
             .iter()
-            .any(|row| self.anchors.binary_search(row).is_ok())
-        {
+            .any(|row| self.anchors.binary_search(row).is_ok());
+        if has_lost_anchor {
             self.anchors
                 .retain(|anchor| rows.binary_search(anchor).is_err());
             self.truncate(i64::MAX);
         }
     }
 
-    /// Covers more rows. They must be sorted, and be all live rows from `end` up to the last of them.
+    /// Covers more rows. They must be sorted, and be all live rows from `end` up to the last of
+    /// them.
     pub(crate) fn extend(&mut self, rows: &[HashedRow]) {
+        // The covered rows must end with an anchor, so the remainder stays unindexed.
         let rows = &rows[..rows.len() - rows.len() % ROWS_PER_ANCHOR];
         self.anchors.extend(
             rows.iter()
                 .skip(ROWS_PER_ANCHOR - 1)
                 .step_by(ROWS_PER_ANCHOR),
         );
+
         let ranges = rows.chunk_by(|one, next| one.rowid >> LOW_BITS == next.rowid >> LOW_BITS);
         for rows in ranges.flat_map(|rows| rows.chunks(MAX_RUN)) {
             let entries = rows.iter().map(|row| row.entry()).collect();

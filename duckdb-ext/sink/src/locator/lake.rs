@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::Value;
@@ -102,9 +102,9 @@ impl LakeLocator {
             wanted: Arc::new(encode_keys(session, table, keys)?),
             existence,
         };
-        // The index is lost if a statement fails.
-        let known = self.tables.borrow_mut().remove(&table.name);
-        let mut indexed = known.unwrap_or_default();
+        // The index is taken out of the map, so that it is discarded if a statement fails.
+        let cached = self.tables.borrow_mut().remove(&table.name);
+        let mut indexed = cached.unwrap_or_default();
         let rowids = lookup.run(&mut indexed)?;
         self.tables.borrow_mut().insert(table.name.clone(), indexed);
         Ok(rowids)
@@ -160,7 +160,8 @@ impl Lookup<'_> {
             candidates = indexed.index.candidates(&hashes);
         }
 
-        // The index lacks the rows that this transaction has written.
+        // The index lacks the rows that this transaction has written. If one of them has a wanted
+        // key, a single candidate proves nothing, and its key is compared too.
         let are_all_committed = rowids.iter().all(|rowid| *rowid <= MAX_COMMITTED_ROWID);
         let are_keys_indexed = self.existence == Keys::Exist && are_all_committed;
         let mut unproven = Vec::new();
@@ -188,7 +189,7 @@ impl Lookup<'_> {
             && current.table_id == indexed.indexed.table_id
             && current.snapshot >= indexed.indexed.snapshot;
         let condition = if is_continued {
-            // An uncommitted row has no snapshot id.
+            // An uncommitted row has no snapshot id, and counts as new.
             sql!(
                 "coalesce(t.snapshot_id > {}, true)",
                 indexed.indexed.snapshot
@@ -220,7 +221,7 @@ impl Lookup<'_> {
 
     /// Returns the snapshot that the transaction reads, and the table that has the name there.
     fn current_snapshot(&self) -> Result<TableSnapshot> {
-        let row = self.session.query(&sql!(
+        let rows = self.session.query(&sql!(
             "SELECT id::VARCHAR, (SELECT max(table_id) FROM {}.ducklake_table WHERE table_name = {} AND schema_id = {} \
                AND begin_snapshot <= id AND coalesce(end_snapshot > id, true))::VARCHAR FROM {}()",
             self.target.metadata(),
@@ -228,13 +229,11 @@ impl Lookup<'_> {
             self.target.schema_id(),
             self.target.function("current_snapshot")
         ))?;
-        let Ok([Some(snapshot), table_id]) = <[_; 2]>::try_from(row.concat()) else {
-            return Err(Error::source("the lake has no current snapshot"));
-        };
-        let parse = |text: String| text.parse::<i64>().map_err(Error::source);
+        let no_snapshot = || Error::source("the lake has no current snapshot");
+        let mut row = Row::from(rows.into_iter().next().ok_or_else(no_snapshot)?);
         Ok(TableSnapshot {
-            table_id: table_id.map(parse).transpose()?,
-            snapshot: parse(snapshot)?,
+            snapshot: row.optional()?.ok_or_else(no_snapshot)?,
+            table_id: row.optional()?,
         })
     }
 
@@ -253,7 +252,8 @@ impl Lookup<'_> {
             let index = columns
                 .iter()
                 .position(|(name, _)| name.eq_ignore_ascii_case(&key.name));
-            // DuckDB reports a column that another client has dropped.
+            // If another client has dropped the column, name an alias that does not exist, so that
+            // DuckDB reports an error.
             key_columns.push(sql!("t.c{}", index.unwrap_or(columns.len())));
         }
         let key = match purpose {

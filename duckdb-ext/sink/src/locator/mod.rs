@@ -42,6 +42,13 @@ use probe::Probe;
 /// The temporary table that holds the result of `Locators::select`.
 const LOCATED: &str = "temp.main._maniac_located";
 
+/// What a statement does to the rows that it finds.
+#[derive(Clone, Copy, PartialEq)]
+enum RowAccess {
+    Read,
+    Delete,
+}
+
 /// The row indexes of one connection's tables, by mirror table name.
 ///
 /// An index must be discarded if its table is replaced, or if deleted rows return.
@@ -55,11 +62,9 @@ impl Locators {
     /// Returns true if rows of this table should be found by a locator. A single integer is cheap
     /// to scan, and a column named `rowid` shadows DuckDB's pseudocolumn.
     pub(crate) fn suit(table: &MirrorTable) -> bool {
-        !table
-            .key_columns()
-            .map(|column| column.column_type)
-            .eq([ColumnType::BigInt])
-            && !Locators::is_rowid_shadowed(table)
+        let key_types = table.key_columns().map(|column| column.column_type);
+        let is_single_integer = key_types.eq([ColumnType::BigInt]);
+        !is_single_integer && !Locators::is_rowid_shadowed(table)
     }
 
     /// Returns true if the table has a column named `rowid`.
@@ -99,7 +104,7 @@ impl Locators {
                 .delete_rowids(session, target, &table.name, rowids);
         }
         let mut deleted = 0;
-        self.run(session, table, keys, true, &mut |condition| {
+        self.run(session, table, keys, RowAccess::Delete, &mut |condition| {
             let delete = sql!(
                 "DELETE FROM {} AS t WHERE {condition}",
                 target.table(&table.name)
@@ -132,7 +137,7 @@ impl Locators {
                 None => copy(&Sql::new("false"))?,
             }
         } else {
-            self.run(session, table, keys, false, &mut copy)?;
+            self.run(session, table, keys, RowAccess::Read, &mut copy)?;
         }
         Ok(Sql::new(LOCATED))
     }
@@ -144,11 +149,11 @@ impl Locators {
         session: &Session,
         table: &MirrorTable,
         keys: &[&[Value]],
-        deletes: bool,
+        access: RowAccess,
         statement: &mut dyn FnMut(&Sql) -> Result<()>,
     ) -> Result<()> {
         let wanted = Arc::new(encode_keys(session, table, keys)?);
-        // The index is lost if the statement fails.
+        // The index is taken out of the map, so that it is discarded if the statement fails.
         let mut index = self
             .indexes
             .borrow_mut()
@@ -156,6 +161,7 @@ impl Locators {
             .unwrap_or_default();
         let mut anchor_count = 1;
         loop {
+            // Visit the candidates, the sampled anchors, and all rows after the index's end.
             let candidates = index.candidates(wanted.hashes());
             let anchors = index.sample_anchors(anchor_count);
             let expected = [&candidates[..], &anchors].concat();
@@ -176,6 +182,9 @@ impl Locators {
                 "{} AND {matches}",
                 filter.recurring(&Sql::new("t.rowid"))
             ))?;
+
+            // Extend the index if its rows were in place. Otherwise keep only the part that is
+            // proven, which the second attempt finds with more anchors.
             let seen = probe.finish();
             let missing = candidates
                 .iter()
@@ -190,9 +199,10 @@ impl Locators {
                     index.truncate(in_place.map_or(0, |anchor| anchor.rowid + 1).min(rowid));
                 }
             }
-            if deletes {
+            if access == RowAccess::Delete {
                 index.remove(&seen.matches);
             }
+
             if first_missing.is_none() {
                 self.indexes.borrow_mut().insert(table.name.clone(), index);
                 return Ok(());

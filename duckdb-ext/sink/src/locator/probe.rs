@@ -75,12 +75,12 @@ pub(crate) struct Probe {
     expected: Vec<HashedRow>,
     /// The first rowid that the index does not cover.
     end: i64,
-    seen: Mutex<Seen>,
+    seen: Mutex<SeenRows>,
 }
 
 /// The rows that a statement has passed to a probe.
 #[derive(Default)]
-pub(crate) struct Seen {
+pub(crate) struct SeenRows {
     /// The rows with wanted keys.
     pub matches: Vec<HashedRow>,
     /// The expected rows that are still at their rowids.
@@ -90,7 +90,7 @@ pub(crate) struct Seen {
     max_rowid: Option<i64>,
 }
 
-impl Seen {
+impl SeenRows {
     pub(crate) fn confirms(&self, row: &HashedRow) -> bool {
         self.confirmed.binary_search(row).is_ok()
     }
@@ -108,7 +108,7 @@ impl Probe {
     }
 
     /// Returns what the finished statement has seen, sorted by rowid.
-    pub(crate) fn finish(&self) -> Seen {
+    pub(crate) fn finish(&self) -> SeenRows {
         let mut seen = std::mem::take(&mut *self.seen.lock());
         // The rows arrive in long ascending runs, which the stable sort exploits.
         for rows in [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows] {
@@ -132,22 +132,25 @@ impl RowFilter for Probe {
         for ((row, key), mark) in rows.iter().zip(keys).zip(&mut *marks) {
             *mark = self.wanted.has(row.hash, key);
         }
+
         let seen = &mut *self.seen.lock();
-        seen.matches.extend(
-            rows.iter()
-                .zip(&*marks)
-                .filter(|(_, mark)| **mark)
-                .map(|(row, _)| row),
-        );
+        for (row, is_match) in rows.iter().zip(&*marks) {
+            if *is_match {
+                seen.matches.push(*row);
+            }
+        }
         seen.confirmed.extend(
             rows.iter()
                 .filter(|row| row.rowid < self.end && self.expected.binary_search(row).is_ok()),
         );
+
         let collected = self.end..=seen.max_rowid.unwrap_or(MAX_COMMITTED_ROWID);
         seen.new_rows
             .extend(rows.iter().filter(|row| collected.contains(&row.rowid)));
         if seen.new_rows.len() >= 2 * MAX_NEW_ROWS {
-            seen.max_rowid = Some(seen.new_rows.select_nth_unstable(MAX_NEW_ROWS - 1).1.rowid);
+            // Keep only the lowest rowids, because the index must cover a range without gaps.
+            let (_, last_kept, _) = seen.new_rows.select_nth_unstable(MAX_NEW_ROWS - 1);
+            seen.max_rowid = Some(last_kept.rowid);
             seen.new_rows.truncate(MAX_NEW_ROWS);
         }
     }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use crate::Connection;
 use crate::netting::NetTable;
-use maniac_model::error::{Error, Result};
+use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::Value;
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -86,14 +86,14 @@ impl Bloat {
         table: &MirrorTable,
         changes: &NetTable,
     ) -> Result<bool> {
-        let known = self.tables.get(&table.name).copied();
-        if known.is_none() && changes.deleted() == 0 {
+        let estimate = self.tables.get(&table.name).copied();
+        if estimate.is_none() && changes.deleted() == 0 {
             return Ok(false);
         }
-        let before = known.unwrap_or_default();
+        let before = estimate.unwrap_or_default();
         let mut usage = before.after(changes);
-        // The estimate counts updates in place as deletions, so a query confirms it.
-        if known.is_none() || usage.is_bloated() {
+        // The estimate counts updates in place as deletions, so a query must confirm any bloat.
+        if estimate.is_none() || usage.is_bloated() {
             usage = measure(connection, table, before)?.after(changes);
         }
         self.tables.insert(table.name.clone(), usage);
@@ -139,11 +139,12 @@ fn measure(connection: &Connection, table: &MirrorTable, estimate: Usage) -> Res
         ..estimate
     };
 
-    // A user column named `rowid` shadows DuckDB's pseudocolumn.
-    if !columns
+    // A user column named `rowid` shadows DuckDB's pseudocolumn, so such a table keeps its
+    // estimate of dead rows.
+    let is_rowid_shadowed = columns
         .iter()
-        .any(|(column, _)| column.eq_ignore_ascii_case("rowid"))
-    {
+        .any(|(column, _)| column.eq_ignore_ascii_case("rowid"));
+    if !is_rowid_shadowed {
         let rowid_end = number(connection, &sql!("max(rowid) + 1 FROM {name}"))?;
         if let Some(rowid_end) = rowid_end {
             usage.dead = rowid_end.saturating_sub(usage.live);
@@ -156,7 +157,8 @@ fn measure(connection: &Connection, table: &MirrorTable, estimate: Usage) -> Res
     let mean_size = sql!("avg({})::UBIGINT FROM {name}", sizes.joined(" + "));
     let mut row_bytes = None;
     if usage.live > SAMPLE_ROWS {
-        // DuckDB samples whole vectors, so the sample is cheap, and rarely it is empty.
+        // DuckDB samples whole vectors, which is cheap. If the sample happens to be empty, the
+        // whole table is measured below.
         let percent = Sql::unchecked(format!(
             "{:.9}",
             100.0 * SAMPLE_ROWS as f64 / usage.live as f64
@@ -187,11 +189,9 @@ fn size_of_column(column: &str, data_type: &Sql) -> Sql {
 
 /// Runs a query for one number, given without its SELECT. Returns `None` for NULL.
 fn number(connection: &Connection, query: &Sql) -> Result<Option<u64>> {
-    let text = connection
+    connection
         .session
-        .value(&sql!("SELECT (SELECT {query})::VARCHAR"))?;
-    text.map(|text| text.parse().map_err(Error::source))
-        .transpose()
+        .parsed_value(&sql!("SELECT (SELECT {query})::VARCHAR"))
 }
 
 #[cfg(test)]

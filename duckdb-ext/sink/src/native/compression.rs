@@ -42,24 +42,26 @@ pub(crate) fn fsst_columns(
     if indexes.is_empty() || scan.parts() < MIN_PARTS {
         return Ok(Vec::new());
     }
-    let stored = session.value(&sql!(
+    let storage_version = session.value(&sql!(
         "SELECT tags['storage_version'] FROM duckdb_databases() WHERE database_name = {}",
         literal(&target.catalog)
     ))?;
-    if !stored.is_some_and(|version| WITH_FSST.contains(&version.as_str())) {
+    if !storage_version.is_some_and(|version| WITH_FSST.contains(&version.as_str())) {
         return Ok(Vec::new());
     }
+
     let mut samples = vec![Sample::default(); indexes.len()];
-    let mut count = 0;
+    let mut sampled_rows = 0;
     scan.sample().reader(&indexes).read_while(&mut |rows| {
         for (index, sample) in samples.iter_mut().enumerate() {
             for row in 0..rows.len() {
                 sample.add(&rows.value(row, index));
             }
         }
-        count += rows.len();
-        count < SAMPLE_ROWS
+        sampled_rows += rows.len();
+        sampled_rows < SAMPLE_ROWS
     })?;
+
     Ok(indexes
         .into_iter()
         .zip(&samples)

@@ -29,13 +29,15 @@ pub(crate) struct Update<'c> {
     table: &'c MirrorTable,
     changes: &'c NetTable,
     keys: Vec<&'c [Value]>,
-    columns: Vec<Column<'c>>,
+    columns: Vec<Assignment<'c>>,
 }
 
-struct Column<'c> {
+/// The new values of one column.
+struct Assignment<'c> {
     index: usize,
     /// The keys of the rows in which this column is assigned, including assignments of NULL.
     keys: Vec<&'c [Value]>,
+    /// The values other than NULL, as text and by key.
     texts: HashMap<i64, String>,
 }
 
@@ -47,32 +49,36 @@ impl<'c> Update<'c> {
         rows: u64,
         changes: &'c NetTable,
     ) -> Option<Update<'c>> {
-        let has_numbers = table
+        let has_integer_key = table
             .key_columns()
             .map(|column| column.column_type)
             .eq([ColumnType::BigInt]);
         let indexes = (0..table.columns.len())
             .filter(|index| !table.in_key(*index) && !changes.unchanged.contains(index));
-        let values: u64 = indexes
+        let row_weight: u64 = indexes
             .clone()
             .map(|index| weight(table.columns[index].column_type))
             .sum::<Option<u64>>()?;
-        if !has_numbers || table.projection.is_some() || values == 0 || values * rows > MAX_VALUES {
+        if !has_integer_key
+            || table.projection.is_some()
+            || row_weight == 0
+            || row_weight * rows > MAX_VALUES
+        {
             return None;
         }
+
         let mut keys = Vec::new();
-        let mut columns: Vec<Column<'_>> = indexes
-            .map(|index| Column {
+        let mut columns: Vec<Assignment<'_>> = indexes
+            .map(|index| Assignment {
                 index,
                 keys: Vec::new(),
                 texts: HashMap::new(),
             })
             .collect();
-        for (key, net) in changes
-            .changes
-            .iter()
-            .filter(|(_, net)| matches!(net, Net::Replace(_) | Net::Patch(_)))
-        {
+        for (key, net) in &changes.changes {
+            if !matches!(net, Net::Replace(_) | Net::Patch(_)) {
+                continue;
+            }
             let number = key.first()?.as_integer()?;
             keys.push(key.as_slice());
             for column in &mut columns {
@@ -81,15 +87,17 @@ impl<'c> Update<'c> {
                 };
                 column.keys.push(key);
                 if *value != Value::Null {
-                    column.texts.insert(
-                        number,
-                        cast_text(value, table.columns[column.index].column_type)?,
-                    );
+                    let text = cast_text(value, table.columns[column.index].column_type)?;
+                    column.texts.insert(number, text);
                 }
             }
         }
+
         columns.retain(|column| !column.keys.is_empty());
-        (!columns.is_empty()).then_some(Update {
+        if columns.is_empty() {
+            return None;
+        }
+        Some(Update {
             table,
             changes,
             keys,
@@ -103,7 +111,7 @@ impl<'c> Update<'c> {
             .columns
             .iter()
             .filter(|column| is_text(self.table.columns[column.index].column_type));
-        let long = |column: &Column<'_>| {
+        let long = |column: &Assignment<'_>| {
             column
                 .texts
                 .values()
@@ -127,8 +135,11 @@ impl<'c> Update<'c> {
             keys,
             columns,
         } = self;
-        let gone = changes.keys(|net| *net == Net::Delete);
-        let mut found = upsert::delete_by(connection, table, search, &gone)?;
+
+        let deleted_keys = changes.keys(|net| *net == Net::Delete);
+        let mut matched_rows = upsert::delete_by(connection, table, search, &deleted_keys)?;
+
+        // Each assignment looks its value up by the key. The handles must outlive the statements.
         let key = sql!("t.{}", table.key_list());
         let mut handles = Vec::new();
         let mut assignments = Vec::new();
@@ -136,9 +147,12 @@ impl<'c> Update<'c> {
             let name = ident(&table.columns[column.index].name);
             let kind = table.columns[column.index].column_type;
             let texts = Texts::register(session, column.texts);
-            let given = (column.keys.len() < keys.len())
-                .then(|| KeyFilter::new(session, &column.keys))
-                .flatten();
+            // A column that only some rows assign keeps its old value in the others.
+            let given = if column.keys.len() < keys.len() {
+                KeyFilter::new(session, &column.keys)
+            } else {
+                None
+            };
             let value = sql!("CAST({} AS {kind})", texts.of(&key));
             assignments.push(match &given {
                 Some(given) => sql!(
@@ -149,28 +163,31 @@ impl<'c> Update<'c> {
             });
             handles.push((texts, given));
         }
+
         let update = sql!(
             "UPDATE {} AS t SET {}",
             target.table(&table.name),
             assignments.iter().joined(", ")
         );
-        // The plan of a statement that reads the updated column must not be cached.
-        let reads = handles.iter().any(|(_, given)| given.is_some());
-        let search = if reads && search == Search::Recurring {
+        // The plan of a statement that reads the updated column must not be cached, so such a
+        // statement is planned each time.
+        let reads_old_values = handles.iter().any(|(_, given)| given.is_some());
+        let search = if reads_old_values && search == Search::Recurring {
             Search::Scan
         } else {
             search
         };
         for part in search.parts(&keys) {
-            found += search
-                .change(session, (target, table), &update, part)
-                .unwrap_or(Ok(0))?;
+            if let Some(updated) = search.change(session, (target, table), &update, part) {
+                matched_rows += updated?;
+            }
         }
-        if found != changes.deleted() as u64 {
+        if matched_rows != changes.deleted() as u64 {
             return Ok(Outcome::Diverged);
         }
-        let new = changes.changes.iter().filter(|(_, net)| !net.was_there());
-        upsert::append(connection, table, new.filter_map(|(_, net)| net.row()))?;
+
+        let inserts = changes.changes.iter().filter(|(_, net)| !net.was_there());
+        upsert::append(connection, table, inserts.filter_map(|(_, net)| net.row()))?;
         Ok(Outcome::Applied)
     }
 }

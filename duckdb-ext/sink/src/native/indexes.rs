@@ -44,7 +44,10 @@ pub(super) fn create(
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn remove(connection: &Connection, table: &MirrorTable) -> Result<()> {
-    declared(table).try_for_each(|(name, _)| drop_index(connection, &name))
+    for (name, _) in declared(table) {
+        drop_index(connection, &name)?;
+    }
+    Ok(())
 }
 
 /// Drops the indexes of mapped tables and of materialized views if DuckDB may have damaged them

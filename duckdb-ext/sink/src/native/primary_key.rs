@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use crate::netting::{Net, NetTable};
 use crate::upsert::{self, Search};
 use crate::{Batch, Connection, Target};
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorColumn, MirrorTable, Tables};
 use maniac_model::source::{RowChange, Value};
@@ -89,34 +90,24 @@ impl PrimaryKeys {
         tables: &[&MirrorTable],
     ) -> Result<()> {
         let before = std::mem::take(&mut self.unindexed);
-        for table in tables.iter().filter(|table| key_column(table).is_some()) {
-            let name = target.table(&table.name);
-            // pragma_table_info is unsuitable, because it loses quotes within a name. A dropped
-            // table is ignored here and detected when it is next written.
-            let rows = session.query(&sql!("DESCRIBE {name}")).and_then(|columns| {
-                let has_key = columns
-                    .iter()
-                    .any(|column| column[DESCRIBE_KEY].as_deref() == Some("PRI"));
-                if has_key {
-                    Ok(None)
-                } else {
-                    session.value(&sql!("SELECT count(*)::VARCHAR FROM {name}"))
-                }
-            });
-            let rows = rows.unwrap_or_else(|error| {
-                tracing::debug!(table = table.name, kind = ?error.kind(), "could not check for a primary key");
-                None
-            });
-            if let Some(rows) = rows
-                .and_then(|rows| rows.parse().ok())
-                .filter(|rows| *rows > 0)
-            {
-                let wasted_reads = before
-                    .get(&table.name)
-                    .map_or(0, |unindexed| unindexed.wasted_reads);
-                self.unindexed
-                    .insert(table.name.clone(), Unindexed { rows, wasted_reads });
+        for table in tables {
+            if key_column(table).is_none() {
+                continue;
             }
+            let rows = match count_if_keyless(session, &target.table(&table.name)) {
+                Ok(None | Some(0)) => continue,
+                Ok(Some(rows)) => rows,
+                // A dropped table is ignored here, and detected when it is next written.
+                Err(error) => {
+                    tracing::debug!(table = table.name, kind = ?error.kind(), "could not check for a primary key");
+                    continue;
+                }
+            };
+            let wasted_reads = before
+                .get(&table.name)
+                .map_or(0, |unindexed| unindexed.wasted_reads);
+            self.unindexed
+                .insert(table.name.clone(), Unindexed { rows, wasted_reads });
         }
         Ok(())
     }
@@ -132,25 +123,27 @@ impl PrimaryKeys {
         rows: u64,
     ) -> Result<()> {
         self.unindexed.remove(&table.name);
-        match add_key(target, table) {
-            Some(statement) if rows <= self.eager_key_rows || table.has_indexes() => {
-                session.run(&statement)?;
-            }
-            Some(_) => drop(self.unindexed.insert(
-                table.name.clone(),
-                Unindexed {
-                    rows,
-                    wasted_reads: 0,
-                },
-            )),
-            None => {}
+        let Some(statement) = add_key(target, table) else {
+            return Ok(());
+        };
+        if rows <= self.eager_key_rows || table.has_indexes() {
+            session.run(&statement)?;
+        } else {
+            let unindexed = Unindexed {
+                rows,
+                wasted_reads: 0,
+            };
+            self.unindexed.insert(table.name.clone(), unindexed);
         }
         Ok(())
     }
 
     /// Records that a table was renamed, or dropped if `to` is `None`.
     pub(crate) fn renamed(&mut self, from: &str, to: Option<&str>) {
-        if let (Some(unindexed), Some(to)) = (self.unindexed.remove(from), to) {
+        let unindexed = self.unindexed.remove(from);
+        if let Some(unindexed) = unindexed
+            && let Some(to) = to
+        {
             self.unindexed.insert(to.to_string(), unindexed);
         }
     }
@@ -158,11 +151,15 @@ impl PrimaryKeys {
     /// Chooses how to find `keys` keys among `rows` rows. `rows` is 0 if unknown.
     pub(crate) fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
         let has_key = key_column(table).is_some() && !self.unindexed.contains_key(&table.name);
-        match rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST {
-            _ if (1..=ROWS_PER_PLAN).contains(&rows) => Search::Recurring,
-            true => Search::Scan,
-            false if has_key => Search::Index,
-            false => Search::Statistics,
+        let has_many_keys = rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST;
+        if (1..=ROWS_PER_PLAN).contains(&rows) {
+            Search::Recurring
+        } else if has_many_keys {
+            Search::Scan
+        } else if has_key {
+            Search::Index
+        } else {
+            Search::Statistics
         }
     }
 
@@ -178,10 +175,10 @@ impl PrimaryKeys {
             let changes = batch.commits.iter().flat_map(|commit| &commit.tables);
             let of_table =
                 changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
-            let known = of_table
+            let updates_and_deletes = of_table
                 .flat_map(|changes| &changes.rows)
                 .filter(|row| !matches!(row, RowChange::Insert(_)));
-            unindexed.record_lookup(known.count() + (batch.view_lookups)(table));
+            unindexed.record_lookup(updates_and_deletes.count() + (batch.view_lookups)(table));
         }
     }
 
@@ -202,13 +199,13 @@ impl PrimaryKeys {
         is_cancelled: &(dyn Fn() -> bool + Sync),
     ) {
         for table in tables.iter() {
-            let due = self
-                .unindexed
-                .get_mut(&table.name)
-                .filter(|unindexed| unindexed.is_worth_a_key());
-            let Some((unindexed, statement)) =
-                due.and_then(|due| Some((due, add_key(target, table)?)))
-            else {
+            let Some(unindexed) = self.unindexed.get_mut(&table.name) else {
+                continue;
+            };
+            if !unindexed.is_worth_a_key() {
+                continue;
+            }
+            let Some(statement) = add_key(target, table) else {
                 continue;
             };
             match session.run_cancellable(&statement, is_cancelled) {
@@ -239,18 +236,27 @@ impl PrimaryKeys {
         let Some(unindexed) = self.unindexed.get_mut(&table.name) else {
             return Ok(true);
         };
-        let new = changes
-            .changes
-            .iter()
-            .filter(|(_, net)| matches!(net, Net::Insert(_)));
-        let new: Vec<&[Value]> = new.map(|(key, _)| key.as_slice()).collect();
-        unindexed.rows += new.len() as u64;
-        let within = is_within(connection, table, &new)?;
-        if within {
-            unindexed.record_lookup(new.len());
+        let new_keys = changes.keys(|net| matches!(net, Net::Insert(_)));
+        unindexed.rows += new_keys.len() as u64;
+        if !is_within(connection, table, &new_keys)? {
+            return Ok(true);
         }
-        Ok(!within || upsert::count(connection, table, &new)? == 0)
+        unindexed.record_lookup(new_keys.len());
+        Ok(upsert::count(connection, table, &new_keys)? == 0)
     }
+}
+
+/// Returns the number of a table's rows, or `None` if it has a primary key.
+fn count_if_keyless(session: &Session, name: &Sql) -> Result<Option<u64>> {
+    // DESCRIBE is used because pragma_table_info loses quotes within a name.
+    let columns = session.query(&sql!("DESCRIBE {name}"))?;
+    let has_key = columns
+        .iter()
+        .any(|column| column[DESCRIBE_KEY].as_deref() == Some("PRI"));
+    if has_key {
+        return Ok(None);
+    }
+    session.count(name).map(Some)
 }
 
 /// Returns the column that can be the primary key. Only a rowid qualifies, because other SQLite
@@ -286,16 +292,18 @@ fn is_within(
         keys.iter()
             .filter_map(|key| key.first().and_then(Value::as_integer))
     };
-    let (Some(min), Some(max), Some(index)) = (numbers().min(), numbers().max(), table.key.first())
-    else {
+    let Some((min, max)) = numbers().min().zip(numbers().max()) else {
+        return Ok(false);
+    };
+    let Some(index) = table.key.first() else {
         return Ok(false);
     };
     let column = ident(&table.columns[*index].name);
-    let found = session.value(&sql!(
+    let first_match = session.value(&sql!(
         "SELECT 'yes' FROM {} WHERE {column} BETWEEN {min} AND {max} LIMIT 1",
         target.table(&table.name)
     ))?;
-    Ok(found.is_some())
+    Ok(first_match.is_some())
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ impl NativeSink {
             keys: PrimaryKeys::new(low_lag),
             shared: SharedTables::default(),
         };
-        let mut writer = NativeSink {
+        let mut sink = NativeSink {
             triggers: Triggers::new(&connection.session),
             connection,
             before: state.clone(),
@@ -65,8 +65,8 @@ impl NativeSink {
             bloat: Bloat::default(),
             checked_fingerprint: None,
         };
-        writer.state.shared.read(&writer.connection)?;
-        Ok(writer)
+        sink.state.shared.read(&sink.connection)?;
+        Ok(sink)
     }
 
     /// Returns true if the table has forks or is an overlay.
@@ -164,14 +164,12 @@ impl RowWriter for NativeSink {
         }
         self.triggers.suspend(&self.connection, &table.name)?;
         self.bloat.forget(&table.name);
-        self.rewrite(
-            table,
-            table
-                .projection
-                .as_ref()
-                .and_then(|projection| projection.order()),
-        )?;
-        // The number of rows matters only for a table without indexes.
+        let order = table
+            .projection
+            .as_ref()
+            .and_then(|projection| projection.order());
+        self.rewrite(table, order)?;
+        // The number of rows matters only for a table without indexes, so any number will do.
         self.filled(table, 0)
     }
 
@@ -193,6 +191,7 @@ impl RowWriter for NativeSink {
         if let Some(outcome) = shared.write(&self.connection, table, changes)? {
             return Ok(outcome);
         }
+
         let rows = self.bloat.rows(&table.name);
         let search = keys.search(table, rows, changes.deleted());
         if let Some(update) = Update::of(table, rows, changes) {
@@ -230,11 +229,12 @@ impl Sink for NativeSink {
     fn reload(&mut self, tables: &Tables) -> Result<()> {
         let TableState { keys, shared } = &mut self.state;
         shared.read(&self.connection)?;
-        let own = tables
+        let stored_tables: Vec<&MirrorTable> = tables
             .iter()
-            .filter(|table| !shared.is_overlay(&table.name));
-        let own: Vec<&MirrorTable> = own.map(|table| &**table).collect();
-        keys.refresh(&self.connection, &own)
+            .filter(|table| !shared.is_overlay(&table.name))
+            .map(|table| &**table)
+            .collect();
+        keys.refresh(&self.connection, &stored_tables)
     }
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
@@ -243,7 +243,8 @@ impl Sink for NativeSink {
         if !idle.is_empty() {
             self.begin()?;
             let removed = self.state.shared.forks.remove(&self.connection, &idle);
-            self.end(removed.is_ok()).and(removed)?;
+            self.end(removed.is_ok())?;
+            removed?;
         }
         self.state.keys.record_lookups(batch);
         Ok(())
@@ -262,14 +263,14 @@ impl Sink for NativeSink {
         }
         // Binding a view takes a millisecond, so it is skipped while the catalog is unchanged.
         let fingerprint = catalog_fingerprint(&self.connection.session)?;
-        let tables = self.state.shared.lost(
-            &self.connection,
-            tables,
-            fingerprint != self.checked_fingerprint,
-        )?;
+        let bind_views = fingerprint != self.checked_fingerprint;
+        let drift = self
+            .state
+            .shared
+            .lost(&self.connection, tables, bind_views)?;
         // Keep no fingerprint if there is drift, so that a failed repair is retried.
-        self.checked_fingerprint = fingerprint.filter(|_| tables.is_empty());
-        Ok(tables)
+        self.checked_fingerprint = if drift.is_empty() { fingerprint } else { None };
+        Ok(drift)
     }
 
     fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {

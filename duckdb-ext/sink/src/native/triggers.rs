@@ -4,23 +4,54 @@
 //! dropped and created again in the same transaction, so no other connection sees them missing.
 
 use crate::Connection;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
 pub(crate) struct Triggers {
     /// DuckDB 1.5 has no triggers.
     are_supported: bool,
-    /// The name, the schema and the statement of each trigger that the transaction has dropped.
-    suspended: Vec<(String, Sql, Sql)>,
+    /// The triggers that the transaction has dropped.
+    suspended: Vec<SuspendedTrigger>,
+}
+
+struct SuspendedTrigger {
+    name: String,
+    /// The qualified name of the trigger's schema.
+    schema: Sql,
+    /// The statement that creates the trigger.
+    statement: Sql,
+}
+
+impl SuspendedTrigger {
+    fn create(&self, session: &Session) -> Result<()> {
+        // The statement has its names as they were written, perhaps without a schema, so it runs
+        // in the trigger's schema.
+        session.run(&sql!("USE {}", self.schema))?;
+        session.run(&self.statement)?;
+        Ok(())
+    }
+}
+
+/// Creates the triggers again, and stops at the first one that fails.
+fn restore(session: &Session, triggers: &[SuspendedTrigger]) -> Result<()> {
+    for trigger in triggers {
+        if let Err(error) = trigger.create(session) {
+            let SuspendedTrigger { name, schema, .. } = trigger;
+            return Err(Error::input(format!(
+                "the trigger {name} in {schema} does not fit the source's new schema; drop or change it: {error}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 impl Triggers {
     pub(crate) fn new(session: &Session) -> Triggers {
+        let version = session.catalog_value("SELECT version()");
+        let is_duckdb_1 = matches!(version, Ok(Some(version)) if version.starts_with("v1."));
         Triggers {
-            are_supported: !session
-                .catalog_value("SELECT version()")
-                .is_ok_and(|version| version.is_some_and(|version| version.starts_with("v1."))),
+            are_supported: !is_duckdb_1,
             suspended: Vec::new(),
         }
     }
@@ -36,15 +67,31 @@ impl Triggers {
         if !self.are_supported {
             return Ok(());
         }
-        let [catalog, schema, table] = [&target.catalog, &target.schema, table].map(literal);
-        for row in session.query(&sql!(
+        let catalog = literal(&target.catalog);
+        let schema = literal(&target.schema);
+        let table = literal(table);
+        let rows = session.query(&sql!(
             "SELECT trigger_name, schema_name, table_name, sql FROM duckdb_triggers() WHERE database_name = {catalog} \
              AND contains(lower(sql), lower({table})) AND lower(schema_name) <> lower({schema})"
-        ))? {
-            let Ok([Some(name), Some(schema), Some(on), Some(sql)]) = <[_; 4]>::try_from(row) else { continue };
-            let schema = target.with_schema(&schema);
-            session.run(&sql!("DROP TRIGGER {} ON {}", ident(&name), schema.table(&on)))?;
-            self.suspended.push((name, schema.schema_name(), Sql::unchecked(sql)));
+))?;
+
+        for mut row in rows.into_iter().map(Row::from) {
+            let name: String = row.get()?;
+            let schema = target.with_schema(&row.get::<String>()?);
+            let on_table: String = row.get()?;
+            let Some(statement) = row.optional::<String>()? else {
+                continue;
+            };
+            session.run(&sql!(
+                "DROP TRIGGER {} ON {}",
+                ident(&name),
+                schema.table(&on_table)
+            ))?;
+            self.suspended.push(SuspendedTrigger {
+                name,
+                schema: schema.schema_name(),
+                statement: Sql::unchecked(statement),
+            });
         }
         Ok(())
     }
@@ -56,17 +103,14 @@ impl Triggers {
         if suspended.is_empty() || !commit {
             return connection.end(commit);
         }
-        let restored = suspended.iter().try_for_each(|(name, schema, sql)| {
-            // The statement has its names as they were written, perhaps without a schema.
-            session.run(&sql!("USE {schema}")).and_then(|_| session.run(sql)).map(drop).map_err(|error| {
-                Error::input(format!(
-                    "the trigger {name} in {schema} does not fit the source's new schema; drop or change it: {error}"
-                ))
-            })
-        });
-        connection
-            .end(restored.is_ok())
-            .and(restored)
-            .and(session.run("RESET search_path").map(drop))
+
+        // All three steps run, whichever of them fails.
+        let restored = restore(session, &suspended);
+        let ended = connection.end(restored.is_ok());
+        let reset = session.run("RESET search_path");
+        ended?;
+        restored?;
+        reset?;
+        Ok(())
     }
 }

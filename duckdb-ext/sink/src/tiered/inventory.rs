@@ -23,7 +23,6 @@ pub struct LakeInventory {
     pub snapshot: i64,
     /// The applied version at that snapshot.
     pub version: Version,
-
     /// The tables, by lowercase source name.
     pub tables: HashMap<String, LakeTable>,
 }
@@ -137,29 +136,31 @@ impl LakeTable {
         } else {
             MAX_TIME_BITS
         };
-        (SLICE_BITS + (span / self.rows().max(1)).max(1).ilog2()).min(max_bits)
+        let positions_per_row = (span / self.rows().max(1)).max(1);
+        (SLICE_BITS + positions_per_row.ilog2()).min(max_bits)
     }
 
     /// Returns the table's division into slices.
     pub fn slices(&self, tiering_key: TieringKey) -> Slicing {
-        let all = self.rows().max(1);
+        let total_rows = self.rows().max(1);
         let bytes = self.files.iter().map(|file| file.bytes).sum::<u64>();
-        // Rows with the same position always fall into one slice.
-        let together = match (tiering_key, self.span()) {
-            (TieringKey::Whole, _) => all,
+        // Rows with the same position always fall into one slice, which is therefore at least as
+        // large as their number.
+        let rows_per_position = match (tiering_key, self.span()) {
+            (TieringKey::Whole, _) => total_rows,
             (TieringKey::Time(index), Some((oldest, newest)))
                 if self.table.output_columns()[index].1 == "DATE" =>
             {
-                all / (newest.abs_diff(oldest) / DAY_MS.unsigned_abs() + 1)
+                total_rows / (newest.abs_diff(oldest) / DAY_MS.unsigned_abs() + 1)
             }
             _ => 1,
         };
-        let rows = all.min(1 << SLICE_BITS).max(together);
+        let rows = total_rows.min(1 << SLICE_BITS).max(rows_per_position);
         Slicing {
             tiering_key,
             bits: self.slice_bits(),
             rows,
-            bytes: bytes as f64 * rows as f64 / all as f64,
+            bytes: bytes as f64 * rows as f64 / total_rows as f64,
         }
     }
 }

@@ -23,9 +23,13 @@ pub enum TieringKey {
 impl TieringKey {
     /// Returns the table's tiering key, or `None` if the table must stay hot.
     pub fn of(rules: &TierRules, table: &MirrorTable) -> Option<TieringKey> {
+        if !delta::is_possible(table) {
+            return None;
+        }
+        if table.key_is_rowid {
+            return Some(TieringKey::Rowid);
+        }
         match rules.age_column.get(&table.name) {
-            _ if !delta::is_possible(table) => None,
-            _ if table.key_is_rowid => Some(TieringKey::Rowid),
             Some(column) => time_column(table, column).map(TieringKey::Time),
             None => rules.hot.is_zero().then_some(TieringKey::Whole),
         }
@@ -78,16 +82,13 @@ pub fn time_column(table: &MirrorTable, column: &str) -> Option<usize> {
         .iter()
         .position(|(name, _)| name.eq_ignore_ascii_case(column))?;
     let (name, data_type) = &visible[index];
-    let narrower = table
+    let was_time = table
         .columns
         .iter()
-        .filter(|known| known.name == *name)
-        .flat_map(|known| &known.narrower);
-    narrower
-        .map(ToString::to_string)
-        .chain([data_type.to_string()])
-        .any(|kind| is_time(&kind))
-        .then_some(index)
+        .filter(|column| column.name == *name)
+        .flat_map(|column| &column.narrower)
+        .any(|earlier_type| is_time(&earlier_type.to_string()));
+    (was_time || is_time(data_type)).then_some(index)
 }
 
 /// Returns the expression for the time in such a column. It is NULL for other values.
@@ -121,10 +122,8 @@ pub(crate) fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql
 }
 
 fn is_time(data_type: &str) -> bool {
-    ["DATE", "TIMESTAMP"]
-        .iter()
-        .any(|time| data_type.starts_with(time))
-        && !data_type.ends_with(']')
+    let is_list = data_type.ends_with(']');
+    (data_type.starts_with("DATE") || data_type.starts_with("TIMESTAMP")) && !is_list
 }
 
 fn time_of(column: &Sql, data_type: &str) -> Sql {

@@ -46,15 +46,27 @@ struct Exchange {
     earlier: Vec<Weak<LakeInventory>>,
     /// The lake snapshots that the hot tier's views read.
     pinned: BTreeSet<i64>,
-    /// The last version, row count and apply time of each batch that the lake lacks.
-    unflushed: VecDeque<(Version, u64, Instant)>,
+    /// The batches that the lake lacks, oldest first.
+    unflushed: VecDeque<UnflushedBatch>,
     unflushed_rows: u64,
     /// The unflushed rows that arrived after the last flush request.
     unrequested_rows: u64,
-    /// The hot tier's mappings and their starting version, which is cleared when the lake has them.
-    mappings: Option<(Mappings, Option<Version>)>,
+    /// The hot tier's mappings.
+    mappings: Option<HotMappings>,
     /// Mappings that the lake could not apply, and the source's schema at that time.
     rejected: Option<(Mappings, Vec<SourceTable>)>,
+}
+
+struct UnflushedBatch {
+    last_version: Version,
+    rows: u64,
+    applied_at: Instant,
+}
+
+struct HotMappings {
+    mappings: Mappings,
+    /// The version from which they hold, or `None` once the lake has adopted them.
+    pending_since: Option<Version>,
 }
 
 impl TierLink {
@@ -81,20 +93,18 @@ impl TierLink {
         if std::mem::take(&mut exchange.has_lost_files) {
             exchange.first_readable = inventory.snapshot;
         }
-        while let Some((_, rows, _)) = exchange
+
+        while let Some(flushed) = exchange
             .unflushed
-            .pop_front_if(|(version, ..)| *version <= inventory.version)
+            .pop_front_if(|batch| batch.last_version <= inventory.version)
         {
-            exchange.unflushed_rows -= rows;
+            exchange.unflushed_rows -= flushed.rows;
         }
         exchange.unrequested_rows = exchange.unrequested_rows.min(exchange.unflushed_rows);
-        exchange.earlier.extend(
-            exchange
-                .inventory
-                .replace(Arc::new(inventory))
-                .as_ref()
-                .map(Arc::downgrade),
-        );
+
+        if let Some(superseded) = exchange.inventory.replace(Arc::new(inventory)) {
+            exchange.earlier.push(Arc::downgrade(&superseded));
+        }
         exchange
             .earlier
             .retain(|earlier| earlier.strong_count() > 0);
@@ -103,23 +113,23 @@ impl TierLink {
     /// Withdraws the inventory, and makes the hot tier check the snapshots that its views read.
     pub fn record_loss(&self, has_lost_files: bool) {
         let exchange = &mut *self.exchange.lock();
-        (exchange.inventory, exchange.losses) = (None, exchange.losses + 1);
+        exchange.inventory = None;
+        exchange.losses += 1;
         exchange.has_lost_files |= has_lost_files;
     }
 
     /// Returns the number of recorded losses, and the first snapshot that has all of its files.
     pub(crate) fn losses(&self) -> (u64, i64) {
         let exchange = self.exchange.lock();
-        (
-            exchange.losses,
-            if exchange.has_lost_files {
-                i64::MAX
-            } else {
-                exchange.first_readable
-            },
-        )
+        let first_readable = if exchange.has_lost_files {
+            i64::MAX
+        } else {
+            exchange.first_readable
+        };
+        (exchange.losses, first_readable)
     }
 
+    /// Records the snapshots that the hot tier's views read, so that they do not expire.
     pub(crate) fn pin(&self, snapshots: BTreeSet<i64>) {
         self.exchange.lock().pinned = snapshots;
     }
@@ -142,23 +152,27 @@ impl TierLink {
     /// flush.
     pub fn record_batch(&self, version: Version, rows: u64) -> bool {
         let exchange = &mut *self.exchange.lock();
-        if exchange
+        let is_flushed = exchange
             .inventory
             .as_ref()
-            .is_some_and(|inventory| inventory.version >= version)
-        {
+            .is_some_and(|inventory| inventory.version >= version);
+        if is_flushed {
             return false;
         }
+
         let is_full = exchange.unflushed.len() >= MAX_UNFLUSHED_BATCHES;
         match exchange.unflushed.back_mut() {
-            Some((last_version, last_rows, _)) if is_full => {
-                *last_version = version;
-                *last_rows += rows;
+            Some(last) if is_full => {
+                last.last_version = version;
+                last.rows += rows;
             }
-            _ => exchange
-                .unflushed
-                .push_back((version, rows, Instant::now())),
+            _ => exchange.unflushed.push_back(UnflushedBatch {
+                last_version: version,
+                rows,
+                applied_at: Instant::now(),
+            }),
         }
+
         exchange.unflushed_rows += rows;
         exchange.unrequested_rows += rows;
         let is_due = exchange.unrequested_rows >= self.rules.flush_rows;
@@ -173,29 +187,31 @@ impl TierLink {
         let exchange = self.exchange.lock();
         (
             exchange.unflushed_rows,
-            exchange.unflushed.front().map(|(.., since)| *since),
+            exchange.unflushed.front().map(|batch| batch.applied_at),
         )
     }
 
     /// Returns the minimum time until `flush_interval` triggers a flush.
     pub fn until_flush(&self) -> Duration {
-        self.rules.flush_interval.saturating_sub(
-            self.unflushed()
-                .1
-                .map_or(Duration::ZERO, |since| since.elapsed()),
-        )
+        let (_, oldest_applied_at) = self.unflushed();
+        let waited = oldest_applied_at.map_or(Duration::ZERO, |since| since.elapsed());
+        self.rules.flush_interval.saturating_sub(waited)
     }
 
     /// Records the hot tier's mappings at `version`. Returns true if they have changed.
     pub fn set_mappings(&self, mappings: &Mappings, version: Version) -> bool {
-        // A history table would require one lake snapshot per commit.
-        let (known, mappings) = (
-            &mut self.exchange.lock().mappings,
-            mappings.without_histories(),
-        );
-        let has_changed = known.as_ref().is_none_or(|(known, _)| *known != mappings);
+        let mut exchange = self.exchange.lock();
+        // A history table would require one lake snapshot per commit, so the lake tier gets none.
+        let mappings = mappings.without_histories();
+        let has_changed = exchange
+            .mappings
+            .as_ref()
+            .is_none_or(|hot| hot.mappings != mappings);
         if has_changed {
-            *known = Some((mappings, Some(version)));
+            exchange.mappings = Some(HotMappings {
+                mappings,
+                pending_since: Some(version),
+            });
         }
         has_changed
     }
@@ -204,11 +220,9 @@ impl TierLink {
     /// version.
     pub fn pending_mappings(&self, applied: Version) -> Option<Mappings> {
         let exchange = self.exchange.lock();
-        exchange
-            .mappings
-            .as_ref()
-            .filter(|(_, since)| since.is_some_and(|since| since <= applied))
-            .map(|(new, _)| new.clone())
+        let hot = exchange.mappings.as_ref()?;
+        let since = hot.pending_since?;
+        (since <= applied).then(|| hot.mappings.clone())
     }
 
     /// Returns the attempt recorded by [`TierLink::reject_mappings`], if any.
@@ -225,12 +239,10 @@ impl TierLink {
     pub fn accept_mappings(&self, mappings: &Mappings) {
         let exchange = &mut *self.exchange.lock();
         exchange.rejected = None;
-        if let Some((_, since)) = exchange
-            .mappings
-            .as_mut()
-            .filter(|(known, _)| known == mappings)
+        if let Some(hot) = &mut exchange.mappings
+            && hot.mappings == *mappings
         {
-            *since = None;
+            hot.pending_since = None;
         }
     }
 }
@@ -256,28 +268,25 @@ pub struct ReadCounter {
 }
 
 impl ReadCounter {
-    fn count(&self, count: impl FnOnce(&mut AccessTracker)) {
-        if let Some(tracker) = self
-            .link
-            .upgrade()
-            .as_ref()
-            .and_then(|link| link.tracker.as_ref())
+    /// Calls `update` if the mirror is still attached and has a temperature policy.
+    fn with_tracker(&self, update: impl FnOnce(&mut AccessTracker)) {
+        if let Some(link) = self.link.upgrade()
+            && let Some(tracker) = &link.tracker
         {
-            count(&mut tracker.lock());
+            update(&mut tracker.lock());
         }
     }
 
     /// Counts a query that reads the columns with these indexes.
     pub fn count_query(&self, indexes: &[usize]) {
         let columns = indexes.iter().filter_map(|index| self.columns.get(*index));
-        self.count(|counts| {
-            columns.for_each(|column| counts.count_column(&self.table, column, false, now_ms()));
-            counts.count_rows(
-                &self.table,
-                self.is_whole.then_some(0).into_iter(),
-                false,
-                now_ms(),
-            );
+        self.with_tracker(|tracker| {
+            for column in columns {
+                tracker.count_column(&self.table, column, false, now_ms());
+            }
+            // A table with a single slice counts as read at position 0.
+            let position = self.is_whole.then_some(0);
+            tracker.count_rows(&self.table, position.into_iter(), false, now_ms());
         });
     }
 }
@@ -285,8 +294,8 @@ impl ReadCounter {
 impl NumberSet for ReadCounter {
     fn mark(&self, numbers: &[i64], marks: &mut [bool]) {
         marks.fill(true);
-        self.count(|counts| {
-            counts.count_rows(&self.table, numbers.iter().copied(), false, now_ms())
+        self.with_tracker(|tracker| {
+            tracker.count_rows(&self.table, numbers.iter().copied(), false, now_ms())
         });
     }
 }

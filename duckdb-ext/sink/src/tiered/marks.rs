@@ -35,6 +35,7 @@ pub(crate) fn write(
     if !changes_plain_keys(hot, changes) {
         return Ok(Outcome::Clashed);
     }
+
     delta::add_keys(
         connection,
         hot,
@@ -43,9 +44,10 @@ pub(crate) fn write(
         (ColumnType::BigInt, at.0 as i64),
         "",
     )?;
+
     // The number of deleted rows is not checked, because some rows exist only in the lake.
-    let gone = changes.keys(Net::was_there);
-    upsert::delete_by(connection, hot, upsert::Search::Statistics, &gone)?;
+    let existing_keys = changes.keys(Net::was_there);
+    upsert::delete_by(connection, hot, upsert::Search::Statistics, &existing_keys)?;
     match &changes.mapped {
         Some(rows) => {
             connection.session.run(&sql!(
@@ -85,14 +87,14 @@ pub(crate) fn evict(
     marks: &str,
     old: &Sql,
 ) -> Result<()> {
-    let same = hot
+    let same_key = hot
         .key_columns()
         .map(|column| sql!("m.{0} = t.{0}", ident(&column.name)));
     let evicted = session.run(&sql!(
         "DELETE FROM {} AS t WHERE {old} AND NOT EXISTS (FROM {} AS m WHERE {})",
         target.table(&hot.name),
         target.table(marks),
-        same.joined(" AND ")
+        same_key.joined(" AND ")
     ))?;
     if evicted > 0 {
         locators.forget(&hot.name);

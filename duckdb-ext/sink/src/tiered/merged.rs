@@ -23,6 +23,7 @@ use crate::tiered::{
     LakeInventory, LakeTable, READ_FILTER, TieringKey, time_position, time_within,
 };
 use crate::{Connection, Target};
+use maniac_duckdb_host::Row;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, typed_literal};
 use maniac_model::source::Value;
@@ -81,13 +82,16 @@ impl MergedTable {
             "SELECT table_name, parts FROM {}",
             target.table(TIERS_TABLE)
         ))?;
-        let merged = rows.into_iter().map(|row| {
-            let mut row = row.into_iter().map(Option::unwrap_or_default);
-            let name = row.next().unwrap_or_default();
-            let parts = row.next().unwrap_or_default();
-            Ok((name, serde_json::from_str(&parts).map_err(Error::source)?))
-        });
-        merged.collect()
+        let mut tables = BTreeMap::new();
+        for mut row in rows.into_iter().map(Row::from) {
+            let name = row.get()?;
+            let definition: String = row.get()?;
+            tables.insert(
+                name,
+                serde_json::from_str(&definition).map_err(Error::source)?,
+            );
+        }
+        Ok(tables)
     }
 
     /// Creates the delta of a new merged table, which has no ranges and must be pinned next.
@@ -173,15 +177,16 @@ impl MergedTable {
             .output_columns()
             .into_iter()
             .zip(lake.table.output_columns());
-        let columns = columns.map(|((name, data_type), (there, _))| Column {
+        let columns = columns.map(|((name, data_type), (name_in_lake, _))| Column {
             name: name.into(),
             data_type,
-            in_lake: ident(there),
+            in_lake: ident(name_in_lake),
         });
         self.columns = columns.collect();
         self.lake_table = lake.table.name.clone();
         self.snapshot = inventory.snapshot;
         self.version = inventory.version.0;
+
         if let Some(marked) = &mut self.marked {
             marked.time = if let TieringKey::Time(index) = tiering_key {
                 Some(self.columns[index].clone())
@@ -191,6 +196,7 @@ impl MergedTable {
             marks::forget_up_to(connection, &self.delta(), inventory.version)?;
             return self.evict(connection, table, &self.ranges.clone(), changed);
         }
+
         // Recreate the delta, because DELETE would not free space.
         let delta = connection.target.table(&self.delta());
         let filter = KeyFilter::of_numbers(&connection.session, changed.to_vec());
@@ -219,6 +225,9 @@ impl MergedTable {
             let old = marked.within(ranges, |time| ident(&time.name));
             return marks::evict(connection, &self.hot_table(table), &self.delta(), &old);
         }
+
+        // The lake has outdated versions of the changed rows. Move those to the delta, with
+        // tombstones for the ones that no longer exist.
         let hot = target.table(&self.hot());
         let delta = target.table(&self.delta());
         let key = ident(&self.key);
@@ -236,6 +245,7 @@ impl MergedTable {
                 filter.condition(&key)
             ))?;
         }
+
         session.run(&sql!("DELETE FROM {hot} WHERE {}", ranges.condition(&key)))?;
         Ok(())
     }
@@ -271,17 +281,17 @@ impl MergedTable {
     pub(crate) fn alter(&mut self, step: &Step) -> [Step; 2] {
         match step {
             Step::RenameColumn { from, to, .. } => {
-                let names = self
-                    .columns
-                    .iter_mut()
-                    .map(|column| &mut column.name)
-                    .chain([&mut self.key]);
-                let names = names.chain(self.marked.iter_mut().flat_map(|marked| &mut marked.key));
-                for name in names.filter(|name| *name == from) {
-                    name.clone_from(to);
+                let columns = self.columns.iter_mut().map(|column| &mut column.name);
+                let marked_key = self.marked.iter_mut().flat_map(|marked| &mut marked.key);
+                for name in columns.chain([&mut self.key]).chain(marked_key) {
+                    if name == from {
+                        name.clone_from(to);
+                    }
                 }
             }
-            Step::DropColumn { column, .. } => self.columns.retain(|known| known.name != *column),
+            Step::DropColumn { column, .. } => {
+                self.columns.retain(|existing| existing.name != *column)
+            }
             Step::AddColumn {
                 column, default, ..
             } => {
@@ -331,44 +341,55 @@ impl MergedTable {
         name: &str,
         reads: Option<i64>,
     ) -> Result<()> {
-        let counted = reads
-            .zip(self.position())
-            .map(|(reads, at)| sql!("{}({at}, {reads})", READ_FILTER.name));
-        let counted = counted.unwrap_or_else(|| Sql::new("true"));
+        // The view is the union of the hot rows, the lake's rows, and a probe without rows.
+        let counted = match (reads, self.position()) {
+            (Some(reads), Some(position)) => sql!("{}({position}, {reads})", READ_FILTER.name),
+            _ => Sql::new("true"),
+        };
         let mut parts = vec![sql!(
             "SELECT {} FROM {} WHERE {counted}",
-            self.listed(),
+            self.column_list(),
             target.table_in_view(&self.hot())
         )];
-        parts.extend(
-            (!self.ranges.is_empty())
-                .then(|| self.lake_rows_query(target, lake, &self.ranges, &counted)),
-        );
-        parts.extend(reads.map(|reads| {
+        if !self.ranges.is_empty() {
+            parts.push(self.lake_rows_query(target, lake, &self.ranges, &counted));
+        }
+        if let Some(reads) = reads {
             let columns = self
                 .columns
                 .iter()
                 .enumerate()
                 .map(|(index, column)| sql!("c{index}::{}", column.data_type));
-            sql!(
+            parts.push(sql!(
                 "SELECT {} FROM {PROBE}({reads}, {})",
                 columns.joined(", "),
                 self.columns.len()
-            )
-        }));
+            ));
+        }
         session.run(&sql!(
             "CREATE OR REPLACE VIEW {} AS {}",
             target.table(name),
             parts.iter().joined(" UNION ALL ")
         ))?;
         connection.comment_on_view(name)?;
+        self.store(connection, name)
+    }
+
+    /// Inserts or replaces the definition in the list of merged tables.
+    fn store(
+        &self,
+        Connection {
+            session, target, ..
+        }: &Connection,
+        name: &str,
+    ) -> Result<()> {
         let list = target.table(TIERS_TABLE);
         let name = literal(name);
         let parts = literal(&serde_json::to_string(self).map_err(Error::source)?);
-        if session.run(&sql!(
+        let updated = session.run(&sql!(
             "UPDATE {list} SET parts = {parts} WHERE table_name = {name}"
-        ))? == 0
-        {
+        ))?;
+        if updated == 0 {
             session.run(&sql!("INSERT INTO {list} VALUES ({name}, {parts})"))?;
         }
         Ok(())
@@ -410,21 +431,21 @@ impl MergedTable {
         ranges: &Ranges,
         counted: impl AsSql,
     ) -> Sql {
-        let names = self.listed();
+        let names = self.column_list();
         let key = ident(&self.key);
         let delta = target.table_in_view(&self.delta());
-        let there = self
+        let lake_columns = self
             .columns
             .iter()
-            .map(|column| sql!("{} AS {}", column.in_lake, ident(&column.name)));
-        let there = there.joined(", ");
+            .map(|column| sql!("{} AS {}", column.in_lake, ident(&column.name)))
+            .joined(", ");
         let table = lake.table(&self.lake_table);
         let snapshot = self.snapshot;
         if let Some(marked) = &self.marked {
             let within = marked.within(ranges, |time| sql!("there.{}", time.in_lake));
             let key = marked.key.iter().map(|name| ident(name)).joined(", ");
             let rows = sql!(
-                "SELECT {there} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}"
+                "SELECT {lake_columns} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}"
             );
             return sql!(
                 "SELECT {names} FROM (FROM ({rows}) WHERE {counted}) ANTI JOIN {delta} USING ({key})"
@@ -432,12 +453,12 @@ impl MergedTable {
         }
         let within = ranges.condition(&key);
         sql!(
-            "SELECT {names} FROM (FROM (SELECT {there} FROM {table} AT (VERSION => {snapshot})) WHERE {within} AND {counted}) \
+            "SELECT {names} FROM (FROM (SELECT {lake_columns} FROM {table} AT (VERSION => {snapshot})) WHERE {within} AND {counted}) \
              ANTI JOIN {delta} USING ({key}) UNION ALL SELECT {names} FROM {delta} WHERE NOT {GONE} AND {within}"
         )
     }
 
-    fn listed(&self) -> Sql {
+    fn column_list(&self) -> Sql {
         self.columns
             .iter()
             .map(|column| ident(&column.name))

@@ -18,6 +18,7 @@ const MAX_KEYS: usize = 4_000_000;
 #[derive(Default)]
 pub(crate) struct RecentChanges {
     tables: HashMap<String, ChangedKeys>,
+    /// False if some table may be untracked, which the next `watch` corrects.
     knows_all: bool,
     /// Versions that were coalesced with a later one. The keys changed after them are unknown,
     /// because a combined diff omits changes that were reverted.
@@ -33,15 +34,17 @@ struct ChangedKeys {
 impl RecentChanges {
     /// Starts tracking the untracked tables, which are at `version`.
     pub(crate) fn watch(&mut self, tables: &Tables, version: Version) {
-        if !std::mem::replace(&mut self.knows_all, true) {
-            for table in tables.iter() {
-                self.tables
-                    .entry(table.name.clone())
-                    .or_insert(ChangedKeys {
-                        since: version,
-                        keys: Vec::new(),
-                    });
-            }
+        if self.knows_all {
+            return;
+        }
+        self.knows_all = true;
+        for table in tables.iter() {
+            self.tables
+                .entry(table.name.clone())
+                .or_insert(ChangedKeys {
+                    since: version,
+                    keys: Vec::new(),
+                });
         }
     }
 
@@ -68,31 +71,34 @@ impl RecentChanges {
 
     /// Records versions that were coalesced with the following version.
     pub(crate) fn skip(&mut self, versions: Range<Version>) {
-        self.skipped
-            .extend((!versions.is_empty()).then_some(versions));
+        if !versions.is_empty() {
+            self.skipped.push(versions);
+        }
     }
 
     /// Discards the changes up to and including `version`.
     pub(crate) fn forget_up_to(&mut self, version: Version) {
         self.skipped.retain(|skipped| skipped.end > version);
         for changed in self.tables.values_mut() {
-            changed
-                .keys
-                .drain(..changed.keys.partition_point(|(at, _)| *at <= version));
+            let flushed = changed.keys.partition_point(|(at, _)| *at <= version);
+            changed.keys.drain(..flushed);
             changed.since = changed.since.max(version);
         }
     }
 
     /// Returns the keys that may have changed after `version`, or `None` if they are unknown.
     pub(crate) fn changed_after(&self, table: &str, version: Version) -> Option<Vec<i64>> {
-        let was_seen = !self
+        if self
             .skipped
             .iter()
-            .any(|skipped| skipped.contains(&version));
-        let changed = self
-            .tables
-            .get(table)
-            .filter(|changed| was_seen && changed.since <= version)?;
+            .any(|skipped| skipped.contains(&version))
+        {
+            return None;
+        }
+        let changed = self.tables.get(table)?;
+        if changed.since > version {
+            return None;
+        }
         let mut keys: Vec<i64> = changed
             .keys
             .iter()

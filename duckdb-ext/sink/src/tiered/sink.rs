@@ -25,6 +25,13 @@ use maniac_model::schema::{MirrorTable, Step, Tables, fit};
 use maniac_model::source::{Commit, Row, RowChange, Source, TableScan, now_ms};
 use maniac_model::sql::{Sql, sql};
 
+/// Says whether a table needs another step of moving rows.
+#[derive(Clone, Copy, PartialEq)]
+enum MoveProgress {
+    Finished,
+    MayHaveMore,
+}
+
 /// The sink for a hot tier. Tables that are not merged with the lake are plain native tables.
 pub(crate) struct TieredSink {
     native: NativeSink,
@@ -56,7 +63,7 @@ impl TieredSink {
         merged: BTreeMap<String, MergedTable>,
         link: Arc<TierLink>,
     ) -> TieredSink {
-        let writer = TieredSink {
+        let sink = TieredSink {
             native,
             link,
             merged: Arc::new(merged),
@@ -71,8 +78,8 @@ impl TieredSink {
             load_source: LoadSource::default(),
             reads: HashMap::new(),
         };
-        writer.publish_pinned_snapshots();
-        writer
+        sink.publish_pinned_snapshots();
+        sink
     }
 
     fn publish_pinned_snapshots(&self) {
@@ -87,11 +94,10 @@ impl TieredSink {
     /// Returns `tables` with each merged table replaced by its hot table.
     fn native_tables(&self, tables: &Tables) -> Tables {
         let mut native = tables.clone();
-        if !self.merged.is_empty() {
-            let hot = tables
-                .iter()
-                .filter_map(|table| Some(self.merged.get(&table.name)?.hot_table(table)));
-            hot.for_each(|table| native.add(table));
+        for table in tables.iter() {
+            if let Some(merged) = self.merged.get(&table.name) {
+                native.add(merged.hot_table(table));
+            }
         }
         native
     }
@@ -99,28 +105,24 @@ impl TieredSink {
     /// Stores a merged table and creates its view. Reads are counted only if `source` is given.
     fn create_view(&mut self, name: &str, source: Option<&str>, merged: MergedTable) -> Result<()> {
         let connection = self.native.connection();
-        let reads = source
-            .filter(|_| self.link.tracker.is_some())
-            .map(|source| {
-                let link = Arc::downgrade(&self.link);
-                let table = source.to_ascii_lowercase();
-                let columns = merged.column_names();
-                let is_whole = merged.tiering_key() == Some(TieringKey::Whole);
-                connection.session.register(Arc::new(ReadCounter {
-                    link,
-                    table,
-                    columns,
-                    is_whole,
-                }))
-            });
-        merged.create_view(
-            connection,
-            &self.link.lake,
-            name,
-            reads.as_ref().map(|reads| reads.number),
-        )?;
-        self.reads
-            .extend(reads.map(|reads| (merged.number(), reads)));
+        let read_counter = match source {
+            Some(source) if self.link.tracker.is_some() => {
+                let counter = ReadCounter {
+                    link: Arc::downgrade(&self.link),
+                    table: source.to_ascii_lowercase(),
+                    columns: merged.column_names(),
+                    is_whole: merged.tiering_key() == Some(TieringKey::Whole),
+                };
+                Some(connection.session.register(Arc::new(counter)))
+            }
+            _ => None,
+        };
+        let handle_number = read_counter.as_ref().map(|handle| handle.number);
+        merged.create_view(connection, &self.link.lake, name, handle_number)?;
+
+        if let Some(handle) = read_counter {
+            self.reads.insert(merged.number(), handle);
+        }
         Arc::make_mut(&mut self.merged).insert(name.to_string(), merged);
         Ok(())
     }
@@ -175,47 +177,57 @@ impl TieredSink {
         let tiering_key =
             TieringKey::of(&self.link.rules, table).or_else(|| reading?.tiering_key())?;
         let keeps_key = reading.is_none_or(|merged| merged.tiering_key() == Some(tiering_key));
-        (keeps_key && table.history().is_none() && !self.native.is_shared(&table.name))
-            .then_some((lake, tiering_key))
+        let can_read_lake =
+            keeps_key && table.history().is_none() && !self.native.is_shared(&table.name);
+        can_read_lake.then_some((lake, tiering_key))
     }
 
     /// Returns an unprocessed inventory, unless it is ahead of `version`.
     fn new_inventory(&self, version: Version) -> Option<Arc<LakeInventory>> {
-        let is_known = |inventory: &Arc<LakeInventory>| {
-            self.inventory
-                .as_ref()
-                .is_some_and(|known| Arc::ptr_eq(known, inventory))
-        };
-        self.link
-            .inventory()
-            .filter(|inventory| inventory.version <= version && !is_known(inventory))
+        let inventory = self.link.inventory()?;
+        let is_processed = self
+            .inventory
+            .as_ref()
+            .is_some_and(|current| Arc::ptr_eq(current, &inventory));
+        if inventory.version > version || is_processed {
+            return None;
+        }
+        Some(inventory)
     }
 
-    /// Moves one slice of a table as the inventory requires, in the caller's transaction. Returns
-    /// true if more work may remain.
+    /// Moves one slice of a table as the inventory requires, in the caller's transaction.
     fn step(
         &mut self,
         inventory: &LakeInventory,
         table: &MirrorTable,
         source: &dyn Source,
         at: Version,
-    ) -> Result<bool> {
-        let known = self.merged.get(&table.name).cloned();
+    ) -> Result<MoveProgress> {
+        let before = self.merged.get(&table.name).cloned();
         let Some(changed) = self.recent.changed_after(&table.name, inventory.version) else {
             return self.shrink(table);
         };
+
+        // Find the ranges that should be read from the lake. While the inventory has no opinion,
+        // they stay as they are.
         let lake = self.in_lake(inventory, table);
-        let current = || known.as_ref().map(|known| known.ranges.clone());
-        let wanted = lake
-            .and_then(|(lake, _)| lake.old.clone().or_else(current))
-            .unwrap_or_default();
-        let stays_merged = !wanted.is_empty() || (lake.is_some() && self.link.tracker.is_some());
-        let mut merged = match &known {
-            Some(known) => known.clone(),
-            None if !stays_merged => return Ok(false),
+        let desired_ranges = match lake {
+            Some((lake, _)) => {
+                let current = before.as_ref().map(|before| &before.ranges);
+                lake.old.as_ref().or(current).cloned().unwrap_or_default()
+            }
+            None => Ranges::default(),
+        };
+        // Only a merged table counts its reads, so it stays merged for a temperature policy.
+        let stays_merged =
+            !desired_ranges.is_empty() || (lake.is_some() && self.link.tracker.is_some());
+
+        let mut merged = match &before {
+            Some(before) => before.clone(),
+            None if !stays_merged => return Ok(MoveProgress::Finished),
             None => {
                 let Some(merged) = self.begin_merged(table, source, at)? else {
-                    return Ok(false);
+                    return Ok(MoveProgress::Finished);
                 };
                 self.native.alter(&Step::RenameTable {
                     from: table.name.clone(),
@@ -224,79 +236,78 @@ impl TieredSink {
                 merged
             }
         };
+
+        // Switch to the inventory's snapshot. Always do so for a table without ranges: its snapshot
+        // id may come from a different lake.
         let connection = self.native.connection();
-        // Always pin a table without ranges: its snapshot id may come from a different lake.
-        if let Some((lake, tiering_key)) =
-            lake.filter(|_| merged.ranges.is_empty() || merged.snapshot != inventory.snapshot)
-        {
+        let needs_pin = merged.ranges.is_empty() || merged.snapshot != inventory.snapshot;
+        if needs_pin && let Some((lake, tiering_key)) = lake {
             merged.pin(connection, table, (inventory, lake, tiering_key), &changed)?;
-            self.bloated
-                .extend((tiering_key != TieringKey::Rowid).then(|| table.name.clone()));
+            // With marks, pinning also evicts the rows that the lake now has.
+            if tiering_key != TieringKey::Rowid {
+                self.bloated.insert(table.name.clone());
+            }
         }
+
         // Earlier changes have no marks, so no row can be evicted until the lake has them.
-        if known.is_none() && !table.key_is_rowid && !changed.is_empty() {
+        if before.is_none() && !table.key_is_rowid && !changed.is_empty() {
             self.recent.forget(&table.name);
-            return self
-                .create_view(&table.name, Some(&table.source), merged)
-                .map(|()| false);
+            self.create_view(&table.name, Some(&table.source), merged)?;
+            return Ok(MoveProgress::Finished);
         }
-        let sized = inventory
-            .table(&table.source)
-            .filter(|_| merged.tiering_key() != Some(TieringKey::Whole));
-        let sized = sized.and_then(|lake| Some((1 << lake.slice_bits(), lake.span()?)));
-        let (keys, counted) = sized.unwrap_or((1, (0, -1)));
-        let evicted = wanted.without(&merged.ranges);
-        let fetched = merged.ranges.without(&wanted);
-        if !evicted.is_empty() {
+
+        // Move one slice towards the desired ranges.
+        let to_evict = desired_ranges.without(&merged.ranges);
+        let to_fetch = merged.ranges.without(&desired_ranges);
+        if !to_evict.is_empty() {
             tracing::debug!(table = table.name, "evicting a slice from the hot tier");
-            merged.evict(connection, table, &evicted.prefix(keys, counted), &changed)?;
+            let slice = first_slice(to_evict, inventory.table(&table.source), &merged);
+            merged.evict(connection, table, &slice, &changed)?;
             self.bloated.insert(table.name.clone());
-        } else if !fetched.is_empty() {
+        } else if !to_fetch.is_empty() {
             tracing::debug!(table = table.name, "fetching a slice from the lake");
-            merged.fetch(connection, &self.link.lake, &fetched.prefix(keys, counted))?;
+            let slice = first_slice(to_fetch, inventory.table(&table.source), &merged);
+            merged.fetch(connection, &self.link.lake, &slice)?;
         } else if !stays_merged {
             let hot = self.unmerge(&table.name)?.unwrap_or_default();
+            self.native.alter(&Step::RenameTable {
+                from: hot,
+                to: table.name.clone(),
+            })?;
             // The next step may merge the table again with another tiering key.
-            return self
-                .native
-                .alter(&Step::RenameTable {
-                    from: hot,
-                    to: table.name.clone(),
-                })
-                .map(|()| true);
+            return Ok(MoveProgress::MayHaveMore);
         }
-        if known.as_ref() == Some(&merged) {
+
+        if before.as_ref() == Some(&merged) {
             return self.shrink(table);
         }
         self.create_view(&table.name, Some(&table.source), merged)?;
-        Ok(true)
+        Ok(MoveProgress::MayHaveMore)
     }
 
-    /// Reclaims the space of evicted rows. This is a table's last step, so it returns false.
-    fn shrink(&mut self, table: &MirrorTable) -> Result<bool> {
-        if let Some(merged) = self
-            .merged
-            .get(&table.name)
-            .filter(|_| self.bloated.remove(&table.name))
-        {
-            self.native.shrink(&merged.hot_table(table))?;
+    /// Reclaims the space of evicted rows. This is a table's last step.
+    fn shrink(&mut self, table: &MirrorTable) -> Result<MoveProgress> {
+        if let Some(merged) = self.merged.get(&table.name) {
+            let was_bloated = self.bloated.remove(&table.name);
+            if was_bloated {
+                self.native.shrink(&merged.hot_table(table))?;
+            }
         }
-        Ok(false)
+        Ok(MoveProgress::Finished)
     }
 
     /// Records the changed keys, and updates the access statistics.
     fn record_changes(&mut self, table: &MirrorTable, changes: &NetTable) {
         let changes = changes.changes.iter();
         if table.key_is_rowid {
-            self.recent.add(
-                &table.name,
-                self.at,
-                changes.clone().filter_map(|(key, _)| rowid(key)),
-            )
+            let rowids = changes.clone().filter_map(|(key, _)| rowid(key));
+            self.recent.add(&table.name, self.at, rowids);
         } else {
-            self.recent
-                .add(&table.name, self.at, changes.clone().take(1).map(|_| 0))
+            // Other keys are not tracked. The key 0 only shows that something has changed.
+            let placeholder = changes.clone().take(1).map(|_| 0);
+            self.recent.add(&table.name, self.at, placeholder);
         }
+
         if let Some(tracker) = &self.link.tracker
             && let Some(tiering_key) = TieringKey::of(&self.link.rules, table)
         {
@@ -328,6 +339,7 @@ impl TieredSink {
                 changed.extend(columns.map(|column| (table, column)));
             }
         }
+
         for (table, column) in changed {
             if let Some(column) = tables[table].columns.get(column) {
                 tracker.lock().count_column(
@@ -341,13 +353,24 @@ impl TieredSink {
     }
 }
 
+/// Returns the first slice of `ranges`, or all of them if the table cannot be divided into slices.
+fn first_slice(ranges: Ranges, lake: Option<&LakeTable>, merged: &MergedTable) -> Ranges {
+    if merged.tiering_key() != Some(TieringKey::Whole)
+        && let Some(lake) = lake
+        && let Some(span) = lake.span()
+    {
+        return ranges.prefix(1 << lake.slice_bits(), span);
+    }
+    ranges
+}
+
 /// Returns deletions for the keys that the batch inserted and deleted again, omitting those that do
 /// not fit the key's types.
 fn transient(table: &MirrorTable, changes: &NetTable) -> NetTable {
     let fits = |key: &&Row| {
         key.iter()
             .zip(table.key_columns())
-            .all(|(part, of)| fit(part, of.column_type).is_some())
+            .all(|(part, column)| fit(part, column.column_type).is_some())
     };
     let changes = changes
         .transient
@@ -363,7 +386,7 @@ fn transient(table: &MirrorTable, changes: &NetTable) -> NetTable {
 /// Returns true if two tables at the same version have the same rows, ignoring names. The tiers
 /// apply different intermediate versions, so only one of them may have widened a column.
 fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
-    let made_by = |table: &MirrorTable| {
+    let mapping_of = |table: &MirrorTable| {
         table.projection.as_ref().map(|projection| {
             let visible = projection
                 .outputs
@@ -376,8 +399,9 @@ fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
             )
         })
     };
-    let are_alike =
-        one.key == other.key && one.types() == other.types() && made_by(one) == made_by(other);
+    let are_alike = one.key == other.key
+        && one.types() == other.types()
+        && mapping_of(one) == mapping_of(other);
     one.key_is_rowid == other.key_is_rowid && (are_alike || one.has_same_output(other))
 }
 
@@ -391,10 +415,10 @@ impl SchemaWriter for TieredSink {
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {
-        self.merged.get(&table.name).map_or_else(
-            || self.native.is_intact(table),
-            |merged| self.native.is_intact(&merged.hot_table(table)),
-        )
+        match self.merged.get(&table.name) {
+            Some(merged) => self.native.is_intact(&merged.hot_table(table)),
+            None => self.native.is_intact(table),
+        }
     }
 
     fn can_alter(&self, table: &str) -> bool {
@@ -420,7 +444,7 @@ impl SchemaWriter for TieredSink {
                 self.create_view(to, None, merged)
             }
             _ => {
-                for step in merged.alter(step).iter() {
+                for step in &merged.alter(step) {
                     self.native.alter(step)?;
                 }
                 self.create_view(name, None, merged)
@@ -457,10 +481,12 @@ impl RowWriter for TieredSink {
         let Some(merged) = self.merged.get(&table.name) else {
             return self.native.is_bloated(table, changes);
         };
-        let hot = match table.key_is_rowid {
-            true => merged.ranges.complement().part_of(table, changes),
-            false if changes_plain_keys(table, changes) => Some(Cow::Borrowed(changes)),
-            false => return Ok(true),
+        let hot = if table.key_is_rowid {
+            merged.ranges.complement().part_of(table, changes)
+        } else if changes_plain_keys(table, changes) {
+            Some(Cow::Borrowed(changes))
+        } else {
+            return Ok(true);
         };
         if let Some(hot) = hot
             && self.native.is_bloated(&merged.hot_table(table), &hot)?
@@ -473,7 +499,7 @@ impl RowWriter for TieredSink {
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         // The lake may be at a version inside this batch, and so hold rows that the batch inserts
-        // and deletes again.
+        // and deletes again. Those keys are therefore written as deletions.
         let transient = transient(table, changes);
         for changes in [&transient, changes] {
             self.record_changes(table, changes);
@@ -481,31 +507,31 @@ impl RowWriter for TieredSink {
         let Some(merged) = self.merged.get(&table.name) else {
             return self.native.write(table, changes);
         };
+
+        // Write the changes that concern the lake's rows to the delta. For a table without a rowid
+        // key, that covers the hot table too.
         let connection = self.native.connection();
         let hot = merged.hot_table(table);
         let delta = merged.delta();
         for changes in [&transient, changes] {
-            let outcome = match table
-                .key_is_rowid
-                .then(|| merged.ranges.part_of(table, changes))
-            {
-                None => marks::write(connection, &hot, &delta, changes, self.at)?,
-                Some(None) => Outcome::Applied,
-                Some(Some(others)) => {
-                    delta::write(connection, table, &delta, Search::Recurring, &others)?
-                }
+            let outcome = if !table.key_is_rowid {
+                marks::write(connection, &hot, &delta, changes, self.at)?
+            } else if let Some(in_lake) = merged.ranges.part_of(table, changes) {
+                delta::write(connection, table, &delta, Search::Recurring, &in_lake)?
+            } else {
+                Outcome::Applied
             };
             if outcome != Outcome::Applied {
                 return Ok(outcome);
             }
         }
-        let changes = table
-            .key_is_rowid
-            .then(|| merged.ranges.complement().part_of(table, changes))
-            .flatten();
-        changes.map_or(Ok(Outcome::Applied), |changes| {
-            self.native.write(&hot, &changes)
-        })
+
+        if table.key_is_rowid
+            && let Some(hot_changes) = merged.ranges.complement().part_of(table, changes)
+        {
+            return self.native.write(&hot, &hot_changes);
+        }
+        Ok(Outcome::Applied)
     }
 }
 
@@ -544,17 +570,24 @@ impl Sink for TieredSink {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
-        for commit in batch.commits.iter() {
+        for commit in batch.commits {
             self.recent.skip(commit.first..commit.version);
         }
-        // Inventories use source names, which can change without a schema step in the mirror.
-        let changes = batch
+
+        // Inventories use source names, which can change without a schema step in the mirror. So
+        // any schema change of a table in the source restarts its tracking.
+        let schema_changes = batch
             .commits
             .iter()
             .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
-        for index in changes.filter_map(|change| batch.tables.position(change.before.as_ref()?)) {
-            self.recent.forget(&batch.tables[index].name);
+        for change in schema_changes {
+            if let Some(before) = &change.before
+                && let Some(index) = batch.tables.position(before)
+            {
+                self.recent.forget(&batch.tables[index].name);
+            }
         }
+
         self.count_changed_columns(batch.commits, batch.tables);
         self.native.prepare(&Batch {
             tables: &self.native_tables(batch.tables),
@@ -571,29 +604,33 @@ impl Sink for TieredSink {
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
         let mut drift = self.native.find_drift(tables, version)?;
         let (losses, first_readable) = self.link.losses();
-        if self.checked_at != Some(losses) {
-            self.inventory = None;
-            self.due.clear();
-            for table in tables.iter() {
-                let Some(merged) = self.merged.get(&table.name).cloned() else {
-                    continue;
-                };
-                // Recreate the view, because the lake may now be attached under another name.
-                let is_sound = (merged.ranges.is_empty() || merged.snapshot >= first_readable)
-                    && merged.has_valid_snapshot(self.connection(), &self.link.lake)
-                    && self
-                        .create_view(&table.name, Some(&table.source), merged)
-                        .is_ok();
-                if !is_sound {
-                    tracing::warn!(
-                        table = table.name,
-                        "the lake snapshot of a tiered table is unusable"
-                    );
-                    drift.insert(table.source.clone());
-                }
-            }
-            self.checked_at = drift.is_empty().then_some(losses);
+        if self.checked_at == Some(losses) {
+            return Ok(drift);
         }
+
+        self.inventory = None;
+        self.due.clear();
+        for table in tables.iter() {
+            let Some(merged) = self.merged.get(&table.name).cloned() else {
+                continue;
+            };
+            let has_all_files = merged.ranges.is_empty() || merged.snapshot >= first_readable;
+            let is_usable =
+                has_all_files && merged.has_valid_snapshot(self.connection(), &self.link.lake);
+            // Recreate the view, because the lake may now be attached under another name.
+            if !is_usable
+                || self
+                    .create_view(&table.name, Some(&table.source), merged)
+                    .is_err()
+            {
+                tracing::warn!(
+                    table = table.name,
+                    "the lake snapshot of a tiered table is unusable"
+                );
+                drift.insert(table.source.clone());
+            }
+        }
+        self.checked_at = drift.is_empty().then_some(losses);
         Ok(drift)
     }
 
@@ -638,11 +675,13 @@ impl Tier for TieredSink {
         }
         let inventory = self.link.inventory();
         let flushed = inventory.as_ref().map(|inventory| inventory.version);
-        // The native tables take as many rows between two flushes anyway.
+        // The native tables take this many rows between two flushes anyway, so a small table is not
+        // worth waiting for the lake.
         if source.estimate_rows(at, &table.source)? <= self.link.rules.flush_rows {
             return Ok(inventory.filter(|inventory| inventory.version == at));
         }
-        // Even a lake that has the version may not have applied the tiering rules to a new table.
+        // Even a lake that has the version may not have applied the tiering rules to a new table,
+        // so the ranges are awaited too.
         let has_ranges = inventory
             .as_ref()
             .and_then(|inventory| inventory.table(&table.source))
@@ -666,11 +705,13 @@ impl Tier for TieredSink {
         // The marks of the changes that the caller writes next carry this version.
         self.at = at;
         self.unmarkable.remove(&table.name);
+
+        // Adopt the lake's column types, which may have been widened.
         if table.projection.is_none() && lake.table.projection.is_none() {
-            for (column, there) in table.columns.iter_mut().zip(&lake.table.columns) {
-                column.column_type = there.column_type;
-                column.narrower.clone_from(&there.narrower);
-                column.has_numeric_times = there.has_numeric_times;
+            for (column, lake_column) in table.columns.iter_mut().zip(&lake.table.columns) {
+                column.column_type = lake_column.column_type;
+                column.narrower.clone_from(&lake_column.narrower);
+                column.has_numeric_times = lake_column.has_numeric_times;
             }
         }
         let Some((_, tiering_key)) = self.in_lake(inventory, table) else {
@@ -679,6 +720,8 @@ impl Tier for TieredSink {
         let Some(mut merged) = self.begin_merged(table, source, at)? else {
             return Ok(None);
         };
+
+        // Begin with all rows in the lake, and then fetch those that must be hot.
         let hot = merged.hot_table(table);
         let connection = self.native.connection();
         connection
@@ -686,17 +729,15 @@ impl Tier for TieredSink {
             .run(&connection.target.create_table(&hot, &[]))?;
         merged.pin(connection, table, (inventory, lake, tiering_key), &[])?;
         merged.ranges = Ranges::default().complement();
-        let fetched = merged.fetch(
-            connection,
-            &self.link.lake,
-            &lake.old.clone().unwrap_or_default().complement(),
-        )?;
-        let there = sql!(
+        let hot_ranges = lake.old.clone().unwrap_or_default().complement();
+        let fetched = merged.fetch(connection, &self.link.lake, &hot_ranges)?;
+
+        let lake_table = sql!(
             "{} AT (VERSION => {})",
             self.link.lake.table(&lake.table.name),
             inventory.snapshot
         );
-        let rows = connection.session.count(&there)?;
+        let rows = connection.session.count(&lake_table)?;
         self.native.filled(&hot, fetched)?;
         self.recent.forget(&table.name);
         self.create_view(&table.name, Some(&table.source), merged)?;
@@ -719,6 +760,8 @@ impl Tier for TieredSink {
         if self.has_unchecked_loss() {
             return Ok(());
         }
+
+        // A new inventory makes every table due that is merged, or may become so.
         if let Some(inventory) = self.new_inventory(version) {
             self.recent.forget_up_to(inventory.version);
             let may_merge = |lake: &LakeTable| lake.has_old() || self.link.tracker.is_some();
@@ -731,16 +774,25 @@ impl Tier for TieredSink {
             }
             self.inventory = Some(inventory);
         }
-        let index = self.due.pop_front().and_then(|name| tables.position(&name));
-        let (Some(index), Some(inventory)) = (index, self.inventory.clone()) else {
+
+        let Some(source_name) = self.due.pop_front() else {
             return Ok(());
         };
+        let Some(index) = tables.position(&source_name) else {
+            return Ok(());
+        };
+        let Some(inventory) = self.inventory.clone() else {
+            return Ok(());
+        };
+
         self.begin()?;
         let stepped = self.step(&inventory, &tables[index], source, version);
         let ended = self.end(stepped.is_ok());
         // A move runs DDL, which invalidates the cached plans.
         self.connection().session.forget_plans();
-        if stepped.and_then(|has_more| ended.map(|()| has_more))? {
+        let progress = stepped?;
+        ended?;
+        if progress == MoveProgress::MayHaveMore {
             self.due.push_back(tables[index].source.clone());
         }
         Ok(())

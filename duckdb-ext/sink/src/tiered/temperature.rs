@@ -26,26 +26,31 @@ const MIN_RESIDENCE: f64 = 1.0 / 6.0;
 const MARGIN: f64 = 0.1;
 /// Accesses within this interval count as one, because a query reads a slice in many chunks.
 const TICK_MS: i64 = 100;
+/// The number of accesses at which the term F is one half.
 const HALF_FREQUENCY: f64 = 4.0;
+/// The bytes at which the term S is one half.
 const HALF_SIZE: f64 = (16 << 20) as f64;
+/// The rank of a slice within its minimum residence. It exceeds every temperature with its margin.
+const RESIDENT_RANK: f64 = 2.0;
 
 /// An access counter with exponential decay.
 #[derive(Clone, Copy, Debug, Default)]
-struct Count {
+struct AccessCount {
+    /// The number of accesses, without decay.
     all: u64,
     /// The decayed count at `last_ms`.
     decayed: f64,
     last_ms: i64,
 }
 
-impl Count {
+impl AccessCount {
     fn at(&self, policy: &TemperaturePolicy, now_ms: i64) -> f64 {
         self.decayed * decay(policy, now_ms - self.last_ms)
     }
 
     fn add(&mut self, policy: &TemperaturePolicy, now_ms: i64) {
         if self.all == 0 || now_ms - self.last_ms >= TICK_MS {
-            *self = Count {
+            *self = AccessCount {
                 all: self.all + 1,
                 decayed: self.at(policy, now_ms) + 1.0,
                 last_ms: now_ms,
@@ -61,15 +66,15 @@ fn decay(policy: &TemperaturePolicy, passed_ms: i64) -> f64 {
 /// The access counters of a slice or a column.
 #[derive(Clone, Copy, Debug, Default)]
 struct Heat {
-    reads: Count,
-    changes: Count,
+    reads: AccessCount,
+    changes: AccessCount,
     /// True if the temperature exceeded `PROMOTE_ABOVE` at the last evaluation.
     was_above: bool,
     hot_since_ms: Option<i64>,
 }
 
 impl Heat {
-    fn count(&mut self, is_change: bool) -> &mut Count {
+    fn count(&mut self, is_change: bool) -> &mut AccessCount {
         if is_change {
             &mut self.changes
         } else {
@@ -81,6 +86,29 @@ impl Heat {
         self.reads.last_ms.max(self.changes.last_ms)
     }
 
+    /// Takes the slice out of the hot tier, and returns its claim to a place there, if it has one.
+    fn claim(&mut self, policy: &TemperaturePolicy, bytes: f64, now_ms: i64) -> Option<Claim> {
+        let temperature = self.temperature(policy, bytes, now_ms);
+        let is_above = temperature > PROMOTE_ABOVE;
+        let was_above = std::mem::replace(&mut self.was_above, is_above);
+        let Some(hot_since_ms) = self.hot_since_ms.take() else {
+            return (was_above && is_above).then_some(Claim {
+                rank: temperature,
+                hot_since_ms: now_ms,
+            });
+        };
+
+        let min_residence_ms = MIN_RESIDENCE * policy.half_life_ms as f64;
+        let rank = if ((now_ms - hot_since_ms) as f64) < min_residence_ms {
+            RESIDENT_RANK
+        } else if temperature >= DEMOTE_BELOW {
+            temperature + MARGIN
+        } else {
+            return None;
+        };
+        Some(Claim { rank, hot_since_ms })
+    }
+
     fn temperature(&self, policy: &TemperaturePolicy, bytes: f64, now_ms: i64) -> f64 {
         let [frequency, recency, size] = policy.weights;
         let accesses = self.reads.at(policy, now_ms) + self.changes.at(policy, now_ms);
@@ -89,6 +117,12 @@ impl Heat {
             - size * bytes / (bytes + HALF_SIZE);
         (sum / (frequency + recency)).max(0.0)
     }
+}
+
+/// A slice's claim to be hot. Claims with higher ranks are granted first.
+struct Claim {
+    rank: f64,
+    hot_since_ms: i64,
 }
 
 /// The division of a table into slices.
@@ -117,14 +151,14 @@ impl Slicing {
             TieringKey::Whole => (i64::MIN, i64::MAX),
             TieringKey::Time(_) | TieringKey::Rowid => (
                 number << self.bits,
-                number << self.bits | ((1 << self.bits) - 1),
+                (number << self.bits) | ((1 << self.bits) - 1),
             ),
         }
     }
 }
 
 #[derive(Debug)]
-struct Table {
+struct TableHeat {
     slicing: Slicing,
     slices: BTreeMap<i64, Heat>,
     columns: BTreeMap<String, Heat>,
@@ -154,7 +188,7 @@ pub struct AccessStats {
 #[derive(Debug)]
 pub struct AccessTracker {
     policy: TemperaturePolicy,
-    tables: BTreeMap<String, Table>,
+    tables: BTreeMap<String, TableHeat>,
 }
 
 impl AccessTracker {
@@ -167,23 +201,23 @@ impl AccessTracker {
 
     /// Sets the tables to track. Accesses to other tables are ignored.
     pub fn set_tables(&mut self, tables: impl Iterator<Item = (String, Slicing)>) {
-        let mut known = std::mem::take(&mut self.tables);
+        let mut previous = std::mem::take(&mut self.tables);
         for (name, slicing) in tables {
             // Keep the counters if the key density has changed only slightly.
-            let is_near = |bits: u32| {
-                slicing.tiering_key == TieringKey::Whole || bits.abs_diff(slicing.bits) < 2
+            let is_similar = |old: Slicing| {
+                let is_near =
+                    slicing.tiering_key == TieringKey::Whole || old.bits.abs_diff(slicing.bits) < 2;
+                old.tiering_key == slicing.tiering_key && is_near
             };
-            let table = match known.remove(&name).filter(|table| {
-                table.slicing.tiering_key == slicing.tiering_key && is_near(table.slicing.bits)
-            }) {
-                Some(table) => Table {
+            let table = match previous.remove(&name) {
+                Some(table) if is_similar(table.slicing) => TableHeat {
                     slicing: Slicing {
                         bits: table.slicing.bits,
                         ..slicing
                     },
                     ..table
                 },
-                None => Table {
+                _ => TableHeat {
                     slicing,
                     slices: BTreeMap::new(),
                     columns: BTreeMap::new(),
@@ -193,6 +227,7 @@ impl AccessTracker {
         }
     }
 
+    /// Counts a read or a change of each slice that contains one of the positions.
     pub fn count_rows(
         &mut self,
         table: &str,
@@ -204,66 +239,49 @@ impl AccessTracker {
             return;
         };
         let slicing = table.slicing;
-        let mut last = None;
-        let slices = positions.filter_map(|position| slicing.number(position));
-        for slice in slices.filter(|slice| last.replace(*slice) != Some(*slice)) {
-            table
-                .slices
-                .entry(slice)
-                .or_default()
-                .count(is_change)
-                .add(&self.policy, now_ms);
+        let mut previous_slice = None;
+        for slice in positions.filter_map(|position| slicing.number(position)) {
+            // Consecutive rows are usually in the same slice, which needs only one lookup.
+            if previous_slice == Some(slice) {
+                continue;
+            }
+            previous_slice = Some(slice);
+            let heat = table.slices.entry(slice).or_default();
+            heat.count(is_change).add(&self.policy, now_ms);
         }
     }
 
     pub(crate) fn count_column(&mut self, table: &str, column: &str, is_change: bool, now_ms: i64) {
         if let Some(table) = self.tables.get_mut(table) {
-            table
-                .columns
-                .entry(column.to_string())
-                .or_default()
-                .count(is_change)
-                .add(&self.policy, now_ms);
+            let heat = table.columns.entry(column.to_string()).or_default();
+            heat.count(is_change).add(&self.policy, now_ms);
         }
     }
 
     /// Chooses the hot slices among those for which `is_old` returns true.
     pub fn evaluate(&mut self, is_old: impl Fn(&str, (i64, i64)) -> bool, now_ms: i64) {
         let policy = self.policy;
-        let mut wanted: Vec<(f64, u64, &mut Heat, i64)> = Vec::new();
+        let mut candidates: Vec<(Claim, u64, &mut Heat)> = Vec::new();
         for (name, table) in &mut self.tables {
-            let old: Vec<bool> = table
-                .slices
-                .keys()
-                .map(|slice| is_old(name, table.slicing.range(*slice)))
-                .collect();
-            for (heat, is_old) in table.slices.values_mut().zip(old) {
-                let temperature = heat.temperature(&policy, table.slicing.bytes, now_ms);
-                let was_above = std::mem::replace(&mut heat.was_above, temperature > PROMOTE_ABOVE);
-                let rank = match heat.hot_since_ms.take() {
-                    _ if !is_old => None,
-                    Some(since)
-                        if ((now_ms - since) as f64)
-                            < MIN_RESIDENCE * policy.half_life_ms as f64 =>
-                    {
-                        Some((2.0, since))
-                    }
-                    Some(since) => {
-                        (temperature >= DEMOTE_BELOW).then_some((temperature + MARGIN, since))
-                    }
-                    None => {
-                        (was_above && temperature > PROMOTE_ABOVE).then_some((temperature, now_ms))
-                    }
-                };
-                wanted.extend(rank.map(|(rank, since)| (rank, table.slicing.rows, heat, since)));
+            let slicing = table.slicing;
+            for (slice, heat) in &mut table.slices {
+                // A young slice is hot anyway and needs no place, but its state is still updated.
+                let claim = heat.claim(&policy, slicing.bytes, now_ms);
+                if is_old(name, slicing.range(*slice))
+                    && let Some(claim) = claim
+                {
+                    candidates.push((claim, slicing.rows, heat));
+                }
             }
         }
-        wanted.sort_by(|one, other| other.0.total_cmp(&one.0));
+
+        // Grant the claims by rank, as far as they fit.
+        candidates.sort_by(|(one, ..), (other, ..)| other.rank.total_cmp(&one.rank));
         let mut capacity = policy.rows;
-        for (_, rows, heat, since) in wanted {
-            if let Some(left) = capacity.checked_sub(rows) {
-                capacity = left;
-                heat.hot_since_ms = Some(since);
+        for (claim, rows, heat) in candidates {
+            if rows <= capacity {
+                capacity -= rows;
+                heat.hot_since_ms = Some(claim.hot_since_ms);
             }
         }
     }
@@ -281,35 +299,35 @@ impl AccessTracker {
             .collect()
     }
 
+    /// Returns the statistics of every slice and column that has been accessed.
     pub fn stats(&self, now_ms: i64) -> Vec<AccessStats> {
-        let of_table = |(name, table): (&String, &Table)| {
-            let slices = table.slices.iter().map(|(slice, heat)| {
-                (
-                    None,
-                    Some((table.slicing.tiering_key, table.slicing.range(*slice))),
-                    table.slicing.bytes,
-                    heat,
-                )
-            });
-            let columns = table
-                .columns
-                .iter()
-                .map(|(column, heat)| (Some(column.clone()), None, 0.0, heat));
-            let readings = slices
-                .chain(columns)
-                .map(|(column, slice, bytes, heat)| AccessStats {
-                    table: name.clone(),
-                    column,
-                    slice,
-                    reads: heat.reads.all,
-                    changes: heat.changes.all,
-                    last_ms: heat.last_ms(),
-                    temperature: heat.temperature(&self.policy, bytes, now_ms),
-                    is_hot: heat.hot_since_ms.is_some(),
+        let mut stats = Vec::new();
+        for (name, table) in &self.tables {
+            let slicing = table.slicing;
+            let stats_of = |heat: &Heat, bytes: f64| AccessStats {
+                table: name.clone(),
+                column: None,
+                slice: None,
+                reads: heat.reads.all,
+                changes: heat.changes.all,
+                last_ms: heat.last_ms(),
+                temperature: heat.temperature(&self.policy, bytes, now_ms),
+                is_hot: heat.hot_since_ms.is_some(),
+            };
+            for (slice, heat) in &table.slices {
+                stats.push(AccessStats {
+                    slice: Some((slicing.tiering_key, slicing.range(*slice))),
+                    ..stats_of(heat, slicing.bytes)
                 });
-            readings.collect::<Vec<_>>()
-        };
-        self.tables.iter().flat_map(of_table).collect()
+            }
+            for (column, heat) in &table.columns {
+                stats.push(AccessStats {
+                    column: Some(column.clone()),
+                    ..stats_of(heat, 0.0)
+                });
+            }
+        }
+        stats
     }
 }
 
