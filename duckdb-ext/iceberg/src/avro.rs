@@ -12,10 +12,12 @@ use crate::manifest::{ColumnMetrics, Content, Entry, Manifest, SnapshotKey};
 use crate::schema::Schema;
 use crate::storage::Storage;
 
+// The values of a manifest entry's `status`.
 const EXISTING: i32 = 0;
 const ADDED: i32 = 1;
 const DELETED: i32 = 2;
 
+/// The schema of a manifest's entries. The numbers are the specification's field ids.
 static ENTRY: LazyLock<AvroSchema> = LazyLock::new(|| {
     let map = |name, id, key_id: i32, value: &str| {
         let pair = [
@@ -50,6 +52,7 @@ static ENTRY: LazyLock<AvroSchema> = LazyLock::new(|| {
     )
 });
 
+/// The schema of a manifest list's entries.
 static MANIFEST_FILE: LazyLock<AvroSchema> = LazyLock::new(|| {
     let summary = [field("contains_null", 509, "boolean")];
     let summaries =
@@ -89,10 +92,10 @@ fn record_schema(name: &str, fields: &[Json]) -> Json {
 fn with_maps(mut schema: AvroSchema) -> AvroSchema {
     match &mut schema {
         AvroSchema::Array(array) => {
-            drop(array.attributes.insert("logicalType".into(), "map".into()))
+            array.attributes.insert("logicalType".into(), "map".into());
         }
         AvroSchema::Record(record) => {
-            for field in record.fields.iter_mut() {
+            for field in &mut record.fields {
                 field.schema = with_maps(field.schema.clone());
             }
         }
@@ -114,6 +117,7 @@ fn record<const N: usize>(fields: [(&str, Value); N]) -> Value {
     )
 }
 
+/// Returns the value of an optional field, which is the second variant of its union.
 fn some(value: impl Into<Value>) -> Value {
     Value::Union(1, Box::new(value.into()))
 }
@@ -124,7 +128,8 @@ fn encode(
     records: impl Iterator<Item = Value>,
 ) -> Result<Vec<u8>> {
     let write = || {
-        // Without a codec the header names none, and PyIceberg 0.12.0 then refuses the file.
+        // Without a codec the header names none, and PyIceberg 0.12.0 then refuses the file. So the
+        // file is always compressed.
         let mut writer =
             Writer::with_codec(schema, Vec::new(), Codec::Deflate(Default::default()))?;
         for (key, value) in header {
@@ -141,52 +146,11 @@ fn encode(
 pub(crate) fn manifest(
     storage: &Storage,
     schema: &Schema,
-    (content, snapshot): (Content, SnapshotKey),
+    content: Content,
+    snapshot: SnapshotKey,
     live: &[Entry],
     removed: &[Entry],
 ) -> Result<Vec<u8>> {
-    let encode_entry = |entry: &Entry, status: i32, snapshot_id: i64| {
-        let map = |value: &dyn Fn(&ColumnMetrics) -> Option<Value>| {
-            let pair = |column: &ColumnMetrics| {
-                Some(record([
-                    ("key", column.id.into()),
-                    ("value", value(column)?),
-                ]))
-            };
-            some(Value::Array(
-                entry.metrics.iter().filter_map(pair).collect(),
-            ))
-        };
-        let file = record([
-            ("content", (entry.content as i32).into()),
-            ("file_path", storage.uri(&entry.file).into()),
-            ("file_format", "PARQUET".into()),
-            ("partition", record([])),
-            ("record_count", entry.rows.into()),
-            ("file_size_in_bytes", entry.bytes.into()),
-            ("column_sizes", map(&|column| column.bytes.map(Value::Long))),
-            ("value_counts", map(&|_| Some(entry.rows.into()))),
-            (
-                "null_value_counts",
-                map(&|column| column.nulls.map(Value::Long)),
-            ),
-            (
-                "lower_bounds",
-                map(&|column| column.lower.clone().map(Value::Bytes)),
-            ),
-            (
-                "upper_bounds",
-                map(&|column| column.upper.clone().map(Value::Bytes)),
-            ),
-        ]);
-        record([
-            ("status", status.into()),
-            ("snapshot_id", some(snapshot_id)),
-            ("sequence_number", some(entry.added.sequence)),
-            ("file_sequence_number", some(entry.added.sequence)),
-            ("data_file", file),
-        ])
-    };
     let status = |entry: &Entry| {
         if entry.added == snapshot {
             ADDED
@@ -196,26 +160,66 @@ pub(crate) fn manifest(
     };
     let live = live
         .iter()
-        .map(|entry| encode_entry(entry, status(entry), entry.added.id));
+        .map(|entry| entry_record(storage, entry, status(entry), entry.added.id));
     let removed = removed
         .iter()
-        .map(|entry| encode_entry(entry, DELETED, snapshot.id));
+        .map(|entry| entry_record(storage, entry, DELETED, snapshot.id));
+
+    let content_name = match content {
+        Content::Data => "data",
+        Content::Deletes => "deletes",
+    };
     let header = [
         ("schema", schema.json().to_string()),
         ("schema-id", schema.id.to_string()),
         ("partition-spec", "[]".to_string()),
         ("partition-spec-id", "0".to_string()),
-        (
-            "content",
-            if content == Content::Data {
-                "data"
-            } else {
-                "deletes"
-            }
-            .to_string(),
-        ),
+        ("content", content_name.to_string()),
     ];
     encode(&ENTRY, &header, live.chain(removed))
+}
+
+fn entry_record(storage: &Storage, entry: &Entry, status: i32, snapshot_id: i64) -> Value {
+    let metrics = &entry.metrics;
+    let sizes = metric_map(metrics, |column| column.bytes.map(Value::Long));
+    let value_counts = metric_map(metrics, |_| Some(entry.rows.into()));
+    let null_counts = metric_map(metrics, |column| column.nulls.map(Value::Long));
+    let lower_bounds = metric_map(metrics, |column| column.lower.clone().map(Value::Bytes));
+    let upper_bounds = metric_map(metrics, |column| column.upper.clone().map(Value::Bytes));
+    let file = record([
+        ("content", (entry.content as i32).into()),
+        ("file_path", storage.uri(&entry.file).into()),
+        ("file_format", "PARQUET".into()),
+        ("partition", record([])),
+        ("record_count", entry.rows.into()),
+        ("file_size_in_bytes", entry.bytes.into()),
+        ("column_sizes", sizes),
+        ("value_counts", value_counts),
+        ("null_value_counts", null_counts),
+        ("lower_bounds", lower_bounds),
+        ("upper_bounds", upper_bounds),
+    ]);
+    record([
+        ("status", status.into()),
+        ("snapshot_id", some(snapshot_id)),
+        ("sequence_number", some(entry.added.sequence)),
+        ("file_sequence_number", some(entry.added.sequence)),
+        ("data_file", file),
+    ])
+}
+
+/// Returns a map from field ids to one metric, without the columns that lack it.
+fn metric_map(
+    columns: &[ColumnMetrics],
+    metric: impl Fn(&ColumnMetrics) -> Option<Value>,
+) -> Value {
+    let mut pairs = Vec::new();
+    for column in columns {
+        if let Some(value) = metric(column) {
+            pairs.push(record([("key", column.id.into()), ("value", value)]));
+        }
+    }
+    some(Value::Array(pairs))
 }
 
 /// Encodes the manifest list of a snapshot.
@@ -230,6 +234,7 @@ pub(crate) fn manifest_list(
             .iter()
             .partition(|entry| entry.added == manifest.added);
         let rows = |entries: &[&Entry]| entries.iter().map(|entry| entry.rows).sum::<i64>();
+        let (removed_files, removed_rows) = manifest.removed;
         let oldest = manifest
             .entries
             .iter()
@@ -248,10 +253,10 @@ pub(crate) fn manifest_list(
             ("added_snapshot_id", manifest.added.id.into()),
             ("added_files_count", (added.len() as i32).into()),
             ("existing_files_count", (existing.len() as i32).into()),
-            ("deleted_files_count", manifest.removed.0.into()),
+            ("deleted_files_count", removed_files.into()),
             ("added_rows_count", rows(&added).into()),
             ("existing_rows_count", rows(&existing).into()),
-            ("deleted_rows_count", manifest.removed.1.into()),
+            ("deleted_rows_count", removed_rows.into()),
             ("partitions", some(Value::Array(Vec::new()))),
         ])
     };

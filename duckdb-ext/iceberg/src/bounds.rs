@@ -39,7 +39,8 @@ impl Bound {
                 .ok()
                 .filter(|value| !value.is_nan())
                 .map(Bound::Float),
-            // DuckDB prints a statistic that is not valid UTF-8 with escapes.
+            // DuckDB prints a statistic that is not valid UTF-8 with escapes, which makes it
+            // unusable as a bound.
             Type::String => (!text.contains("\\x")).then(|| Bound::Text(text.to_string())),
             _ => None,
         }
@@ -63,6 +64,7 @@ impl Bound {
         match self {
             Bound::Float(value) if *value == 0.0 => Some(Bound::Float(0.0).bytes(kind)),
             Bound::Text(text) if text.chars().count() > MAX_CHARACTERS => {
+                // Increment the last character of the prefix that has a successor.
                 let mut prefix: String = text.chars().take(MAX_CHARACTERS).collect();
                 loop {
                     if let Some(next) = (prefix.pop()?..=char::MAX).nth(1) {
@@ -80,6 +82,7 @@ impl Bound {
             (Bound::Integer(value), Type::Boolean) => value.to_le_bytes()[..1].to_vec(),
             (Bound::Integer(value), Type::Int | Type::Date) => value.to_le_bytes()[..4].to_vec(),
             (Bound::Integer(value), Type::Decimal(..)) => {
+                // Big-endian two's complement in the fewest bytes that keep one sign bit.
                 let sign_bits = if *value < 0 {
                     value.leading_ones()
                 } else {

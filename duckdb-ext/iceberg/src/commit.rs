@@ -10,7 +10,7 @@ use crate::avro;
 use crate::contents::Contents;
 use crate::manifest::{Content, Entry, Manifest, SnapshotKey};
 use crate::schema::Schema;
-use crate::storage::{Location, Storage};
+use crate::storage::{FileLocation, Storage};
 use crate::table::{History, Snapshot, Table};
 
 /// The most live entries in a manifest. It bounds the cost of changing one entry.
@@ -34,7 +34,7 @@ impl TableState {
 pub(crate) struct Commit {
     pub state: TableState,
     /// The new files that only the table's newest snapshot needs.
-    pub snapshot_files: Vec<Location>,
+    pub snapshot_files: Vec<FileLocation>,
     is_changed: bool,
     time_ms: i64,
 }
@@ -53,14 +53,16 @@ impl Commit {
     /// Removes the table from the catalog. Its snapshots remain until they expire.
     pub(crate) fn drop_table(&mut self) {
         let history = &mut self.state.history;
-        if history.table.take().is_some() {
-            for last in history.snapshots.last_mut() {
-                last.superseded_ms = Some(self.time_ms);
-            }
-            history.metadata = None;
-            self.state.manifests = Vec::new();
-            self.is_changed = true;
+        if history.table.is_none() {
+            return;
         }
+        history.table = None;
+        if let Some(last) = history.snapshots.last_mut() {
+            last.superseded_ms = Some(self.time_ms);
+        }
+        history.metadata = None;
+        self.state.manifests = Vec::new();
+        self.is_changed = true;
     }
 
     /// Adds the snapshot `key`, unless the current one has the same contents.
@@ -76,24 +78,30 @@ impl Commit {
             fields,
             mut entries,
         } = contents;
-        let current = self
-            .state
-            .history
-            .table
-            .clone()
-            .filter(|table| table.continues_at(&storage.location()));
-        let table = current
-            .and_then(|table| table.evolved(lake_table, &fields))
-            .unwrap_or_else(|| {
+
+        // Continue the published table if Iceberg allows it. Otherwise start a new one, to which
+        // every file is new.
+        let evolved = match &self.state.history.table {
+            Some(table) if table.continues_at(&storage.location()) => {
+                table.clone().evolved(lake_table, &fields)
+            }
+            _ => None,
+        };
+        let table = match evolved {
+            Some(table) => table,
+            None => {
                 self.drop_table();
-                for entry in entries.iter_mut() {
+                for entry in &mut entries {
                     entry.added = key;
                 }
                 Table::new(storage.location(), lake_table, fields, key.sequence)
-            });
+            }
+        };
+
+        // Compare the files with those of the current snapshot.
         let (kept, added): (Vec<Entry>, _) =
             entries.into_iter().partition(|entry| entry.added != key);
-        let kept: HashSet<&Location> = kept.iter().map(|entry| &entry.file).collect();
+        let kept: HashSet<&FileLocation> = kept.iter().map(|entry| &entry.file).collect();
         let removed: Vec<Entry> = self
             .state
             .entries()
@@ -102,21 +110,32 @@ impl Commit {
             .collect();
         let old = self.state.history.table.as_ref();
         let is_same_table =
-            |old: &Table| (&old.schema, old.lake_table) == (&table.schema, table.lake_table);
+            |old: &Table| old.schema == table.schema && old.lake_table == table.lake_table;
         if added.is_empty() && removed.is_empty() && old.is_some_and(is_same_table) {
             return Ok(());
         }
-        let parent = old
-            .and(self.state.history.snapshots.last())
-            .map(|parent| parent.key.id);
+        let parent = match old {
+            Some(_) => self.state.history.snapshots.last().map(|last| last.key.id),
+            None => None,
+        };
+
+        // Write the manifests and their list.
         for content in [Content::Data, Content::Deletes] {
-            let [added, removed] = [&added, &removed].map(|all| {
-                all.iter()
+            let of_kind = |entries: &[Entry]| -> Vec<Entry> {
+                entries
+                    .iter()
                     .filter(|entry| entry.content == content)
                     .cloned()
                     .collect()
-            });
-            self.replace_entries(storage, &table.schema, (content, key), added, removed)?;
+            };
+            self.replace_entries(
+                storage,
+                &table.schema,
+                content,
+                key,
+                of_kind(&added),
+                of_kind(&removed),
+            )?;
         }
         let manifests: Vec<&Manifest> = self
             .state
@@ -124,19 +143,18 @@ impl Commit {
             .iter()
             .map(|manifest| &**manifest)
             .collect();
-        let list = storage.write_metadata(
-            "snap",
-            "avro",
-            &avro::manifest_list(storage, key, &manifests)?,
-        )?;
+        let list_bytes = avro::manifest_list(storage, key, &manifests)?;
+        let list = storage.write_metadata("snap", "avro", &list_bytes)?;
+
+        // Make the new snapshot the current one.
         let mut summary = summary(&added, &removed, &self.state);
         summary.insert("maniac.version".to_string(), version.to_string());
         let time_ms = self.time_ms;
         let schema = table.schema.id;
         let manifest_list = storage.uri(&list);
         let history = &mut self.state.history;
-        for last in history.snapshots.last_mut() {
-            _ = last.superseded_ms.get_or_insert(time_ms);
+        if let Some(last) = history.snapshots.last_mut() {
+            last.superseded_ms.get_or_insert(time_ms);
         }
         history.snapshots.push(Snapshot {
             key,
@@ -160,19 +178,22 @@ impl Commit {
         &mut self,
         storage: &Storage,
         schema: &Schema,
-        (content, key): (Content, SnapshotKey),
+        content: Content,
+        key: SnapshotKey,
         added: Vec<Entry>,
         removed: Vec<Entry>,
     ) -> Result<()> {
-        // A manifest with only DELETED entries is of no use to later snapshots.
+        // A manifest with only DELETED entries is of no use to later snapshots, so it is dropped.
         self.state
             .manifests
             .retain(|manifest| manifest.content != content || !manifest.entries.is_empty());
         if added.is_empty() && removed.is_empty() {
             return Ok(());
         }
-        let gone: HashSet<&Location> = removed.iter().map(|entry| &entry.file).collect();
-        let is_live = |entry: &&Entry| !gone.contains(&entry.file);
+
+        let removed_files: HashSet<&FileLocation> =
+            removed.iter().map(|entry| &entry.file).collect();
+        let is_live = |entry: &&Entry| !removed_files.contains(&entry.file);
         let stale = self.state.manifests.extract_if(.., |manifest| {
             manifest.content == content
                 && manifest.entries.iter().filter(is_live).count() < MAX_ENTRIES
@@ -185,11 +206,15 @@ impl Commit {
             .cloned()
             .chain(added)
             .collect();
+
+        // The first manifest also records the removed entries, so there must be at least one.
         let mut chunks: Vec<&[Entry]> = live.chunks(MAX_ENTRIES).collect();
-        chunks.resize(chunks.len().max(1), &[]);
+        if chunks.is_empty() {
+            chunks.push(&[]);
+        }
         for (index, entries) in chunks.into_iter().enumerate() {
             let removed = if index == 0 { removed.as_slice() } else { &[] };
-            let bytes = avro::manifest(storage, schema, (content, key), entries, removed)?;
+            let bytes = avro::manifest(storage, schema, content, key, entries, removed)?;
             self.state.manifests.push(Arc::new(Manifest {
                 file: storage.write_metadata("manifest", "avro", &bytes)?,
                 bytes: bytes.len() as i64,
@@ -219,7 +244,8 @@ impl Commit {
                 "metadata.json",
                 json.as_bytes(),
             )?;
-            // Java's readers count up from the hint, so no file of an earlier table may follow.
+            // Java's readers count up from the hint, so no file of an earlier table may follow. The
+            // number therefore exceeds that of every file in the directory.
             let previous = history.metadata_number.max(storage.last_metadata_number()?);
             let number = previous.map_or(history.last_sequence, |previous| previous + 1);
             history.metadata = Some(file.clone());
@@ -236,59 +262,54 @@ fn summary(added: &[Entry], removed: &[Entry], after: &TableState) -> BTreeMap<S
     let is_append = removed.is_empty() && added.iter().all(|entry| entry.content == Content::Data);
     let operation = if is_append { "append" } else { "overwrite" };
     let mut summary = BTreeMap::from([("operation".to_string(), operation.to_string())]);
-    let mut count =
-        |content: Content, entries: &mut dyn Iterator<Item = &Entry>, files: &str, rows: &str| {
-            let counts: Vec<i64> = entries
-                .filter(|entry| entry.content == content)
-                .map(|entry| entry.rows)
-                .collect();
-            summary.insert(files.to_string(), counts.len().to_string());
-            summary.insert(rows.to_string(), counts.iter().sum::<i64>().to_string());
-        };
-    count(
-        Content::Data,
-        &mut added.iter(),
-        "added-data-files",
-        "added-records",
+    let mut insert = |key: &str, value: i64| {
+        summary.insert(key.to_string(), value.to_string());
+    };
+
+    let added_data = Totals::of(added, Content::Data);
+    insert("added-data-files", added_data.files);
+    insert("added-records", added_data.rows);
+    let removed_data = Totals::of(removed, Content::Data);
+    insert("deleted-data-files", removed_data.files);
+    insert("deleted-records", removed_data.rows);
+    let all_data = Totals::of(after.entries(), Content::Data);
+    insert("total-data-files", all_data.files);
+    insert("total-records", all_data.rows);
+
+    let added_deletes = Totals::of(added, Content::Deletes);
+    insert("added-delete-files", added_deletes.files);
+    insert("added-position-deletes", added_deletes.rows);
+    let removed_deletes = Totals::of(removed, Content::Deletes);
+    insert("removed-delete-files", removed_deletes.files);
+    insert("removed-position-deletes", removed_deletes.rows);
+    let all_deletes = Totals::of(after.entries(), Content::Deletes);
+    insert("total-delete-files", all_deletes.files);
+    insert("total-position-deletes", all_deletes.rows);
+
+    insert(
+        "total-files-size",
+        after.entries().map(|entry| entry.bytes).sum(),
     );
-    count(
-        Content::Data,
-        &mut removed.iter(),
-        "deleted-data-files",
-        "deleted-records",
-    );
-    count(
-        Content::Data,
-        &mut after.entries(),
-        "total-data-files",
-        "total-records",
-    );
-    count(
-        Content::Deletes,
-        &mut added.iter(),
-        "added-delete-files",
-        "added-position-deletes",
-    );
-    count(
-        Content::Deletes,
-        &mut removed.iter(),
-        "removed-delete-files",
-        "removed-position-deletes",
-    );
-    count(
-        Content::Deletes,
-        &mut after.entries(),
-        "total-delete-files",
-        "total-position-deletes",
-    );
-    summary.insert(
-        "total-files-size".to_string(),
-        after
-            .entries()
-            .map(|entry| entry.bytes)
-            .sum::<i64>()
-            .to_string(),
-    );
-    summary.insert("total-equality-deletes".to_string(), "0".to_string());
+    insert("total-equality-deletes", 0);
     summary
+}
+
+/// The numbers of files and rows in the entries of one kind.
+#[derive(Default)]
+struct Totals {
+    files: i64,
+    rows: i64,
+}
+
+impl Totals {
+    fn of<'e>(entries: impl IntoIterator<Item = &'e Entry>, content: Content) -> Totals {
+        let mut totals = Totals::default();
+        for entry in entries {
+            if entry.content == content {
+                totals.files += 1;
+                totals.rows += entry.rows;
+            }
+        }
+        totals
+    }
 }

@@ -13,7 +13,7 @@ use crate::lake::{LakeFile, LakeTable};
 use crate::manifest::{ColumnMetrics, Content, Entry, SnapshotKey};
 use crate::schema::{Field, Type};
 use crate::sql_type;
-use crate::storage::{Location, Storage};
+use crate::storage::{FileLocation, Storage, StoredFile};
 
 /// The field ids of a position delete file. DuckLake's delete files have 2147483646 and 2147483645.
 const FILE_PATH_ID: i32 = 2_147_483_546;
@@ -57,33 +57,31 @@ impl Builder<'_> {
     /// Describes a lake table by its own files. The table must have no inlined rows or deletions.
     pub(crate) fn in_place(&self, table: &LakeTable, version: Version) -> Result<Contents> {
         let fields = table.fields()?;
-        let known = |file: &LakeFile| {
+        let reusable_entry = |file: &LakeFile| {
             self.previous
                 .get(&*file.path)
                 .filter(|entry| fits(&entry.columns, table, &fields))
         };
-        let new: Vec<&str> = table
+        let new_paths: Vec<&str> = table
             .files
             .iter()
-            .filter(|file| known(file).is_none())
+            .filter(|file| reusable_entry(file).is_none())
             .map(|file| &*file.path)
             .collect();
-        let footers = footer::read(self.storage.session, &new)?;
+        let footers = footer::read(self.storage.session, &new_paths)?;
+
         let mut entries = Vec::new();
         for file in table.files.iter().filter(|file| file.rows > 0) {
-            let data = match (known(file), footers.get(&file.path)) {
+            let data = match (reusable_entry(file), footers.get(&file.path)) {
                 (Some(&entry), _) => entry.clone(),
                 (None, Some(footer)) => self.data_file(table, &fields, file, footer)?,
                 (None, None) => {
                     return Err(Error::input(format!("{} has no field ids", file.path)));
                 }
             };
-            entries.extend(
-                file.deletes
-                    .as_ref()
-                    .map(|deletes| self.delete_file(deletes, &data))
-                    .transpose()?,
-            );
+            if let Some(deletes) = &file.deletes {
+                entries.push(self.delete_file(deletes, &data)?);
+            }
             entries.push(data);
         }
         Ok(Contents {
@@ -106,10 +104,17 @@ impl Builder<'_> {
         let is_readable =
             |field: &Field| footer.name_of(field).is_none() || footer.is_readable(field);
         if fits(&columns, table, fields) && fields.iter().all(is_readable) {
-            let stored = (Location::Lake(file.path.clone()), file.rows, file.bytes);
+            let stored = StoredFile {
+                location: FileLocation::Lake(file.path.clone()),
+                rows: file.rows,
+                bytes: file.bytes,
+            };
             let entry = self.entry(Content::Data, &file.path, stored, footer.metrics(fields));
             return Ok(Entry { columns, ..entry });
         }
+
+        // Readers would misread the file, so copy it. Delete files refer to rows by position, which
+        // the copy must keep.
         let columns = select_list(fields, |field| match footer.name_of(field) {
             Some(name) => ident(name),
             None => table.default_of(field).map_or(Sql::new("NULL"), literal),
@@ -126,13 +131,13 @@ impl Builder<'_> {
     fn delete_file(&self, deletes: &str, data: &Entry) -> Result<Entry> {
         let uri = self.storage.uri(&data.file);
         let source = format!("{deletes} in {uri}");
-        if let Some(&entry) = self
-            .previous
-            .get(&*source)
-            .filter(|entry| entry.added.sequence >= data.added.sequence)
+        // A delete file applies only to data files that are not newer than itself.
+        if let Some(&entry) = self.previous.get(&*source)
+            && entry.added.sequence >= data.added.sequence
         {
             return Ok(entry.clone());
         }
+
         let fields = [
             (FILE_PATH_ID, "file_path", Type::String),
             (POSITION_ID, "pos", Type::Long),
@@ -156,19 +161,17 @@ impl Builder<'_> {
             lower: bound.clone(),
             upper: bound,
         };
-        Ok(self.entry(
-            Content::Deletes,
-            &source,
-            self.storage.write_rows("deletes", &rows, &fields)?,
-            vec![path],
-        ))
+        let written = self.storage.write_rows("deletes", &rows, &fields)?;
+        Ok(self.entry(Content::Deletes, &source, written, vec![path]))
     }
 
     /// Describes a relation by a copy of its rows. The copy is reused while they are unchanged.
     pub(crate) fn copied(&self, connection: &Connection, relation: &Relation) -> Result<Contents> {
+        // The transaction only gives all queries the same snapshot, so it is rolled back.
         connection.begin()?;
         let contents = self.copy_in_transaction(connection, relation);
-        connection.end(false).and(contents)
+        connection.end(false)?;
+        contents
     }
 
     fn copy_in_transaction(
@@ -176,45 +179,54 @@ impl Builder<'_> {
         Connection {
             session, target, ..
         }: &Connection,
-        of: &Relation,
+        relation: &Relation,
     ) -> Result<Contents> {
-        let (name, version) = match &of.rows {
-            Rows::Lake(version) => (target.table(&of.name), *version),
-            Rows::Hot(hot) => (hot.table(&of.name), state::read(session, hot)?.version),
+        let (name, version) = match &relation.rows {
+            Rows::Lake(version) => (target.table(&relation.name), *version),
+            Rows::Hot(hot) => (
+                hot.table(&relation.name),
+                state::read(session, hot)?.version,
+            ),
         };
         let mut fields = Vec::new();
         let mut last_id = 0;
         for mut row in session.rows(&sql!("DESCRIBE {name}"))? {
-            fields.push(sql_type::field(
-                &row.get::<String>()?,
-                &row.get::<String>()?,
-                &mut last_id,
-            )?);
+            let column: String = row.get()?;
+            let data_type: String = row.get()?;
+            fields.push(sql_type::field(&column, &data_type, &mut last_id)?);
         }
         let rows = sql!(
             "SELECT {} FROM {name}",
             select_list(&fields, |field| ident(&field.name))
         );
+
+        // A digest of the rows identifies the copy. It is NULL for an empty relation, which needs
+        // no file.
         let digest =
             sql!("SELECT sum(hash(_maniac_row::VARCHAR))::VARCHAR FROM ({rows}) AS _maniac_row");
-        let entry = session.value(&digest)?.map(|digest| {
+        let mut entries = Vec::new();
+        if let Some(digest) = session.value(&digest)? {
             let source = format!("{digest} of {}", Type::Struct(fields.clone()).sql());
-            self.previous.get(&*source).map_or_else(
-                || self.write_data(&source, &rows, &fields),
-                |&entry| Ok(entry.clone()),
-            )
-        });
+            let entry = match self.previous.get(&*source) {
+                Some(&entry) => entry.clone(),
+                None => self.write_data(&source, &rows, &fields)?,
+            };
+            entries.push(entry);
+        }
         Ok(Contents {
             version,
             lake_table: None,
-            entries: entry.transpose()?.into_iter().collect(),
+            entries,
             fields,
         })
     }
 
     fn write_data(&self, source: &str, rows: &Sql, fields: &[Field]) -> Result<Entry> {
         let written = self.storage.write_rows("rows", rows, fields)?;
-        let footers = footer::read(self.storage.session, &[&self.storage.path(&written.0)])?;
+        let footers = footer::read(
+            self.storage.session,
+            &[&self.storage.path(&written.location)],
+        )?;
         let metrics = footers
             .values()
             .flat_map(|footer| footer.metrics(fields))
@@ -233,17 +245,16 @@ impl Builder<'_> {
         &self,
         content: Content,
         source: &str,
-        file: (Location, i64, i64),
+        file: StoredFile,
         metrics: Vec<ColumnMetrics>,
     ) -> Entry {
-        let (file, rows, bytes) = file;
         Entry {
             content,
-            file,
+            file: file.location,
             source: source.to_string(),
             columns: BTreeMap::new(),
-            rows,
-            bytes,
+            rows: file.rows,
+            bytes: file.bytes,
             metrics,
             added: self.snapshot,
         }
@@ -253,7 +264,8 @@ impl Builder<'_> {
 /// Returns true if readers find the right values for `fields` in a file with these columns.
 fn fits(columns: &BTreeMap<i32, String>, table: &LakeTable, fields: &[Field]) -> bool {
     let names: HashMap<i32, &String> = fields.iter().map(|field| (field.id, &field.name)).collect();
-    // Trino 434 skips row groups by the statistics of the column that has the filter's name.
+    // Trino 434 skips row groups by the statistics of the column that has the filter's name. So a
+    // file does not fit if one of its columns has the name that another column has now.
     let has_reused_name = columns
         .iter()
         .filter(|(id, name)| names.get(id) != Some(name))
@@ -262,11 +274,11 @@ fn fits(columns: &BTreeMap<i32, String>, table: &LakeTable, fields: &[Field]) ->
                 .iter()
                 .any(|field| field.id != *id && field.name.to_lowercase() == name.to_lowercase())
         });
-    // Readers of format version 2 take a missing column for NULL.
-    !has_reused_name
-        && fields
-            .iter()
-            .all(|field| columns.contains_key(&field.id) || table.default_of(field).is_none())
+    // Readers of format version 2 take a missing column for NULL, so it must have no other default.
+    let has_needed_columns = fields
+        .iter()
+        .all(|field| columns.contains_key(&field.id) || table.default_of(field).is_none());
+    !has_reused_name && has_needed_columns
 }
 
 /// Casts a value for each field to the field's type.

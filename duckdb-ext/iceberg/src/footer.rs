@@ -9,7 +9,7 @@ use maniac_model::sql::{Sql, literals, sql};
 
 use crate::bounds::Bound;
 use crate::manifest::ColumnMetrics;
-use crate::schema::Field;
+use crate::schema::{Field, Type};
 
 /// The encodings of Parquet version 1. Trino 434 and Sail 0.7.2 refuse some of the newer ones.
 const ENCODINGS: [&str; 5] = [
@@ -43,8 +43,21 @@ struct Chunk {
     values: i64,
     nulls: Option<i64>,
     bytes: i64,
-    /// The minimum and maximum. Dates and times are numbers of days or microseconds.
-    range: [Option<String>; 2],
+    /// The minimum. Dates and times are numbers of days or microseconds.
+    min: Option<String>,
+    /// The maximum, in the same form.
+    max: Option<String>,
+}
+
+impl StoredField {
+    /// Parses one bound of each chunk that has values. Returns `None` if any of them is unknown.
+    fn bounds(&self, kind: &Type, bound_of: fn(&Chunk) -> Option<&str>) -> Option<Vec<Bound>> {
+        self.chunks
+            .iter()
+            .filter(|chunk| chunk.nulls != Some(chunk.values))
+            .map(|chunk| Bound::parse(kind, bound_of(chunk)?))
+            .collect()
+    }
 }
 
 /// Reads the footers of the files. The result is keyed by path.
@@ -62,7 +75,8 @@ pub(crate) fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, 
         )
     };
     let paths = literals(paths);
-    // `parquet_metadata` numbers only the primitive fields, and `parquet_schema` numbers all.
+    // `parquet_metadata` numbers only the primitive fields, and `parquet_schema` numbers all. The
+    // subquery renumbers the latter, so that the two can be joined.
     let statement = sql!(
         "SELECT file_name, field_id, name, duckdb_type, num_values, stats_null_count, total_compressed_size, \
            {} AS min, {} AS max, encodings, compression \
@@ -77,19 +91,20 @@ pub(crate) fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, 
     for mut row in session.rows(&statement)? {
         let footer = footers.entry(row.get()?).or_default();
         let field = footer.fields.entry(row.get()?).or_default();
-        (field.name, field.data_type) = (row.get()?, row.optional()?);
+        field.name = row.get()?;
+        field.data_type = row.optional()?;
+        // A nested field, or any field of a file without rows, has no chunks.
         let Some(values) = row.optional()? else {
             continue;
         };
-        let nulls = row.optional()?;
-        let bytes = row.get()?;
-        let range = [row.optional()?, row.optional()?];
         field.chunks.push(Chunk {
             values,
-            nulls,
-            bytes,
-            range,
+            nulls: row.optional()?,
+            bytes: row.get()?,
+            min: row.optional()?,
+            max: row.optional()?,
         });
+
         let encodings: String = row.get()?;
         let codec: String = row.get()?;
         footer.is_exotic |= !encodings
@@ -110,8 +125,9 @@ impl Footer {
 
     /// Returns the names of the file's columns by id, without the nested parts of `current`.
     pub(crate) fn columns(&self, current: &[Field]) -> BTreeMap<i32, String> {
-        fn is_part(id: i32, of: &Field) -> bool {
-            of.kind
+        fn is_part(id: i32, field: &Field) -> bool {
+            field
+                .kind
                 .children()
                 .iter()
                 .any(|part| part.id == id || is_part(id, part))
@@ -134,36 +150,33 @@ impl Footer {
 
     /// Returns the metrics of the primitive columns that the file has.
     pub(crate) fn metrics(&self, columns: &[Field]) -> Vec<ColumnMetrics> {
-        let metrics = |column: &Field| {
-            let chunks = &self
-                .fields
-                .get(&column.id)
-                .filter(|stored| stored.data_type.is_some())?
-                .chunks;
-            let ends = |end: usize| -> Option<Vec<Bound>> {
-                let filled = chunks
-                    .iter()
-                    .filter(|chunk| chunk.nulls != Some(chunk.values));
-                filled
-                    .map(|chunk| Bound::parse(&column.kind, chunk.range[end].as_ref()?))
-                    .collect()
-            };
-            let min = ends(0).and_then(|all| {
-                all.into_iter()
-                    .reduce(|min, one| if one < min { one } else { min })
-            });
-            let max = ends(1).and_then(|all| {
-                all.into_iter()
-                    .reduce(|max, one| if one > max { one } else { max })
-            });
-            Some(ColumnMetrics {
-                id: column.id,
-                bytes: Some(chunks.iter().map(|chunk| chunk.bytes).sum()),
-                nulls: chunks.iter().map(|chunk| chunk.nulls).sum(),
-                lower: min.map(|min| min.lower(&column.kind)),
-                upper: max.and_then(|max| max.upper(&column.kind)),
-            })
-        };
-        columns.iter().filter_map(metrics).collect()
+        columns
+            .iter()
+            .filter_map(|column| self.metrics_of(column))
+            .collect()
+    }
+
+    fn metrics_of(&self, column: &Field) -> Option<ColumnMetrics> {
+        let stored = self
+            .fields
+            .get(&column.id)
+            .filter(|stored| stored.data_type.is_some())?;
+        let minimums = stored.bounds(&column.kind, |chunk| chunk.min.as_deref());
+        let maximums = stored.bounds(&column.kind, |chunk| chunk.max.as_deref());
+        let min = minimums
+            .into_iter()
+            .flatten()
+            .reduce(|min, next| if next < min { next } else { min });
+        let max = maximums
+            .into_iter()
+            .flatten()
+            .reduce(|max, next| if next > max { next } else { max });
+        Some(ColumnMetrics {
+            id: column.id,
+            bytes: Some(stored.chunks.iter().map(|chunk| chunk.bytes).sum()),
+            nulls: stored.chunks.iter().map(|chunk| chunk.nulls).sum(),
+            lower: min.map(|min| min.lower(&column.kind)),
+            upper: max.and_then(|max| max.upper(&column.kind)),
+        })
     }
 }

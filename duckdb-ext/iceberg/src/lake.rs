@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::{Connection, Target};
@@ -62,10 +62,10 @@ pub fn prepare_lake(
     let schema = literal(&Lake::find(session, target)?.schema);
     let options = target.function("options");
     let set = target.function("set_option");
-    let chosen = sql!(
+    let current_version = sql!(
         "SELECT value FROM {options}() WHERE option_name = 'parquet_version' AND scope_entry = {schema}"
     );
-    if session.value(&chosen)?.as_deref() != Some("V1") {
+    if session.value(&current_version)?.as_deref() != Some("V1") {
         session.run(&sql!(
             "CALL {set}('parquet_version', 1, schema => {schema})"
         ))?;
@@ -85,15 +85,20 @@ impl Lake {
             literal(name),
             literal(&target.schema)
         );
-        let row = session.rows(&statement)?.pop();
-        let mut row = row
-            .ok_or_else(|| Error::not_found(format!("{} does not exist", target.display_name())))?;
+        let Some(mut row) = session.rows(&statement)?.pop() else {
+            return Err(Error::not_found(format!(
+                "{} does not exist",
+                target.display_name()
+            )));
+        };
+
         let schema = row.get()?;
         let schema_id = row.get()?;
         let tag = row.get()?;
         let data_path = absolute(&row.get::<String>()?)?;
-        let schema_path = resolve(&data_path, &row.get::<String>()?, row.get()?)?;
-        if row.get()? {
+        let schema_path = read_path(&mut row, &data_path)?;
+        let is_encrypted: bool = row.get()?;
+        if is_encrypted {
             return Err(Error::input(format!(
                 "{name} is encrypted, and Iceberg readers cannot decrypt its files: use a lake without ENCRYPTED"
             )));
@@ -116,50 +121,48 @@ impl Lake {
         let live = |table: &'static str| {
             sql!("(FROM {catalog}.ducklake_{table} WHERE end_snapshot IS NULL)")
         };
-        let own = sql!(
+        let schema_tables = sql!(
             "(FROM {} WHERE schema_id = {schema_id}) AS t",
             live("table")
         );
         let mut tables: HashMap<String, LakeTable> = HashMap::new();
+
         let columns = sql!(
             "SELECT table_name, table_id, column_id, parent_column, column_name, column_type, initial_default \
-             FROM {own} JOIN {} USING (table_id) ORDER BY table_id, column_order",
+             FROM {schema_tables} JOIN {} USING (table_id) ORDER BY table_id, column_order",
             live("column")
         );
         for mut row in session.rows(&columns)? {
             let table = tables.entry(row.get()?).or_default();
             table.id = row.get()?;
-            let id = row.get()?;
-            let parent = row.optional()?;
-            let name = row.get()?;
-            let data_type = row.get()?;
             table.columns.push(LakeColumn {
-                id,
-                parent,
-                name,
-                data_type,
+                id: row.get()?,
+                parent: row.optional()?,
+                name: row.get()?,
+                data_type: row.get()?,
                 default: row.optional()?,
             });
         }
+
         let files = sql!(
             "SELECT table_name, t.path, t.path_is_relative::BOOLEAN, f.path, f.path_is_relative::BOOLEAN, \
                f.record_count, f.file_size_bytes, f.mapping_id IS NOT NULL OR ifnull(d.format, 'parquet') <> 'parquet', \
                d.path, d.path_is_relative::BOOLEAN \
-             FROM {own} JOIN {} AS f USING (table_id) LEFT JOIN {} AS d USING (data_file_id) ORDER BY data_file_id",
+             FROM {schema_tables} JOIN {} AS f USING (table_id) LEFT JOIN {} AS d USING (data_file_id) ORDER BY data_file_id",
             live("data_file"),
             live("delete_file")
         );
         for mut row in session.rows(&files)? {
             let table = tables.entry(row.get()?).or_default();
-            let directory = resolve(&self.schema_path, &row.get::<String>()?, row.get()?)?;
-            let path = resolve(&directory, &row.get::<String>()?, row.get()?)?;
+            let directory = read_path(&mut row, &self.schema_path)?;
+            let path = read_path(&mut row, &directory)?;
             let rows = row.get()?;
             let bytes = row.get()?;
             table.has_foreign_files |= row.get::<bool>()?;
-            let deletes = row
-                .optional::<String>()?
-                .map(|path| resolve(&directory, &path, row.get()?))
-                .transpose()?;
+            let deletes = match row.optional::<String>()? {
+                Some(path) => Some(resolve(&directory, &path, row.get()?)?),
+                None => None,
+            };
             table.files.push(LakeFile {
                 path,
                 rows,
@@ -177,6 +180,7 @@ impl LakeTable {
         self.children(None, None)
     }
 
+    /// Returns the fields below `parent`. Errors name `top`, the table's column that contains them.
     fn children(&self, parent: Option<i32>, top: Option<&str>) -> Result<Vec<Field>> {
         let field = |column: &LakeColumn| {
             let top = top.unwrap_or(&column.name);
@@ -212,6 +216,13 @@ impl LakeTable {
     }
 }
 
+/// Reads the two columns `path` and `path_is_relative`, and returns an absolute path.
+fn read_path(row: &mut Row, directory: &str) -> Result<String> {
+    let path: String = row.get()?;
+    let is_relative = row.get()?;
+    resolve(directory, &path, is_relative)
+}
+
 fn resolve(directory: &str, path: &str, is_relative: bool) -> Result<String> {
     if is_relative {
         Ok(format!("{directory}{path}"))
@@ -230,22 +241,21 @@ fn absolute(path: &str) -> Result<String> {
     let in_home = local
         .strip_prefix("~/")
         .and_then(|rest| Some(std::env::home_dir()?.join(rest)));
-    let failed = |error| Error::input(format!("cannot resolve the path {path}: {error}"));
-    let mut resolved =
-        std::path::absolute(in_home.as_deref().unwrap_or(local.as_ref())).map_err(failed)?;
+    let cannot_resolve = |error| Error::input(format!("cannot resolve the path {path}: {error}"));
+    let mut resolved = std::path::absolute(in_home.as_deref().unwrap_or(local.as_ref()))
+        .map_err(cannot_resolve)?;
+
     if let Some(parent) = resolved
         .ancestors()
         .find(|ancestor| ancestor.ends_with(".."))
     {
         resolved = parent
             .canonicalize()
-            .map_err(failed)?
+            .map_err(cannot_resolve)?
             .join(resolved.strip_prefix(parent).unwrap_or(&resolved));
     }
+
     let resolved = resolved.to_string_lossy();
-    Ok(format!(
-        "{}{}",
-        resolved.trim_end_matches('/'),
-        if local.ends_with('/') { "/" } else { "" }
-    ))
+    let final_slash = if local.ends_with('/') { "/" } else { "" };
+    Ok(format!("{}{final_slash}", resolved.trim_end_matches('/')))
 }

@@ -3,6 +3,10 @@
 //! The metadata refers to the lake's own data files. A file is copied only if Iceberg readers would
 //! misread it. See docs/design/lakes.md#iceberg, and <https://iceberg.apache.org/spec/>.
 //!
+//! Start from [`Publisher`], which runs a [`Publication`] on a mirror's connection and shows the
+//! result in a [`Listing`]. [`rest::respond`] answers catalog requests from those listings. Writing
+//! the lake, choosing when to publish, and running the HTTP server are left to other crates.
+//!
 //! ```text
 //!   publisher          runs a publication, and commits it for all tables at once
 //!     lake             lists the columns and files of the lake's tables

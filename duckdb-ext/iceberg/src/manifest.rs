@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::storage::Location;
+use crate::storage::FileLocation;
 
 /// Distinguishes data files from position delete files. The values are the specification's.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub(crate) enum Content {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub content: Content,
-    pub file: Location,
+    pub file: FileLocation,
     /// Identifies what the file was derived from. While that is unchanged, the entry is reused.
     pub source: String,
     /// The names that the columns have in a data file, by field id.
@@ -48,7 +48,7 @@ pub(crate) struct SnapshotKey {
 /// A manifest file. Snapshots share it until one of its entries is removed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    pub file: Location,
+    pub file: FileLocation,
     pub bytes: i64,
     pub content: Content,
     pub added: SnapshotKey,

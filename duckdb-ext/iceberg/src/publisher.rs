@@ -17,7 +17,7 @@ use crate::contents::{Builder, Relation, Rows};
 use crate::lake::{Lake, LakeTable};
 use crate::listing::{Listing, PublishedTable};
 use crate::records::{Head, Records, is_published};
-use crate::storage::{Location, Storage, list_own_files};
+use crate::storage::{FileLocation, Storage, list_own_files};
 use crate::table::History;
 
 /// What a publication shows.
@@ -49,45 +49,50 @@ struct Published {
 }
 
 impl Publisher {
-    /// Returns the publisher of a mirror in a lake, or `None` if it does not publish. `wanted`
+    /// Returns the publisher of a mirror in a lake, or `None` if it does not publish. `requested`
     /// switches publishing on or off, and that choice is stored in the lake.
     ///
     /// # Errors
     /// Fails if the lake cannot be published, or if its catalog cannot be read or written.
     pub fn open(
         connection: &Connection,
-        wanted: Option<bool>,
+        requested: Option<bool>,
         listing: Arc<Listing>,
     ) -> Result<Option<Publisher>> {
         let Connection {
             session, target, ..
         } = connection;
-        let catalog = Pins::find(session, target);
-        let stored = catalog.map_or(Ok(false), |catalog| {
-            is_published(session, &catalog, &target.schema)
-        })?;
-        let wanted = wanted.unwrap_or(stored);
-        if wanted != stored {
+        let was_published = match Pins::find(session, target) {
+            Some(catalog) => is_published(session, &catalog, &target.schema)?,
+            None => false,
+        };
+        let publishes = requested.unwrap_or(was_published);
+
+        if publishes != was_published {
+            let lake = Lake::find(session, target)?;
             let records = Records {
                 session,
-                lake: &Lake::find(session, target)?,
+                lake: &lake,
             };
-            if wanted {
+            if publishes {
                 in_transaction(connection, || records.create())?;
             } else {
                 let (_, tables) = in_transaction(connection, || records.read())?;
                 in_transaction(connection, || records.remove())?;
-                current(&tables).try_for_each(|name| {
-                    write_hint(&Storage::new(session, records.lake, name), None)
-                })?;
+                for name in current(&tables) {
+                    write_hint(&Storage::new(session, &lake, name), None)?;
+                }
             }
         }
-        Ok(wanted.then(|| {
-            listing.update(|_| ());
-            Publisher {
-                listing,
-                state: None,
-            }
+        if !publishes {
+            return Ok(None);
+        }
+
+        // An empty update creates the status, which shows that the mirror publishes.
+        listing.update(|_| ());
+        Ok(Some(Publisher {
+            listing,
+            state: None,
         }))
     }
 
@@ -97,22 +102,25 @@ impl Publisher {
     /// A table that fails keeps its last snapshot, and the error names it. The other tables are
     /// published nevertheless. After any other error, calling again is safe.
     pub fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<()> {
-        let mut state = self
-            .state
-            .take()
-            .map_or_else(|| self.read(connection), Ok)?;
-        // An interrupted publication must leave no gap in the numbers of the metadata files. The
-        // second call reports a lasting failure.
+        // The state is taken out, so that it is read again if the publication fails halfway.
+        let mut state = match self.state.take() {
+            Some(state) => state,
+            None => self.read(connection)?,
+        };
+        // An interrupted publication must leave no gap in the numbers of the metadata files, so its
+        // hints are written first. A lasting failure is reported by the second call below.
         drop(state.write_hints(connection));
         let failures = state.publish(connection, publication)?;
         let state = self.state.insert(state);
+
         state.list(connection, &self.listing);
-        Pins {
+        let pins = Pins {
             session: &connection.session,
             catalog: &state.lake.catalog,
-        }
-        .hold()?;
+        };
+        pins.hold()?;
         state.write_hints(connection)?;
+
         let Some(first) = failures.first() else {
             return Ok(());
         };
@@ -136,15 +144,20 @@ impl Publisher {
             )
         });
         self.listing.update(|status| {
-            if let (None, Err(error)) = (&status.error, &outcome) {
-                tracing::error!(kind = ?error.kind(), "publishing to Iceberg has stopped; see maniac_status()");
-            }
-            status.error = outcome.as_ref().err().map(|error| (error.kind(), error.to_string()));
-            status.errors += u64::from(outcome.is_err());
+let Err(error) = &outcome else {
+status.error = None;
+return;
+};
+if status.error.is_none() {
+tracing::error!(kind = ?error.kind(), "publishing to Iceberg has stopped; see maniac_status()");
+}
+status.error = Some((error.kind(), error.to_string()));
+status.errors += 1;
         });
         outcome
     }
 
+    /// Reads the committed state, and discards the files of interrupted publications.
     fn read(
         &self,
         connection @ Connection {
@@ -164,7 +177,9 @@ impl Publisher {
             tables,
         };
         state.list(connection, &self.listing);
-        // The listing must precede the check, because a new owner's files are not orphans.
+
+        // List the files before checking the owner. In the other order, the list could include a
+        // new owner's files, which would then be discarded as orphans.
         let files = list_own_files(session, &state.lake)?;
         state::check_owner(connection)?;
         let records = Records {
@@ -174,9 +189,11 @@ impl Publisher {
         if state.lacks_files(&files) {
             tracing::warn!("published files are missing; publishing all tables again");
             in_transaction(connection, || {
-                records.remove().and_then(|()| records.create())
+                records.remove()?;
+                records.create()
             })?;
-            (state.head, state.tables) = Default::default();
+            state.head = Head::default();
+            state.tables = BTreeMap::new();
         }
         in_transaction(connection, || records.discard(files))?;
         Ok(state)
@@ -194,7 +211,7 @@ impl Published {
                 .chain(table.entries().map(|entry| &entry.file))
                 .chain(&table.history.metadata);
             needed
-                .map(Location::pin)
+                .map(FileLocation::pin)
                 .any(|(path, is_own)| is_own && !files.contains(path))
         })
     }
@@ -208,20 +225,21 @@ impl Published {
         let Connection { session, .. } = connection;
         let lake_tables = self.lake.tables(session)?;
         let time_ms = now_ms().max(self.head.time_ms + 1);
-        let run = Run {
+        let run = PublicationRun {
             connection,
             publication,
             lake_tables,
             time_ms,
         };
+
+        // Visit the published names too. One that has no relation any more is dropped.
         let mut relations: BTreeMap<&str, Option<&Relation>> =
             self.tables.keys().map(|name| (&**name, None)).collect();
-        relations.extend(
-            publication
-                .relations
-                .iter()
-                .map(|relation| (&*relation.name, Some(relation))),
-        );
+        for relation in &publication.relations {
+            relations.insert(&relation.name, Some(relation));
+        }
+
+        // Write each table's files.
         let mut commits = Vec::new();
         let mut failures = Vec::new();
         let mut garbage = Vec::new();
@@ -230,9 +248,10 @@ impl Published {
             let storage = Storage::new(session, &self.lake, name);
             let before = self.tables.get(name).unwrap_or(&empty);
             match run.table(&storage, before, relation) {
-                Ok(commit) => commits.extend(
-                    commit.map(|commit| (name.to_string(), storage.version_hint(), commit)),
-                ),
+                Ok(Some(commit)) => {
+                    commits.push((name.to_string(), storage.version_hint(), commit))
+                }
+                Ok(None) => {}
                 Err(error) => {
                     failures.push(Error::with_kind(
                         error.kind(),
@@ -250,7 +269,9 @@ impl Published {
         if commits.is_empty() && garbage.is_empty() && version == self.head.version {
             return Ok(failures);
         }
-        // The files that were read have the mirror's version only if nobody else has written yet.
+
+        // Commit all tables at once. The files that were read have the mirror's version only if no
+        // other process has taken over, so check that first.
         state::check_owner(connection)?;
         let records = Records {
             session,
@@ -269,6 +290,8 @@ impl Published {
             tables = commits.len(),
             "published to Iceberg"
         );
+
+        // Adopt the committed state.
         self.head = head;
         for (name, _, commit) in commits {
             let has_hint = |state: &TableState| state.history.metadata.is_some();
@@ -282,27 +305,33 @@ impl Published {
         Ok(failures)
     }
 
+    /// Shows the current tables in the listing. Unchanged metadata is not serialized again.
     fn list(&self, connection: &Connection, listing: &Listing) {
         let listed = listing.status().unwrap_or_default().tables;
-        let published = |(name, table): (&String, &TableState)| {
-            let metadata_location = Storage::new(&connection.session, &self.lake, name)
-                .uri(table.history.metadata.as_ref()?);
-            let metadata = match listed
-                .get(name)
-                .filter(|known| known.metadata_location == metadata_location)
-            {
-                Some(known) => known.metadata.clone(),
-                None => table.history.metadata_json()?.into(),
+        let mut tables = BTreeMap::new();
+        for (name, table) in &self.tables {
+            let Some(file) = &table.history.metadata else {
+                continue;
             };
-            Some((
-                name.clone(),
-                PublishedTable {
-                    metadata_location,
-                    metadata,
-                },
-            ))
-        };
-        let tables = Arc::new(self.tables.iter().filter_map(published).collect());
+            let metadata_location = Storage::new(&connection.session, &self.lake, name).uri(file);
+            let metadata = match listed.get(name) {
+                Some(before) if before.metadata_location == metadata_location => {
+                    Some(before.metadata.clone())
+                }
+                _ => table.history.metadata_json().map(Arc::from),
+            };
+            if let Some(metadata) = metadata {
+                tables.insert(
+                    name.clone(),
+                    PublishedTable {
+                        metadata_location,
+                        metadata,
+                    },
+                );
+            }
+        }
+
+        let tables = Arc::new(tables);
         listing.update(|status| {
             status.tables = tables;
             status.version = self.head.version;
@@ -333,28 +362,28 @@ fn current(tables: &BTreeMap<String, TableState>) -> impl Iterator<Item = &Strin
 
 /// Shows a table's committed metadata to the readers of its directory.
 fn write_hint(storage: &Storage, history: Option<&History>) -> Result<()> {
-    match history.and_then(|history| Some((history.metadata_json()?, history.metadata_number))) {
-        Some((json, Some(number))) => {
-            storage.write(&storage.numbered_metadata(number), json.as_bytes())?;
-            storage.write(&storage.version_hint(), number.to_string().as_bytes())
-        }
-        // A table of format 1 keeps its hint until it is published again.
-        Some((_, None)) => Ok(()),
+    let Some(json) = history.and_then(History::metadata_json) else {
         // The hint of a dropped table names no file, so that a reader fails. After a hint that is
         // no number, Java's readers would search the directory and return stale rows.
-        None => storage.write(&storage.version_hint(), b"0"),
-    }
+        return storage.write(&storage.version_hint(), b"0");
+    };
+    let Some(number) = history.and_then(|history| history.metadata_number) else {
+        // A table of format 1 keeps its hint until it is published again.
+        return Ok(());
+    };
+    storage.write(&storage.numbered_metadata(number), json.as_bytes())?;
+    storage.write(&storage.version_hint(), number.to_string().as_bytes())
 }
 
 /// The inputs that all tables of one publication share.
-struct Run<'r> {
+struct PublicationRun<'r> {
     connection: &'r Connection,
     publication: &'r Publication,
     lake_tables: HashMap<String, LakeTable>,
     time_ms: i64,
 }
 
-impl Run<'_> {
+impl PublicationRun<'_> {
     /// Writes the files for the next state of one name. Returns `None` if it is unchanged.
     fn table(
         &self,
@@ -363,46 +392,47 @@ impl Run<'_> {
         relation: Option<&Relation>,
     ) -> Result<Option<Commit>> {
         let mut commit = Commit::new(before, self.time_ms);
+        match relation {
+            Some(relation) => self.add_snapshot(&mut commit, storage, before, relation)?,
+            None => commit.drop_table(),
+        }
+        let retention_ms =
+            i64::try_from(self.publication.retention.as_millis()).unwrap_or(i64::MAX);
+        commit.finish(storage, self.time_ms - retention_ms)
+    }
+
+    /// Adds a snapshot that refers to the lake's files if possible, and otherwise to a copy.
+    fn add_snapshot(
+        &self,
+        commit: &mut Commit,
+        storage: &Storage,
+        before: &TableState,
+        relation: &Relation,
+    ) -> Result<()> {
+        let mut previous = HashMap::new();
+        if let Some(table) = &before.history.table
+            && table.continues_at(&storage.location())
+        {
+            previous.extend(before.entries().map(|entry| (&*entry.source, entry)));
+        }
         let snapshot = before.history.next_key();
-        let table = before
-            .history
-            .table
-            .as_ref()
-            .filter(|table| table.continues_at(&storage.location()));
-        let previous = before
-            .entries()
-            .filter(|_| table.is_some())
-            .map(|entry| (&*entry.source, entry))
-            .collect();
         let builder = Builder {
             storage,
             previous,
             snapshot,
         };
-        let files = relation.and_then(|relation| self.lake_tables.get(&relation.name));
-        match (relation, files.filter(|files| !files.has_foreign_files)) {
-            (None, _) => commit.drop_table(),
-            (
-                Some(Relation {
-                    rows: Rows::Lake(version),
-                    ..
-                }),
-                Some(files),
-            ) => {
-                commit.add_snapshot(storage, snapshot, builder.in_place(files, *version)?)?;
-            }
-            (Some(relation), _) if self.publication.has_changes => {
-                commit.add_snapshot(
-                    storage,
-                    snapshot,
-                    builder.copied(self.connection, relation)?,
-                )?;
-            }
-            (Some(_), _) => {}
-        }
-        let retention_ms =
-            i64::try_from(self.publication.retention.as_millis()).unwrap_or(i64::MAX);
-        commit.finish(storage, self.time_ms - retention_ms)
+
+        let contents = if let Rows::Lake(version) = relation.rows
+            && let Some(table) = self.lake_tables.get(&relation.name)
+            && !table.has_foreign_files
+        {
+            builder.in_place(table, version)?
+        } else if self.publication.has_changes {
+            builder.copied(self.connection, relation)?
+        } else {
+            return Ok(());
+        };
+        commit.add_snapshot(storage, snapshot, contents)
     }
 }
 
@@ -410,5 +440,8 @@ fn in_transaction<T>(connection: &Connection, work: impl FnOnce() -> Result<T>) 
     connection.begin()?;
     let outcome = work();
     let ended = connection.end(outcome.is_ok());
-    outcome.and_then(|value| ended.map(|()| value))
+    // The error of the work takes precedence over that of ending the transaction.
+    let value = outcome?;
+    ended?;
+    Ok(value)
 }

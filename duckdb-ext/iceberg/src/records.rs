@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use crate::commit::{Commit, TableState};
 use crate::lake::Lake;
 use crate::manifest::Manifest;
-use crate::storage::Location;
+use crate::storage::FileLocation;
 use crate::table::FORMAT;
 
 const SCHEMAS: &str = "maniac_iceberg_schemas";
@@ -38,12 +38,12 @@ pub(crate) struct Records<'r> {
 
 /// Returns true if the catalog records the named schema as published.
 pub(crate) fn is_published(session: &Session, catalog: &Sql, schema: &str) -> Result<bool> {
-    let found = session.value(&sql!(
+    let first_match = session.value(&sql!(
         "SELECT 'yes' FROM {catalog}.{SCHEMAS} JOIN {catalog}.ducklake_schema USING (schema_id) \
          WHERE end_snapshot IS NULL AND lower(schema_name) = lower({})",
         literal(schema)
-    ));
-    Ok(found?.is_some())
+    ))?;
+    Ok(first_match.is_some())
 }
 
 impl Records<'_> {
@@ -64,14 +64,9 @@ impl Records<'_> {
             catalog, schema_id, ..
         } = self.lake;
         self.pins().create()?;
-        let schemas = "schema_id BIGINT, format BIGINT, version BIGINT, published_ms BIGINT";
-        for (table, columns) in [
-            (SCHEMAS, schemas),
-            (
-                TABLES,
-                "schema_id BIGINT, table_name VARCHAR, history VARCHAR",
-            ),
-        ] {
+        let schema_columns = "schema_id BIGINT, format BIGINT, version BIGINT, published_ms BIGINT";
+        let table_columns = "schema_id BIGINT, table_name VARCHAR, history VARCHAR";
+        for (table, columns) in [(SCHEMAS, schema_columns), (TABLES, table_columns)] {
             self.run(sql!(
                 "CREATE TABLE IF NOT EXISTS {catalog}.{table} ({columns})"
             ))?;
@@ -111,14 +106,13 @@ impl Records<'_> {
                 "SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"
             ))
         };
-        let mut row = select("format, version, published_ms", SCHEMAS, "")?
-            .pop()
-            .ok_or_else(|| {
-                Error::not_found(format!(
-                    "{schema} is no longer published: attach it again with iceberg := true"
-                ))
-            })?;
-        if row.get::<i64>()? > FORMAT {
+        let Some(mut row) = select("format, version, published_ms", SCHEMAS, "")?.pop() else {
+            return Err(Error::not_found(format!(
+                "{schema} is no longer published: attach it again with iceberg := true"
+            )));
+        };
+        let format: i64 = row.get()?;
+        if format > FORMAT {
             return Err(Error::with_kind(
                 Kind::NewerFormat,
                 format!("a newer version of Maniac has published {schema}"),
@@ -128,21 +122,21 @@ impl Records<'_> {
             version: row.optional()?.map(Version),
             time_ms: row.get()?,
         };
+
         let mut tables: BTreeMap<String, TableState> = BTreeMap::new();
         for mut row in select("table_name, history", TABLES, "")? {
             let name = row.get()?;
             tables.entry(name).or_default().history = parse(&row.get::<String>()?)?;
         }
-        for mut row in select(
+        let manifests = select(
             "table_name, manifest",
             Pins::TABLE,
             " AND manifest IS NOT NULL",
-        )? {
-            tables
-                .entry(row.get()?)
-                .or_default()
-                .manifests
-                .push(Arc::new(parse(&row.get::<String>()?)?));
+        )?;
+        for mut row in manifests {
+            let table = tables.entry(row.get()?).or_default();
+            let manifest = parse(&row.get::<String>()?)?;
+            table.manifests.push(Arc::new(manifest));
         }
         Ok((head, tables))
     }
@@ -164,13 +158,13 @@ impl Records<'_> {
             after.time_ms,
             before.time_ms
         ))?;
-        match updated {
-            1 => Ok(()),
-            _ => Err(Error::with_kind(
+        if updated != 1 {
+            return Err(Error::with_kind(
                 Kind::Stale,
                 format!("another process has published {schema} meanwhile"),
-            )),
+            ));
         }
+        Ok(())
     }
 
     /// Stores a table's new state, pins its new files, and releases those of expired snapshots.
@@ -178,7 +172,7 @@ impl Records<'_> {
     pub(crate) fn write(
         &self,
         name: &str,
-        hint: &Location,
+        hint: &FileLocation,
         before: &TableState,
         commit: &Commit,
     ) -> Result<()> {
@@ -188,9 +182,11 @@ impl Records<'_> {
         let after = &commit.state;
         let name = literal(name);
         let pins = sql!("{catalog}.{}", Pins::TABLE);
-        let own = sql!("schema_id = {schema_id} AND table_name = {name}");
+        let of_table = sql!("schema_id = {schema_id} AND table_name = {name}");
         let old = current_files(before, hint);
         let new = current_files(after, hint);
+
+        // A file that is no longer current stays pinned until the last snapshot with it expires.
         let retired: Vec<&str> = old
             .keys()
             .filter(|pin| !new.contains_key(pin))
@@ -199,11 +195,13 @@ impl Records<'_> {
         if !retired.is_empty() {
             self.run(sql!(
                 "UPDATE {pins} SET last_sequence = {}, manifest = NULL \
-                 WHERE {own} AND last_sequence IS NULL AND path IN ({})",
+                 WHERE {of_table} AND last_sequence IS NULL AND path IN ({})",
                 before.history.last_sequence,
                 literals(retired)
             ))?;
         }
+
+        // Pin the new files. Those that only the newest snapshot needs expire with it.
         let row = |(path, is_own): (&str, bool), last_sequence: Sql, manifest: Sql| {
             sql!(
                 "({schema_id}, {name}, {}, {}, {last_sequence}, {manifest})",
@@ -212,33 +210,35 @@ impl Records<'_> {
             )
         };
         let mut rows = Vec::new();
-        for (pin, manifest) in new.iter().filter(|(pin, _)| !old.contains_key(pin)) {
-            rows.push(row(
-                *pin,
-                Sql::new("NULL"),
-                manifest.map_or(Ok(Sql::new("NULL")), document)?,
-            ));
+        for (pin, manifest) in &new {
+            if old.contains_key(pin) {
+                continue;
+            }
+            let manifest = match manifest {
+                Some(manifest) => document(manifest)?,
+                None => Sql::new("NULL"),
+            };
+            rows.push(row(*pin, Sql::new("NULL"), manifest));
         }
-        let newest = || sql!("{}", after.history.last_sequence);
-        rows.extend(
-            commit
-                .snapshot_files
-                .iter()
-                .map(|file| row(file.pin(), newest(), Sql::new("NULL"))),
-        );
+        for file in &commit.snapshot_files {
+            let last_sequence = sql!("{}", after.history.last_sequence);
+            rows.push(row(file.pin(), last_sequence, Sql::new("NULL")));
+        }
         if !rows.is_empty() {
             self.run(sql!(
                 "INSERT INTO {pins} VALUES {}",
                 rows.iter().joined(", ")
             ))?;
         }
+
         if after.history.oldest_sequence() != before.history.oldest_sequence() {
             self.pins().release(&sql!(
-                "{own} AND last_sequence < {}",
+                "{of_table} AND last_sequence < {}",
                 after.history.oldest_sequence()
             ))?;
         }
-        self.run(sql!("DELETE FROM {catalog}.{TABLES} WHERE {own}"))?;
+
+        self.run(sql!("DELETE FROM {catalog}.{TABLES} WHERE {of_table}"))?;
         if !after.history.snapshots.is_empty() {
             self.run(sql!(
                 "INSERT INTO {catalog}.{TABLES} VALUES ({schema_id}, {name}, {})",
@@ -256,13 +256,13 @@ impl Records<'_> {
         let Lake {
             catalog, schema_id, ..
         } = self.lake;
-        let known = self.session.query(&sql!(
+        let tracked = self.session.query(&sql!(
             "SELECT path FROM {catalog}.{} WHERE schema_id = {schema_id} \
              UNION ALL SELECT path FROM {catalog}.ducklake_files_scheduled_for_deletion",
             Pins::TABLE
         ))?;
-        let known: HashSet<String> = known.into_iter().flatten().flatten().collect();
-        files.retain(|file| !known.contains(file));
+        let tracked: HashSet<String> = tracked.into_iter().flatten().flatten().collect();
+        files.retain(|file| !tracked.contains(file));
         self.pins().schedule_deletion(&sql!(
             "SELECT unnest([{}]::VARCHAR[]) AS path",
             literals(files)
@@ -273,25 +273,24 @@ impl Records<'_> {
 /// Returns the pins of the files that the current snapshot may share with later ones.
 fn current_files<'s>(
     state: &'s TableState,
-    hint: &'s Location,
+    hint: &'s FileLocation,
 ) -> HashMap<(&'s str, bool), Option<&'s Manifest>> {
-    let manifests = state
-        .manifests
-        .iter()
-        .map(|manifest| (manifest.file.pin(), Some(&**manifest)));
-    let others = state
-        .entries()
-        .map(|entry| &entry.file)
-        .chain(state.history.table.as_ref().map(|_| hint));
-    manifests
-        .chain(others.map(|file| (file.pin(), None)))
-        .collect()
+    let mut files = HashMap::new();
+    for manifest in &state.manifests {
+        files.insert(manifest.file.pin(), Some(&**manifest));
+    }
+    for entry in state.entries() {
+        files.insert(entry.file.pin(), None);
+    }
+    if state.history.table.is_some() {
+        files.insert(hint.pin(), None);
+    }
+    files
 }
 
 fn document(value: &impl Serialize) -> Result<Sql> {
-    Ok(literal(
-        &serde_json::to_string(value).map_err(Error::source)?,
-    ))
+    let json = serde_json::to_string(value).map_err(Error::source)?;
+    Ok(literal(&json))
 }
 
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {

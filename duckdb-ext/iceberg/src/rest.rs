@@ -21,18 +21,7 @@ pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
             200,
             &json!({"defaults": {}, "overrides": {}, "endpoints": ENDPOINTS}),
         ),
-        ["v1", "namespaces"] => match request
-            .parameter("parent")
-            .filter(|parent| !parent.is_empty())
-        {
-            Some(parent) => in_namespace(mirrors, parent, |_, _| {
-                Response::json(200, &json!({"namespaces": []}))
-            }),
-            None => {
-                let names: Vec<[&String; 1]> = mirrors.iter().map(|(name, _)| [name]).collect();
-                Response::json(200, &json!({"namespaces": names}))
-            }
-        },
+        ["v1", "namespaces"] => list_namespaces(mirrors, request.parameter("parent")),
         ["v1", "namespaces", namespace] => in_namespace(mirrors, namespace, |name, status| {
             let mut properties = json!({"maniac.published-ms": status.published_ms.to_string()});
             if let Some(version) = status.version {
@@ -49,28 +38,7 @@ pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
                 Response::json(200, &json!({"identifiers": tables.collect::<Vec<_>>()}))
             })
         }
-        ["v1", "namespaces", namespace, "tables", table] => {
-            // Spark first asks for `shop.orders.files` in the namespace `shop.orders`. It tries the
-            // metadata table only after this kind of error.
-            let mirror = find(
-                mirrors.iter().map(|(name, status)| (name, status)),
-                namespace,
-            );
-            let Some((_, table)) = mirror.and_then(|(_, status)| find(status.tables.iter(), table))
-            else {
-                let message =
-                    format!("no attached mirror {namespace} has published a table {table}");
-                return not_found("NoSuchTableException", message);
-            };
-            let location = Value::from(&*table.metadata_location);
-            let metadata = &table.metadata;
-            Response::json(
-                200,
-                &format!(
-                    r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#
-                ),
-            )
-        }
+        ["v1", "namespaces", namespace, "tables", table] => load_table(mirrors, namespace, table),
         _ => not_found(
             "NotFoundException",
             "this is a read-only Iceberg REST catalog; see /v1/config".to_string(),
@@ -78,6 +46,39 @@ pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
     }
 }
 
+fn list_namespaces(mirrors: &[(String, Status)], parent: Option<&str>) -> Response {
+    // Namespaces are not nested, so a parent has no children.
+    if let Some(parent) = parent
+        && !parent.is_empty()
+    {
+        return in_namespace(mirrors, parent, |_, _| {
+            Response::json(200, &json!({"namespaces": []}))
+        });
+    }
+    let names: Vec<[&String; 1]> = mirrors.iter().map(|(name, _)| [name]).collect();
+    Response::json(200, &json!({"namespaces": names}))
+}
+
+fn load_table(mirrors: &[(String, Status)], namespace: &str, table: &str) -> Response {
+    let mirror = find(
+        mirrors.iter().map(|(name, status)| (name, status)),
+        namespace,
+    );
+    let Some((_, published)) = mirror.and_then(|(_, status)| find(status.tables.iter(), table))
+    else {
+        // A missing namespace is reported as a missing table too. Spark first asks for
+        // `shop.orders.files` in the namespace `shop.orders`, and tries the metadata table only
+        // after this kind of error.
+        let message = format!("no attached mirror {namespace} has published a table {table}");
+        return not_found("NoSuchTableException", message);
+    };
+    let location = Value::from(&*published.metadata_location);
+    let metadata = &published.metadata;
+    let body = format!(r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#);
+    Response::json(200, &body)
+}
+
+/// Calls `answer` with the name and the state of a mirror, or reports that it does not exist.
 fn in_namespace(
     mirrors: &[(String, Status)],
     name: &str,
@@ -96,12 +97,12 @@ fn in_namespace(
 /// encode a space as `+`.
 fn find<'n, T>(
     all: impl Iterator<Item = (&'n String, T)>,
-    wanted: &str,
+    requested: &str,
 ) -> Option<(&'n String, T)> {
     let fold = |name: &str| name.to_lowercase().replace('+', " ");
-    let folded = fold(wanted);
+    let folded = fold(requested);
     all.filter(|(name, _)| fold(name) == folded)
-        .min_by_key(|(name, _)| *name != wanted)
+        .min_by_key(|(name, _)| *name != requested)
 }
 
 fn not_found(kind: &str, message: String) -> Response {

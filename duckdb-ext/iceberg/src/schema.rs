@@ -68,7 +68,8 @@ impl Type {
             "timestamp" | "timestamp_us" | "timestamp_ms" | "timestamp_s" => Type::Timestamp,
             "timestamptz" | "timestamp with time zone" => Type::Timestamptz,
             "varchar" | "json" => Type::String,
-            // Spark 3.5 refuses a table with a `time`, and its filters on a `uuid` lose rows.
+// Spark 3.5 refuses a table with a `time`, and its filters on a `uuid` lose rows, so
+// both are published as strings.
             "time" | "uuid" => Type::String,
             "blob" => Type::Binary,
             _ if lower.starts_with("enum(") => Type::String,
@@ -204,11 +205,10 @@ impl Schema {
     /// keeps its meaning, or is above `last_id`. Without `may_rename`, another name means that an
     /// id was reused.
     pub(crate) fn evolves_to(&self, fields: &[Field], last_id: i32, may_rename: bool) -> bool {
-        fields.iter().all(
-            |new| match self.fields.iter().find(|old| old.id == new.id) {
-                Some(old) => old.kind == new.kind && (may_rename || old.name == new.name),
-                None => new.id > last_id,
-            },
-        )
+        let is_allowed = |new: &Field| match self.fields.iter().find(|old| old.id == new.id) {
+            Some(old) => old.kind == new.kind && (may_rename || old.name == new.name),
+            None => new.id > last_id,
+        };
+        fields.iter().all(is_allowed)
     }
 }

@@ -37,23 +37,24 @@ impl Parser<'_> {
                 self.field("value", value)?,
             ])))
         } else if let Some(members) = arguments("STRUCT(") {
-            let member = |text: &str| {
-                let text = text.trim();
-                let name = split(text, ' ')[0];
-                let unquoted = name
-                    .strip_prefix('"')
-                    .and_then(|name| name.strip_suffix('"'))
-                    .unwrap_or(name);
-                self.field(&unquoted.replace("\"\"", "\""), &text[name.len()..])
-            };
-            members
-                .into_iter()
-                .map(member)
-                .collect::<Result<_>>()
-                .map(Type::Struct)
+            let mut fields = Vec::new();
+            for member in members {
+                fields.push(self.member(member.trim())?);
+            }
+            Ok(Type::Struct(fields))
         } else {
             Type::holding(text, self.column)
         }
+    }
+
+    /// Parses a struct's member, which is a name that may be quoted, a space, and a type.
+    fn member(&mut self, text: &str) -> Result<Field> {
+        let name = split(text, ' ')[0];
+        let unquoted = name
+            .strip_prefix('"')
+            .and_then(|name| name.strip_suffix('"'))
+            .unwrap_or(name);
+        self.field(&unquoted.replace("\"\"", "\""), &text[name.len()..])
     }
 }
 
@@ -63,7 +64,8 @@ fn split(text: &str, separator: char) -> Vec<&str> {
     let mut quote = None;
     let is_separator = |character| {
         match (quote, character) {
-            (Some(open), _) => quote = (open != character).then_some(open),
+            (Some(open), _) if open == character => quote = None,
+            (Some(_), _) => {}
             (None, '"' | '\'') => quote = Some(character),
             (None, '(') => depth += 1,
             (None, ')') => depth -= 1,

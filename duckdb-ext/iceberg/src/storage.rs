@@ -29,21 +29,28 @@ const NUMBERED_METADATA: &str = "metadata/v*.metadata.json";
 
 /// A file that published metadata refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Location {
+pub(crate) enum FileLocation {
     /// One of the lake's data files, by its absolute path or URL.
     Lake(String),
     /// A file that the publisher wrote, relative to the lake's data path.
     Own(String),
 }
 
-impl Location {
+impl FileLocation {
     /// Returns the path under which the file is pinned, and whether it is an own file.
     pub(crate) fn pin(&self) -> (&str, bool) {
         match self {
-            Location::Lake(path) => (path.rsplit('/').next().unwrap_or_default(), false),
-            Location::Own(path) => (path, true),
+            FileLocation::Lake(path) => (path.rsplit('/').next().unwrap_or_default(), false),
+            FileLocation::Own(path) => (path, true),
         }
     }
+}
+
+/// A Parquet file with its size.
+pub(crate) struct StoredFile {
+    pub location: FileLocation,
+    pub rows: i64,
+    pub bytes: i64,
 }
 
 /// The files of one table during one publication.
@@ -68,16 +75,16 @@ impl<'s> Storage<'s> {
     }
 
     /// Returns the path by which DuckDB opens a file.
-    pub(crate) fn path(&self, file: &Location) -> String {
+    pub(crate) fn path(&self, file: &FileLocation) -> String {
         match file {
-            Location::Lake(path) => path.clone(),
-            Location::Own(path) => format!("{}{path}", self.lake.data_path),
+            FileLocation::Lake(path) => path.clone(),
+            FileLocation::Own(path) => format!("{}{path}", self.lake.data_path),
         }
     }
 
     /// Returns the URI by which metadata refers to a file. Manifests and delete files must use the
     /// same text, or readers ignore the deletions.
-    pub(crate) fn uri(&self, file: &Location) -> String {
+    pub(crate) fn uri(&self, file: &FileLocation) -> String {
         let path = self.path(file);
         if path.starts_with('/') {
             format!("file://{path}")
@@ -88,17 +95,17 @@ impl<'s> Storage<'s> {
 
     /// Returns the URI of the table's directory.
     pub(crate) fn location(&self) -> String {
-        self.uri(&Location::Own(self.directory.clone()))
+        self.uri(&FileLocation::Own(self.directory.clone()))
     }
 
     /// Returns the file that names the current metadata, for readers without a catalog.
-    pub(crate) fn version_hint(&self) -> Location {
-        Location::Own(format!("{}/metadata/version-hint.text", self.directory))
+    pub(crate) fn version_hint(&self) -> FileLocation {
+        FileLocation::Own(format!("{}/metadata/version-hint.text", self.directory))
     }
 
     /// Returns the metadata file that a version hint of `number` names.
-    pub(crate) fn numbered_metadata(&self, number: i64) -> Location {
-        Location::Own(format!(
+    pub(crate) fn numbered_metadata(&self, number: i64) -> FileLocation {
+        FileLocation::Own(format!(
             "{}/metadata/v{number}.metadata.json",
             self.directory
         ))
@@ -111,24 +118,16 @@ impl<'s> Storage<'s> {
             self.lake.data_path, self.directory
         ));
         let number = |path: String| {
-            path.strip_suffix(".metadata.json")?
-                .rsplit_once("/v")?
-                .1
-                .parse()
-                .ok()
+            let (_, digits) = path.strip_suffix(".metadata.json")?.rsplit_once("/v")?;
+            digits.parse().ok()
         };
-        Ok(self
-            .session
-            .query(&sql!("FROM glob({pattern})"))?
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(number)
-            .max())
+        let rows = self.session.query(&sql!("FROM glob({pattern})"))?;
+        let paths = rows.into_iter().flatten().flatten();
+        Ok(paths.filter_map(number).max())
     }
 
     /// Returns an unused name that begins with `prefix`, which includes a subdirectory.
-    fn new_file(&self, prefix: &str, suffix: &str) -> Location {
+    fn new_file(&self, prefix: &str, suffix: &str) -> FileLocation {
         let path = format!(
             "{}/{prefix}-{}{}.{suffix}",
             self.directory,
@@ -136,7 +135,7 @@ impl<'s> Storage<'s> {
             Uuid::new_v4().simple()
         );
         self.written.borrow_mut().push(path.clone());
-        Location::Own(path)
+        FileLocation::Own(path)
     }
 
     /// Writes a new metadata file.
@@ -145,18 +144,18 @@ impl<'s> Storage<'s> {
         prefix: &str,
         suffix: &str,
         bytes: &[u8],
-    ) -> Result<Location> {
+    ) -> Result<FileLocation> {
         let file = self.new_file(&format!("metadata/{prefix}"), suffix);
         self.write(&file, bytes)?;
         Ok(file)
     }
 
     /// Creates or replaces a file. No reader sees a part of it.
-    pub(crate) fn write(&self, file: &Location, bytes: &[u8]) -> Result<()> {
-        let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
+    pub(crate) fn write(&self, file: &FileLocation, bytes: &[u8]) -> Result<()> {
+        let mut hex = String::new();
+        for byte in bytes {
             write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
-            hex
-        });
+        }
         let statement = sql!(
             "COPY (SELECT unhex({})) TO {} (FORMAT blob, USE_TMP_FILE true)",
             literal(&hex),
@@ -166,13 +165,13 @@ impl<'s> Storage<'s> {
         Ok(())
     }
 
-    /// Writes the rows of a query to a new Parquet file. Returns it with its rows and bytes.
+    /// Writes the rows of a query to a new Parquet file.
     pub(crate) fn write_rows(
         &self,
         prefix: &str,
         rows: &Sql,
         fields: &[Field],
-    ) -> Result<(Location, i64, i64)> {
+    ) -> Result<StoredFile> {
         let file = self.new_file(&format!("data/{prefix}"), "parq");
         let path = self.prepare(&file)?;
         let ids = field_ids(fields);
@@ -180,22 +179,29 @@ impl<'s> Storage<'s> {
         let count = self
             .session
             .run(&sql!("COPY ({rows}) TO {path} ({options})"))?;
-        let size = self
+
+        let Some(mut size) = self
             .session
             .rows(&sql!("SELECT size FROM read_blob({path})"))?
-            .pop();
-        let mut size = size.ok_or_else(|| {
-            Error::with_kind(Kind::Unavailable, format!("{path} was not written"))
-        })?;
-        Ok((file, count as i64, size.get()?))
+            .pop()
+        else {
+            return Err(Error::with_kind(
+                Kind::Unavailable,
+                format!("{path} was not written"),
+            ));
+        };
+        Ok(StoredFile {
+            location: file,
+            rows: count as i64,
+            bytes: size.get()?,
+        })
     }
 
     /// Creates a local file's directory, and returns its path as a literal.
-    fn prepare(&self, file: &Location) -> Result<Sql> {
+    fn prepare(&self, file: &FileLocation) -> Result<Sql> {
         let path = self.path(file);
-        if let Some(directory) = Path::new(&path)
-            .parent()
-            .filter(|directory| directory.is_absolute())
+        if let Some(directory) = Path::new(&path).parent()
+            && directory.is_absolute()
         {
             std::fs::create_dir_all(directory).map_err(|error| {
                 Error::with_kind(
@@ -223,18 +229,12 @@ pub(crate) fn list_own_files(session: &Session, lake: &Lake) -> Result<Vec<Strin
         format!("{tables}/{NUMBERED_METADATA}"),
     ]);
     let relative = |path: String| {
-        Some(format!(
-            "{directory}/{}",
-            path.rsplit_once(&format!("/{directory}/"))?.1
-        ))
+        let (_, in_directory) = path.rsplit_once(&format!("/{directory}/"))?;
+        Some(format!("{directory}/{in_directory}"))
     };
-    Ok(session
-        .query(&sql!("FROM glob([{patterns}])"))?
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(relative)
-        .collect())
+    let rows = session.query(&sql!("FROM glob([{patterns}])"))?;
+    let paths = rows.into_iter().flatten().flatten();
+    Ok(paths.filter_map(relative).collect())
 }
 
 /// The dot keeps this name apart from the directories that DuckLake creates.
@@ -251,8 +251,10 @@ fn directory_name(name: &str) -> String {
         return plain;
     }
     // FNV-1a, because the name must be the same in every build.
-    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0100_0000_01b3;
+    let hash = name.bytes().fold(FNV_OFFSET_BASIS, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME)
     });
     format!("{plain}.{hash:016x}")
 }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::manifest::SnapshotKey;
 use crate::schema::{Field, Schema, last_id};
-use crate::storage::Location;
+use crate::storage::FileLocation;
 
 /// The version of the publisher's tables and of the JSON documents in them.
 pub(crate) const FORMAT: i64 = 2;
@@ -25,7 +25,7 @@ pub(crate) struct History {
     pub snapshots: Vec<Snapshot>,
     pub last_sequence: i64,
     /// The current metadata file of `table`.
-    pub metadata: Option<Location>,
+    pub metadata: Option<FileLocation>,
     /// The N of `vN.metadata.json`, the copy of `metadata` for readers of the directory. Format 1
     /// has no such copy.
     pub metadata_number: Option<i64>,
@@ -129,23 +129,22 @@ impl History {
     pub(crate) fn count_expired(&self, cutoff_ms: i64) -> usize {
         let is_old =
             |snapshot: &&Snapshot| snapshot.superseded_ms.is_some_and(|time| time <= cutoff_ms);
-        self.snapshots
-            .iter()
-            .take_while(is_old)
-            .count()
-            .max(self.snapshots.len().saturating_sub(MAX_SNAPSHOTS))
+        let too_old = self.snapshots.iter().take_while(is_old).count();
+        let too_many = self.snapshots.len().saturating_sub(MAX_SNAPSHOTS);
+        too_old.max(too_many)
     }
 
+    /// Removes the expired snapshots, and the schemas that only they have used.
     pub(crate) fn expire(&mut self, cutoff_ms: i64) {
         self.snapshots.drain(..self.count_expired(cutoff_ms));
         if let Some(table) = &mut self.table {
-            let own = self
+            let oldest_snapshot = self
                 .snapshots
                 .iter()
                 .find(|snapshot| snapshot.key.sequence >= table.first_sequence);
             table
                 .old_schemas
-                .retain(|schema| own.is_some_and(|oldest| schema.id >= oldest.schema));
+                .retain(|schema| oldest_snapshot.is_some_and(|oldest| schema.id >= oldest.schema));
         }
     }
 
@@ -160,12 +159,13 @@ impl History {
     pub(crate) fn metadata_json(&self) -> Option<String> {
         let table = self.table.as_ref()?;
         let current = self.snapshots.last()?;
-        let own = || {
+        // The history also has the snapshots of earlier tables of this name.
+        let table_snapshots = || {
             self.snapshots
                 .iter()
                 .filter(|snapshot| snapshot.key.sequence >= table.first_sequence)
         };
-        let log = own().map(
+        let log = table_snapshots().map(
             |snapshot| json!({"snapshot-id": snapshot.key.id, "timestamp-ms": snapshot.time_ms}),
         );
         let metadata = json!({
@@ -188,7 +188,7 @@ impl History {
             "properties": {"gc.enabled": "false"},
             "current-snapshot-id": current.key.id,
             "refs": {"main": {"snapshot-id": current.key.id, "type": "branch"}},
-            "snapshots": own().map(Snapshot::json).collect::<Vec<_>>(),
+            "snapshots": table_snapshots().map(Snapshot::json).collect::<Vec<_>>(),
             "snapshot-log": log.collect::<Vec<_>>(),
             "metadata-log": [],
         });
