@@ -1,6 +1,8 @@
 //! Implements `maniac_model::sql::sql!`, which documents and tests the behaviour.
 //!
 //! A declarative macro cannot see the variables that a format string captures, as in `"{name}"`.
+//! This crate finds those names. Which types may appear in SQL is left to the function that `sql!`
+//! passes to [`checked_format!`].
 
 #![warn(missing_docs)]
 
@@ -16,6 +18,7 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
     let template = groups.next().expect("a format string").remove(0);
     let mut captures = placeholder_names(&template.to_string());
 
+    // `push` appends `, name = check(&(value))` to the arguments of `format!`.
     let mut arguments = TokenStream::from(template.clone());
     let mut push = |name: Option<&Ident>, value: &[TokenTree]| {
         arguments.extend(tokens(","));
@@ -27,6 +30,8 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
         reference.extend([parenthesized(value.iter().cloned().collect())]);
         arguments.extend(check.iter().cloned().chain([parenthesized(reference)]));
     };
+
+    // An explicit `name = value` takes the place of a captured variable.
     for argument in groups {
         match argument.as_slice() {
             [TokenTree::Ident(name), sign, value @ ..]
@@ -39,6 +44,7 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
             value => push(None, value),
         }
     }
+
     for capture in captures {
         // The span of the format string makes the name resolve in the caller's scope.
         let variable = Ident::new(&capture, template.span());
