@@ -35,23 +35,26 @@ pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> O
     };
     let (time, modifiers) = arguments.split_first()?;
     let checked = range_check(time);
-    // A view follows the current versions of SQLite.
+
+    // A routed query reports how its version of SQLite behaves. A view follows current versions.
     let truncates = routed.is_none_or(|query| query.truncates_times);
     let rounds = name == "julianday"
         && modifiers.is_empty()
         && !is_now(time)
         && routed.is_none_or(|query| query.rounds_to_milliseconds);
     let time = if rounds {
-        to_milliseconds(time, truncates)
+        to_milliseconds(time, truncates)?
     } else {
-        evaluate(format, time, modifiers, truncates)
-    }?;
+        evaluate(format, time, modifiers, truncates)?
+    };
+
     let seconds = || {
         sql!(
             "(epoch_ms(date_trunc('second', {})) // 1000)",
             checked(&sql!("CAST({time} AS TIMESTAMP)"))
         )
     };
+    // These conversions mean the same in DuckDB's `strftime`.
     let is_portable = format
         .split('%')
         .skip(1)
@@ -104,46 +107,61 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
         ),
         (Class::Real | Class::Numeric, [first, steps @ ..]) if is_epoch(first) => {
             let julian = sql!("CAST(trunc({sql} * 1000 + {UNIX_EPOCH} + 0.5) AS BIGINT)");
-            // Older versions may lose a millisecond when they add months to a time with a fraction.
-            (
-                range_check(time)(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)")),
-                !steps.is_empty(),
-                steps,
-            )
+            let from_epoch =
+                range_check(time)(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)"));
+            // Older versions may lose a millisecond when they add months to a time with a fraction,
+            // so the fraction counts only if modifiers follow.
+            (from_epoch, !steps.is_empty(), steps)
         }
         (Class::Text | Class::Json, steps) if !sql.to_ascii_lowercase().contains("'now'") => {
             (parse(&time.text().ok()?, is_routed), true, steps)
         }
         _ => return None,
     };
-    // Versions of SQLite differ in when they round to milliseconds. That can change the second
-    // after a modifier, and otherwise only the fields that derive from the Julian day.
-    if is_routed && has_fraction {
-        let limit = if truncates { 999_999 } else { 999_499 };
-        let ends_day = sql!("CAST({parsed} AS TIME) >= TIME '23:59:59.{limit}'");
-        let may_round = match format {
-            "%J" => sql!("microsecond({parsed}) % 1000000 <> 0"),
-            _ if truncates && !matches!(time.class, Class::Text | Class::Json) => Sql::default(),
-            _ if steps.first().and_then(start_of).is_some() => ends_day,
-            _ if format == "%s"
-                || (!steps.is_empty()
-                    && (format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock))) =>
-            {
-                sql!("microsecond({parsed}) % 1000000 >= {limit}")
-            }
-            _ => ends_day,
-        };
-        if !may_round.is_empty() {
-            parsed = guard::unless(
-                &may_round,
-                "SQLite may round a fraction of a second",
-                &parsed,
-            );
-        }
+
+    if is_routed
+        && has_fraction
+        && let Some(may_round) = rounding_risk(format, &parsed, time.class, steps, truncates)
+    {
+        parsed = guard::unless(
+            &may_round,
+            "SQLite may round a fraction of a second",
+            &parsed,
+        );
     }
-    steps
-        .iter()
-        .try_fold(parsed, |time, step| modified(&time, step))
+    for step in steps {
+        parsed = modified(&parsed, step)?;
+    }
+    Some(parsed)
+}
+
+/// Returns a predicate for the times whose result may depend on SQLite's version, if there are any.
+///
+/// Versions of SQLite differ in when they round to milliseconds. That can change the second after a
+/// modifier, and otherwise only the fields that derive from the Julian day.
+fn rounding_risk(
+    format: &str,
+    time: &Sql,
+    class: Class,
+    steps: &[Value],
+    truncates: bool,
+) -> Option<Sql> {
+    if format == "%J" {
+        return Some(sql!("microsecond({time}) % 1000000 <> 0"));
+    }
+    if truncates && !matches!(class, Class::Text | Class::Json) {
+        return None;
+    }
+
+    let limit = if truncates { 999_999 } else { 999_499 };
+    let discards_clock = steps.first().and_then(start_of).is_some();
+    let involves_clock = format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock);
+    let may_change_second = format == "%s" || (!steps.is_empty() && involves_clock);
+    if may_change_second && !discards_clock {
+        Some(sql!("microsecond({time}) % 1000000 >= {limit}"))
+    } else {
+        Some(sql!("CAST({time} AS TIME) >= TIME '23:59:59.{limit}'"))
+    }
 }
 
 /// Rounds a time with the floating-point operations of SQLite's `computeJD`.
@@ -173,6 +191,7 @@ fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
     ))
 }
 
+/// Returns the function that checks a time's year. A view's must work without the extension.
 fn range_check(time: &Value) -> fn(&Sql) -> Sql {
     if time.is_routed {
         within_years
@@ -196,7 +215,7 @@ fn start_of(modifier: &Value) -> Option<&str> {
         .filter(|unit| ["day", "month", "year"].contains(unit))
 }
 
-/// A view must also work without the extension.
+/// Parses a text as a time. A view must also work without the extension, so it uses plain SQL.
 fn parse(text: &Sql, is_routed: bool) -> Sql {
     if is_routed {
         return sql!("make_timestamp({PARSE}({text}))");
@@ -207,18 +226,21 @@ fn parse(text: &Sql, is_routed: bool) -> Sql {
     )
 }
 
+/// Applies a modifier such as `start of day` or `+1 month`.
 fn modified(time: &Sql, modifier: &Value) -> Option<Sql> {
     if let Some(unit) = start_of(modifier) {
         return Some(sql!("date_trunc({}, {time})", literal(unit)));
     }
-    if let Some(text) = modifier.constant_text().filter(|_| !modifier.is_routed) {
-        return view_clock::modified(time, text);
+    if let Some(text) = modifier.constant_text() {
+        if !modifier.is_routed {
+            return view_clock::modified(time, text);
+        }
+        // Refuse a constant modifier now if it would fail at run time.
+        if modify(0, text).is_err() {
+            return None;
+        }
     }
-    let text = modifier.text().ok().filter(|_| {
-        modifier
-            .constant_text()
-            .is_none_or(|text| modify(0, text).is_ok())
-    })?;
+    let text = modifier.text().ok()?;
     Some(sql!("make_timestamp({MODIFY}(epoch_us({time}), {text}))"))
 }
 

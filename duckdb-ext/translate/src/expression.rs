@@ -13,23 +13,22 @@ use crate::value::{Class, Storage, Value, ascii_lower, choice, common_class, lis
 use crate::{guard, json_function};
 
 impl Scope<'_> {
+    /// Translates an expression that a query computes with.
     pub(crate) fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        match self.result(expression)? {
-            Value {
-                class: Class::Incomplete,
-                ..
-            } => Err(Untranslatable(format!(
+        let value = self.result(expression)?;
+        if value.class == Class::Incomplete {
+            return Err(Untranslatable(format!(
                 "it computes with {expression}, some of whose values are NULL in the mirror: see {REJECTS_TABLE}"
-            ))),
-            value => Ok(value),
+            )));
         }
+        Ok(value)
     }
 
     /// Translates an expression that a query returns unchanged.
     pub(crate) fn result(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        let translate = || {
-            self.grouping_key(expression)
-                .map_or_else(|| self.translate(expression), Ok)
+        let translate = || match self.grouping_key(expression) {
+            Some(key) => Ok(key),
+            None => self.translate(expression),
         };
         let value = self.budget.nested(translate, Value::size)?;
         Ok(Value {
@@ -40,15 +39,15 @@ impl Scope<'_> {
 
     /// Returns the key of GROUP BY that an expression repeats.
     fn grouping_key(&self, expression: &Expr<'_>) -> Option<Value> {
-        let grouping = self
-            .grouping
-            .filter(|grouping| self.is_routed() && !grouping.keys.is_empty())?;
-        let value = Scope {
+        let grouping = self.grouping?;
+        if !self.is_routed() || grouping.keys.is_empty() {
+            return None;
+        }
+        let ungrouped = Scope {
             grouping: None,
             ..*self
-        }
-        .translate(expression)
-        .ok()?;
+        };
+        let value = ungrouped.translate(expression).ok()?;
         grouping
             .keys
             .contains(&value.sql)
@@ -77,12 +76,8 @@ impl Scope<'_> {
             Expr::Literal(Literal::CurrentTimestamp) => self.call("datetime", None, &[], None),
             Expr::Literal(token) => Value::of_constant(constant(token).ok_or_else(unsupported)?),
             Expr::Variable(number) => {
-                let parameter = || {
-                    self.routed?
-                        .parameters
-                        .get(number.parse::<usize>().ok()?.checked_sub(1)?)
-                };
-                Value::of_constant(parameter().ok_or_else(unsupported)?.value().into_owned())
+                let parameter = self.parameter(number).ok_or_else(unsupported)?;
+                Value::of_constant(parameter)
             }
             Expr::Id(name) => self.column(None, name.0),
             Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => {
@@ -101,9 +96,7 @@ impl Scope<'_> {
                 affinity: None,
                 ..self.value(inner)?
             }),
-            Expr::Unary(UnaryOperator::Not, inner) => {
-                Ok(predicate(true, &self.value(inner)?.condition()?))
-            }
+            Expr::Unary(UnaryOperator::Not, inner) => Ok(negated(&self.value(inner)?.condition()?)),
             Expr::Unary(UnaryOperator::Negative, inner) => match self.value(inner)? {
                 Value {
                     constant: Some(Constant::Integer(number @ 0..)),
@@ -111,10 +104,10 @@ impl Scope<'_> {
                 } => Value::of_constant(Constant::Integer(-number)),
                 value => arithmetic(&Value::of_constant(Constant::Integer(0))?, "-", &value),
             },
-            Expr::IsNull(inner) | Expr::NotNull(inner) => Ok(predicate(
-                matches!(expression, Expr::NotNull(_)),
-                &sql!("{} IS NULL", self.value(inner)?.sql),
-            )),
+            Expr::IsNull(inner) | Expr::NotNull(inner) => {
+                let is_null = sql!("{} IS NULL", self.value(inner)?.sql);
+                Ok(negated_if(matches!(expression, Expr::NotNull(_)), &is_null))
+            }
             Expr::Binary(left, operator, right) => {
                 self.binary(left, *operator, right)?.ok_or_else(unsupported)
             }
@@ -123,30 +116,27 @@ impl Scope<'_> {
                 not,
                 start,
                 end,
-            } => Ok(predicate(
-                *not,
-                &sql!(
-                    "{} AND {}",
-                    self.compare(lhs, ">=", start)?,
-                    self.compare(lhs, "<=", end)?
-                ),
-            )),
-            Expr::InList { lhs, not, rhs } => Ok(predicate(
-                *not,
-                &self.in_list(lhs, rhs.unwrap_or_default())?,
-            )),
+            } => {
+                let from_start = self.compare(lhs, ">=", start)?;
+                let up_to_end = self.compare(lhs, "<=", end)?;
+                Ok(negated_if(*not, &sql!("{from_start} AND {up_to_end}")))
+            }
+            Expr::InList { lhs, not, rhs } => {
+                let is_listed = self.in_list(lhs, rhs.unwrap_or_default())?;
+                Ok(negated_if(*not, &is_listed))
+            }
             Expr::InSelect { lhs, not, rhs } => {
                 let (column, from) = self.single_column(rhs, Role::Table)?;
                 let (left, right) = self.value(lhs)?.compared_with(&column)?;
-                Ok(predicate(
+                Ok(negated_if(
                     *not,
                     &sql!("{left} IN (SELECT {right} FROM {from})"),
                 ))
             }
-            Expr::Exists(query) => Ok(predicate(
-                false,
-                &sql!("EXISTS {}", self.query(query, Role::Exists)?.sql),
-            )),
+            Expr::Exists(query) => {
+                let rows = self.query(query, Role::Exists)?;
+                Ok(predicate(&sql!("EXISTS {}", rows.sql)))
+            }
             Expr::Subquery(query) => {
                 let (column, from) = self.single_column(query, Role::Scalar)?;
                 let sql = sql!("(SELECT {} FROM {from})", column.sql);
@@ -163,12 +153,10 @@ impl Scope<'_> {
                 op,
                 rhs,
                 escape,
-            } => Ok(predicate(
-                *not,
-                &self
-                    .matches(lhs, *op, rhs, *escape)?
-                    .ok_or_else(unsupported)?,
-            )),
+            } => {
+                let matches = self.matches(lhs, *op, rhs, *escape)?;
+                Ok(negated_if(*not, &matches.ok_or_else(unsupported)?))
+            }
             Expr::Case {
                 base,
                 when_then_pairs,
@@ -197,41 +185,47 @@ impl Scope<'_> {
         }
     }
 
-    fn column(&self, table: Option<&str>, name: &str) -> Outcome<Value> {
-        self.resolve(table.map(unquote).as_deref(), &unquote(name))
-            .unwrap_or_else(|| {
-                match name.to_ascii_lowercase().as_str() {
-                    word @ ("true" | "false") if table.is_none() => {
-                        Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
-                    }
-                    // SQLite reads it as an outer column in an aggregate, or as a string in a view.
-                    _ if self.is_routed() => Err(Untranslatable(format!(
-                        "it has no exact translation of this reference to {name}"
-                    ))),
-                    _ => Err(Untranslatable(format!(
-                        "it reads the column {name}, which does not exist"
-                    ))),
-                }
-            })
+    /// Returns the value of a routed query's parameter. Their numbers start at 1.
+    fn parameter(&self, number: &str) -> Option<Constant> {
+        let index = number.parse::<usize>().ok()?.checked_sub(1)?;
+        let parameter = self.routed?.parameters.get(index)?;
+        Some(parameter.value().into_owned())
     }
 
+    fn column(&self, table: Option<&str>, name: &str) -> Outcome<Value> {
+        if let Some(resolved) = self.resolve(table.map(unquote).as_deref(), &unquote(name)) {
+            return resolved;
+        }
+        match name.to_ascii_lowercase().as_str() {
+            word @ ("true" | "false") if table.is_none() => {
+                Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
+            }
+            // SQLite has accepted the query, so it reads the name as an outer column in an
+            // aggregate, or as a string in a view. Neither is translated.
+            _ if self.is_routed() => Err(Untranslatable(format!(
+                "it has no exact translation of this reference to {name}"
+            ))),
+            _ => Err(Untranslatable(format!(
+                "it reads the column {name}, which does not exist"
+            ))),
+        }
+    }
+
+    /// Returns `None` for an operator without a translation.
     fn binary(
         &self,
         left: &Expr<'_>,
         operator: Operator,
         right: &Expr<'_>,
     ) -> Outcome<Option<Value>> {
-        let compare = |sign| {
-            self.compare(left, sign, right)
-                .map(|sql| predicate(false, &sql))
-        };
+        let compare = |sign| self.compare(left, sign, right).map(|sql| predicate(&sql));
         let compute = |sign| arithmetic(&self.value(left)?, sign, &self.value(right)?);
         let join = |class, convert: fn(&Value) -> Outcome<Sql>, sign: &'static str| {
             let left = convert(&self.operand(left)?)?;
             let right = convert(&self.operand(right)?)?;
             Ok(Value::new(class, sql!("({left} {sign} {right})")))
         };
-        match operator {
+        let value = match operator {
             Operator::Equals => compare("="),
             Operator::NotEquals => compare("<>"),
             Operator::Less => compare("<"),
@@ -245,7 +239,7 @@ impl Scope<'_> {
                     "true" | "false" => sql!("{} IS {operand}", self.value(left)?.condition()?),
                     _ => self.compare(left, "IS NOT DISTINCT FROM", right)?,
                 };
-                Ok(predicate(operator == Operator::IsNot, &test))
+                Ok(negated_if(operator == Operator::IsNot, &test))
             }
             Operator::Add => compute("+"),
             Operator::Subtract => compute("-"),
@@ -265,8 +259,8 @@ impl Scope<'_> {
                 ));
             }
             _ => return Ok(None),
-        }
-        .map(Some)
+        };
+        value.map(Some)
     }
 
     fn compare(&self, left: &Expr<'_>, sign: &'static str, right: &Expr<'_>) -> Outcome<Sql> {
@@ -296,6 +290,7 @@ impl Scope<'_> {
         }
     }
 
+    /// Translates LIKE or GLOB. Returns `None` if DuckDB might read the pattern differently.
     fn matches(
         &self,
         text: &Expr<'_>,
@@ -303,35 +298,41 @@ impl Scope<'_> {
         pattern: &Expr<'_>,
         escape: Option<&Expr<'_>>,
     ) -> Outcome<Option<Sql>> {
-        self.require_builtin(if operator == LikeOperator::Glob {
+        let function = if operator == LikeOperator::Glob {
             "glob"
         } else {
             "like"
-        })?;
+        };
+        self.require_builtin(function)?;
         let pattern = self.value(pattern)?;
         let left = self.value(text)?.text()?;
         let right = pattern.text()?;
+        // SQLite's LIKE ignores the case of ASCII letters only.
         let like = sql!(
             "{} LIKE {}",
             ascii_lower(&left, self.is_routed()),
             ascii_lower(&right, self.is_routed())
         );
-        let escape = escape.map(|escape| self.value(escape)).transpose()?;
-        Ok(
-            match (operator, escape.as_ref().map(Value::constant_text)) {
-                (LikeOperator::Like, None) => Some(like),
-                (LikeOperator::Like, Some(Some(escape)))
-                    if escape.len() == 1 && "\\!#^|/$@~".contains(escape) =>
-                {
-                    Some(sql!("{like} ESCAPE {}", literal(escape)))
-                }
-                (LikeOperator::Glob, None) => pattern
+        let escape = match escape {
+            Some(escape) => Some(self.value(escape)?),
+            None => None,
+        };
+
+        match (operator, escape) {
+            (LikeOperator::Like, None) => Ok(Some(like)),
+            (LikeOperator::Like, Some(escape)) => {
+                let is_supported = |text: &&str| text.len() == 1 && "\\!#^|/$@~".contains(*text);
+                let character = escape.constant_text().filter(is_supported);
+                Ok(character.map(|character| sql!("{like} ESCAPE {}", literal(character))))
+            }
+            (LikeOperator::Glob, None) => {
+                let is_simple = pattern
                     .constant_text()
-                    .filter(|pattern| !pattern.contains(['?', '[', '\\']))
-                    .map(|_| sql!("{left} GLOB {right}")),
-                _ => None,
-            },
-        )
+                    .is_some_and(|pattern| !pattern.contains(['?', '[', '\\']));
+                Ok(is_simple.then(|| sql!("{left} GLOB {right}")))
+            }
+            _ => Ok(None),
+        }
     }
 
     fn case(
@@ -362,15 +363,20 @@ pub(crate) fn unsigned(expression: &Expr<'_>) -> Option<u32> {
     }
 }
 
-fn predicate(is_negated: bool, sql: &Sql) -> Value {
-    Value::new(
-        Class::Boolean,
-        if is_negated {
-            sql!("(NOT ({sql}))")
-        } else {
-            sql!("({sql})")
-        },
-    )
+fn predicate(sql: &Sql) -> Value {
+    Value::new(Class::Boolean, sql!("({sql})"))
+}
+
+fn negated(sql: &Sql) -> Value {
+    Value::new(Class::Boolean, sql!("(NOT ({sql}))"))
+}
+
+fn negated_if(is_negated: bool, sql: &Sql) -> Value {
+    if is_negated {
+        negated(sql)
+    } else {
+        predicate(sql)
+    }
 }
 
 fn constant(token: &Literal<'_>) -> Option<Constant> {
@@ -393,7 +399,8 @@ fn coerced(value: &Value) -> Outcome<Value> {
     let number = match value.constant_text().map(number::parse) {
         Some(Some(number)) => Value::of_constant(number)?,
         Some(None) => return value.number(),
-        // The text of a column is often no integer, and a view cannot leave that to SQLite.
+        // The text of a column is often no integer. A view cannot fall back to SQLite for such a
+        // row, so it refuses the conversion.
         None if !value.is_routed && value.collation.is_some() => return value.number(),
         None => Value::new(Class::Integer, sql!("{}({})", number::INTEGER, value.sql)),
     };
@@ -403,9 +410,12 @@ fn coerced(value: &Value) -> Outcome<Value> {
     })
 }
 
-/// Integers divide without a fraction, and a division by zero is NULL.
+/// Translates `+`, `-`, `*`, `/` or `%`. Integers divide without a fraction, and a division by zero
+/// is NULL.
 fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value> {
-    let (left, right, is_routed) = (coerced(left)?, coerced(right)?, right.is_routed);
+    let is_routed = right.is_routed;
+    let left = coerced(left)?;
+    let right = coerced(right)?;
     let class = if [left.class, right.class].contains(&Class::Real) {
         Class::Real
     } else {
@@ -414,6 +424,7 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
     let x = left.as_class(class);
     let y = right.as_class(class);
     let are_integers = || sql!("({} AND {})", left.is_integer(), right.is_integer());
+
     let sql = match (sign, class) {
         ("%", _) => sql!("({} % nullif({}, 0))", left.integer()?, right.integer()?),
         ("/", Class::Numeric) => {
@@ -423,6 +434,7 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
             if !is_routed && (is_unknown(&left) || is_unknown(&right)) {
                 return Err(Untranslatable(refusal));
             }
+            // Each row's storage classes decide between integer and real division.
             let real = sql!("{x} / nullif({y}, 0)");
             let flag = are_integers();
             let unknown = guard::unless(&sql!("{real} IS NOT NULL"), &refusal, &"NULL".into());
@@ -434,6 +446,7 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
         ("/", _) => sql!("({x} / nullif({y}, 0))"),
         _ => sql!("({x} {sign} {y})"),
     };
+
     let sql = match class {
         Class::Real if is_routed => guard::finite(&sql),
         Class::Numeric if is_routed => guard::exact_in_double(&sql),
@@ -462,14 +475,13 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
         "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, coerced(value)?.real()?),
         // Django wraps each decimal expression in this cast, which leaves a number as it is.
         "NUMERIC" if !value.has_collate_clause => {
-            let number = coerced(value)?;
+            let mut number = coerced(value)?;
             // A text such as '2.0' becomes an integer.
-            let whole = number
-                .whole_constant()
-                .filter(|_| value.class == Class::Text);
-            let number = whole.map_or(Ok(number), |whole| {
-                Value::of_constant(Constant::Integer(whole))
-            })?;
+            if value.class == Class::Text
+                && let Some(whole) = number.whole_constant()
+            {
+                number = Value::of_constant(Constant::Integer(whole))?;
+            }
             return Ok(Value {
                 affinity: Some(Affinity::Numeric),
                 constant: None,

@@ -5,7 +5,7 @@ use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTai
 
 use crate::error::{Outcome, Untranslatable};
 use crate::order::Order;
-use crate::scope::{Scope, unquote};
+use crate::scope::{Aggregates, Scope, unquote};
 use crate::sum_function::Aggregation;
 use crate::value::{Class, Value, ascii_lower, ascii_upper, choice, common_class, list};
 use crate::{date_function, guard, json_function, orm_function};
@@ -20,17 +20,22 @@ const POSITIONAL: [&str; 6] = [
     "last_value",
 ];
 
+const UNSUPPORTED_WINDOW: &str = "it has no exact translation of this window";
+
 /// A translated OVER clause.
 struct Window {
     /// PARTITION BY.
     partition: Sql,
     /// PARTITION BY and ORDER BY.
     keys: Sql,
+    /// The frame with a leading space, or nothing.
     frame: Sql,
+    /// True if the frame is measured in rows, so that it depends on the order of rows that tie.
     counts_rows: bool,
 }
 
 impl Scope<'_> {
+    /// Translates a call. `tail` has its FILTER and OVER clauses.
     pub(crate) fn call(
         &self,
         name: &str,
@@ -40,11 +45,13 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
-        let of_django = name
-            .strip_prefix("django_")
-            .filter(|_| self.defines(orm_function::DJANGO_MARKER));
+        let django_name = if self.defines(orm_function::DJANGO_MARKER) {
+            name.strip_prefix("django_")
+        } else {
+            None
+        };
         let is_peewees = self.defines(&format!("peewee.{name}"));
-        if of_django.is_none() && !is_peewees {
+        if django_name.is_none() && !is_peewees {
             self.require_builtin(&name)?;
         }
         let unsupported = || {
@@ -52,18 +59,20 @@ impl Scope<'_> {
                 "it has no exact translation of this call of {name}()"
             ))
         };
+
         let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
         let is_aggregate = is_extreme
             || ["count", "sum", "total", "avg", "group_concat", "string_agg"]
                 .contains(&name.as_str());
         let over = tail.and_then(|tail| tail.over_clause);
         let is_grouped = is_aggregate && over.is_none();
-        // An aggregate of outer columns could belong to the outer query, so it is not routed.
-        let outer = self.outer.filter(|_| !self.is_routed());
+
+        // Translate the arguments. An aggregate of outer columns could belong to the outer query,
+        // so a routed query hides them from it.
         let inner = if is_grouped {
             Scope {
                 grouping: None,
-                outer,
+                outer: if self.is_routed() { None } else { self.outer },
                 ..*self
             }
         } else {
@@ -73,83 +82,73 @@ impl Scope<'_> {
             .iter()
             .map(|argument| inner.operand(argument))
             .collect::<Outcome<Vec<_>>>()?;
-        if date_function::NAMES.contains(&name.as_str())
-            && values.len() == usize::from(name == "strftime")
-        {
+        // A date function without a time means the present.
+        let is_date_function = date_function::NAMES.contains(&name.as_str());
+        let arguments_before_time = if name == "strftime" { 1 } else { 0 };
+        if is_date_function && values.len() == arguments_before_time {
             values.push(self.value(&Expr::Literal(Literal::String("'now'")))?);
         }
+
         if !is_aggregate && over.is_none() {
-            let value = match of_django.zip(self.routed) {
+            let value = match django_name.zip(self.routed) {
                 Some((name, query)) => orm_function::django(name, &values, query)?,
                 None if is_peewees => orm_function::peewee(&name, &values),
-                None if date_function::NAMES.contains(&name.as_str()) => {
-                    date_function::call(&name, &values, self.routed)
-                }
+                None if is_date_function => date_function::call(&name, &values, self.routed),
                 None => scalar(&name, &values)?,
             };
             return value.ok_or_else(unsupported);
         }
-        let filter = tail
-            .and_then(|tail| tail.filter_clause)
-            .map(|filter| inner.value(filter)?.condition())
-            .transpose()?;
-        if let Some(aggregates) = self.aggregates.filter(|_| is_grouped) {
+
+        // The rest concerns aggregates and window functions.
+        let filter = match tail.and_then(|tail| tail.filter_clause) {
+            Some(filter) => Some(inner.value(filter)?.condition()?),
+            None => None,
+        };
+        let group_aggregates = if is_grouped { self.aggregates } else { None };
+        if let Some(aggregates) = group_aggregates {
             aggregates.any.set(true);
             if is_extreme {
-                let is_plain = filter.is_none() && distinct.is_none();
-                let filter = filter.clone().unwrap_or(Sql::new("true"));
-                let key = values[0].sort_key()?;
-                let direction = if name == "max" { "DESC" } else { "ASC" };
-                let order =
-                    sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
-                if aggregates
-                    .extreme
-                    .replace(Some(order.clone()))
-                    .is_some_and(|other| other != order)
-                    || !is_plain
-                {
-                    aggregates.is_extreme_ambiguous.set(true);
-                }
+                record_extreme(aggregates, &name, &values[0], filter.as_ref(), distinct)?;
             }
         }
+
         let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
         let is_distinct = distinct == Some(Distinctness::Distinct);
         let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
-        let in_order = self
-            .aggregates
-            .filter(|_| is_grouped && !is_distinct && !is_compensated);
-        let with = |tail, partition| {
-            let rowid = in_order.and_then(|aggregates| aggregates.rowid.clone());
-            aggregate(
-                &name,
-                &values,
-                &Aggregation {
-                    is_distinct,
-                    tail,
-                    partition,
-                    is_compensated,
-                    rowid,
-                },
-            )?
-            .ok_or_else(unsupported)
+        let aggregate_with = |tail, partition| {
+            let rowid = match group_aggregates {
+                Some(aggregates) if !is_distinct && !is_compensated => aggregates.rowid.clone(),
+                _ => None,
+            };
+            let aggregation = Aggregation {
+                is_distinct,
+                tail,
+                partition,
+                is_compensated,
+                rowid,
+            };
+            aggregate(&name, &values, &aggregation)?.ok_or_else(unsupported)
         };
-        let Some(Window {
+        let Some(over) = over else {
+            return aggregate_with(filter, None);
+        };
+
+        let Window {
             partition,
             keys,
             frame,
             counts_rows,
-        }) = over.map(|over| self.window(over)).transpose()?
-        else {
-            return with(filter, None);
-        };
-        self.aggregates
-            .inspect(|aggregates| aggregates.has_window.set(true));
-        // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh).
+        } = self.window(over)?;
+        if let Some(aggregates) = self.aggregates {
+            aggregates.has_window.set(true);
+        }
+        // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh), so the
+        // call is refused.
         if is_extreme && !filter.is_empty() && !frame.is_empty() {
             return Err(unsupported());
         }
         let partition = (!frame.is_empty()).then(|| sql!("{filter} OVER ({partition})"));
-        let mut value = with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
+        let mut value = aggregate_with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
         if self.is_routed() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
             let has_tie =
                 sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
@@ -159,7 +158,9 @@ impl Scope<'_> {
                 &value.sql,
             );
         }
-        // SQLite's sum stays a real after the last real has left a sliding frame.
+
+        // SQLite's sum stays a real after the last real has left a sliding frame. The storage class
+        // then does not follow from the frame's rows, so it counts as unknown.
         Ok(if frame.is_empty() {
             value
         } else {
@@ -168,110 +169,136 @@ impl Scope<'_> {
     }
 
     fn window(&self, over: &Over<'_>) -> Outcome<Window> {
-        const UNSUPPORTED: &str = "it has no exact translation of this window";
         let window = match over {
             Over::Window(window) => Some(*window),
             Over::Name(name) => self
                 .windows
                 .iter()
-                .find(|known| known.name.0.eq_ignore_ascii_case(name.0))
-                .map(|known| &known.window),
+                .find(|definition| definition.name.0.eq_ignore_ascii_case(name.0))
+                .map(|definition| &definition.window),
         };
         let window = window
             .filter(|window| window.base.is_none())
-            .ok_or(UNSUPPORTED)?;
+            .ok_or(UNSUPPORTED_WINDOW)?;
+
         let mut partition = Sql::default();
-        let mut rows = Order::default();
+        let mut row_order = Order::default();
         for key in window.partition_by.unwrap_or_default() {
             let key = self.value(key)?.sort_key()?;
-            partition.push(sql!(
-                "{} {key}",
-                if rows.keys.is_empty() {
-                    "PARTITION BY"
-                } else {
-                    ","
-                }
-            ));
-            rows.then_by(key, false);
+            let prefix = if row_order.keys.is_empty() {
+                "PARTITION BY"
+            } else {
+                ","
+            };
+            partition.push(sql!("{prefix} {key}"));
+            row_order.then_by(key, false);
         }
         let order = Order::of(window.order_by, |key| self.value(key))?;
-        let sql = sql!("{partition}{}", order.clause());
-        rows.keys.extend(order.keys);
+        let keys = sql!("{partition}{}", order.clause());
+
+        // The order of a query's first window breaks the ties among its result rows.
+        row_order.keys.extend(order.keys);
         if let Some(aggregates) = self.aggregates {
-            aggregates.window_orders[usize::from(self.grouping.is_some())].get_or_init(|| rows);
+            aggregates
+                .window_order(self.grouping.is_some())
+                .get_or_init(|| row_order);
         }
+
         let mut translated = Window {
             partition,
-            keys: sql,
+            keys,
             frame: Sql::default(),
             counts_rows: false,
         };
-        if let Some(frame) = &window.frame_clause {
-            let rows = |count| {
-                self.value(count)
-                    .ok()
-                    .and_then(|count| row_count(&count))
-                    .filter(|_| frame.mode == FrameMode::Rows)
-                    .ok_or(UNSUPPORTED)
-            };
-            let bound = |bound| -> Outcome<Sql> {
-                Ok(match bound {
-                    None | Some(&FrameBound::CurrentRow) => "CURRENT ROW".into(),
-                    Some(FrameBound::UnboundedPreceding) => "UNBOUNDED PRECEDING".into(),
-                    Some(FrameBound::UnboundedFollowing) => "UNBOUNDED FOLLOWING".into(),
-                    Some(FrameBound::Preceding(count)) => sql!("{} PRECEDING", rows(count)?),
-                    Some(FrameBound::Following(count)) => sql!("{} FOLLOWING", rows(count)?),
-                })
-            };
-            if frame.exclude.is_some() {
-                return Err(UNSUPPORTED.into());
-            }
-            // Without offsets, GROUPS and RANGE select the same rows.
-            let is_whole = matches!(
-                (&frame.start, &frame.end),
-                (
-                    FrameBound::UnboundedPreceding,
-                    Some(FrameBound::UnboundedFollowing)
-                )
-            );
-            translated.counts_rows = frame.mode == FrameMode::Rows && !is_whole;
-            let mode = if translated.counts_rows {
-                "ROWS"
-            } else {
-                "RANGE"
-            };
-            translated.frame = sql!(
-                " {mode} BETWEEN {} AND {}",
-                bound(Some(&frame.start))?,
-                bound(frame.end.as_ref())?
-            );
+        let Some(frame) = &window.frame_clause else {
+            return Ok(translated);
+        };
+        if frame.exclude.is_some() {
+            return Err(UNSUPPORTED_WINDOW.into());
         }
+        let is_whole = matches!(
+            (&frame.start, &frame.end),
+            (
+                FrameBound::UnboundedPreceding,
+                Some(FrameBound::UnboundedFollowing)
+            )
+        );
+        translated.counts_rows = frame.mode == FrameMode::Rows && !is_whole;
+        // Without offsets, GROUPS and RANGE select the same rows, so RANGE stands for both.
+        let mode = if translated.counts_rows {
+            "ROWS"
+        } else {
+            "RANGE"
+        };
+        let start = self.frame_bound(Some(&frame.start), frame.mode)?;
+        let end = self.frame_bound(frame.end.as_ref(), frame.mode)?;
+        translated.frame = sql!(" {mode} BETWEEN {start} AND {end}");
         Ok(translated)
+    }
+
+    /// Translates one end of a frame. An offset must be a constant number of rows.
+    fn frame_bound(&self, bound: Option<&FrameBound<'_>>, mode: FrameMode) -> Outcome<Sql> {
+        let rows = |count: &Expr<'_>| {
+            let count = self.value(count).ok().and_then(|count| row_count(&count));
+            match count {
+                Some(count) if mode == FrameMode::Rows => Ok(count),
+                _ => Err(UNSUPPORTED_WINDOW),
+            }
+        };
+        Ok(match bound {
+            None | Some(FrameBound::CurrentRow) => "CURRENT ROW".into(),
+            Some(FrameBound::UnboundedPreceding) => "UNBOUNDED PRECEDING".into(),
+            Some(FrameBound::UnboundedFollowing) => "UNBOUNDED FOLLOWING".into(),
+            Some(FrameBound::Preceding(count)) => sql!("{} PRECEDING", rows(count)?),
+            Some(FrameBound::Following(count)) => sql!("{} FOLLOWING", rows(count)?),
+        })
     }
 }
 
+/// Records the order that puts the row of a `min` or `max` first. SQLite takes a group's other
+/// columns from that row.
+fn record_extreme(
+    aggregates: &Aggregates,
+    name: &Sql,
+    argument: &Value,
+    filter: Option<&Sql>,
+    distinct: Option<Distinctness>,
+) -> Outcome<()> {
+    let is_plain = filter.is_none() && distinct.is_none();
+    let filter = filter.cloned().unwrap_or(Sql::new("true"));
+    let key = argument.sort_key()?;
+    let direction = if name == "max" { "DESC" } else { "ASC" };
+    let order = sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
+
+    let previous = aggregates.extreme.replace(Some(order.clone()));
+    let has_other_extreme = previous.is_some_and(|previous| previous != order);
+    if has_other_extreme || !is_plain {
+        aggregates.is_extreme_ambiguous.set(true);
+    }
+    Ok(())
+}
+
+/// Returns the value of a constant that can be a number of rows.
 fn row_count(value: &Value) -> Option<i32> {
     i32::try_from(value.whole_constant()?)
         .ok()
         .filter(|count| *count >= 0)
 }
 
+/// Translates an aggregate or a window function. Returns `None` if it has no exact translation.
 fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option<Value>> {
     let is_distinct = rows.is_distinct;
     let call = |name: &Sql, arguments: &Sql| rows.call(name, arguments);
     let (class, sql) = match (name.as_str(), values) {
         ("count", []) => (Class::Integer, call(name, &Sql::new("*"))),
-        ("count", [x]) => (
-            Class::Integer,
-            call(
-                name,
-                &if is_distinct {
-                    x.sort_key()?
-                } else {
-                    x.sql.clone()
-                },
-            ),
-        ),
+        ("count", [x]) => {
+            let counted = if is_distinct {
+                x.sort_key()?
+            } else {
+                x.sql.clone()
+            };
+            (Class::Integer, call(name, &counted))
+        }
         ("sum", [x]) if x.class.is_integer() => (
             Class::Integer,
             sql!("CAST({} AS BIGINT)", call(name, &x.integer()?)),
@@ -280,21 +307,19 @@ fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option
         ("min" | "max", [x]) if x.sort_key()? == x.sql => {
             return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
         }
-        // These depend on the order in which SQLite reads the rows.
+        // These depend on the order in which SQLite reads the rows, so they are not routed.
         ("min" | "max" | "group_concat" | "string_agg", [x, ..]) if x.is_routed => return Ok(None),
         ("min" | "max", [x]) => {
             let sql = call(&sql!("arg_{name}"), &sql!("{}, {}", x.sql, x.sort_key()?));
             return Ok(Some(x.derived(x.class, sql).without_flag()));
         }
         ("group_concat" | "string_agg", [x, ..]) if !is_distinct || x.sort_key()? == x.sql => {
-            let separator = values.get(1).map_or(Ok("','".into()), Value::text)?;
-            (
-                Class::Text,
-                call(
-                    &Sql::new("string_agg"),
-                    &sql!("{}, coalesce({separator}, '')", x.text()?),
-                ),
-            )
+            let separator = match values.get(1) {
+                Some(separator) => separator.text()?,
+                None => "','".into(),
+            };
+            let arguments = sql!("{}, coalesce({separator}, '')", x.text()?);
+            (Class::Text, call(&Sql::new("string_agg"), &arguments))
         }
         ("row_number" | "rank" | "dense_rank", []) => (Class::Integer, call(name, &Sql::default())),
         ("percent_rank" | "cume_dist", []) => (Class::Real, call(name, &Sql::default())),
@@ -330,9 +355,10 @@ fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option
     Ok(Some(Value::new(class, sql)))
 }
 
+/// Translates a scalar function. Returns `None` if it has no exact translation.
 fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
     let of_texts = || list(values, Value::text).map(|texts| sql!("{name}({texts})"));
-    // DuckDB's `greatest` and `least` skip NULL.
+    // DuckDB's `greatest` and `least` skip NULL, where SQLite returns NULL. `strict` restores that.
     let strict = |sql: Sql| {
         let present = values.iter().map(|value| sql!("{} IS NOT NULL", value.sql));
         sql!("CASE WHEN {} THEN {sql} END", present.joined(" AND "))
@@ -344,20 +370,16 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
                 .map(|value| sql!("{} IS NOT NULL", value.sql))
                 .collect();
             let first = choice(&present, values)?;
+            let arguments = list(values, |value| Ok(value.as_class(first.class)))?;
             return Ok(Some(Value {
-                sql: sql!(
-                    "coalesce({})",
-                    list(values, |value| Ok(value.as_class(first.class)))?
-                ),
+                sql: sql!("coalesce({arguments})"),
                 ..first
             }));
         }
         ("nullif", [x, y]) => {
             let (left, right) = x.compared_with(y)?;
-            return Ok(Some(x.derived(
-                x.class,
-                sql!("CASE WHEN {left} = {right} THEN NULL ELSE {} END", x.sql),
-            )));
+            let sql = sql!("CASE WHEN {left} = {right} THEN NULL ELSE {} END", x.sql);
+            return Ok(Some(x.derived(x.class, sql)));
         }
         ("iif", [test, _, _]) => return choice(&[test.condition()?], &values[1..]).map(Some),
         ("min" | "max", [_, _, ..]) => {
@@ -367,25 +389,17 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
                 .collect::<Outcome<Vec<_>>>()?;
             let function = if name == "max" { "greatest" } else { "least" };
             let class = common_class(&numbers)?;
-            (
-                class,
-                strict(sql!(
-                    "{function}({})",
-                    list(&numbers, |number| Ok(number.as_class(class)))?
-                )),
-            )
+            let arguments = list(&numbers, |number| Ok(number.as_class(class)))?;
+            (class, strict(sql!("{function}({arguments})")))
         }
         ("abs", [x]) => {
-            return x
-                .number()
-                .map(|x| Some(x.derived(x.class, sql!("abs({})", x.sql))));
+            let x = x.number()?;
+            return Ok(Some(x.derived(x.class, sql!("abs({})", x.sql))));
         }
         ("floor" | "ceil" | "ceiling", [x]) if x.class.is_integer() => return x.number().map(Some),
         ("floor" | "ceil" | "ceiling", [x]) => {
-            return Ok(Some(
-                Value::new(x.number()?.class, sql!("{name}({})", x.real()?))
-                    .with_flag(|| x.is_integer()),
-            ));
+            let rounded = Value::new(x.number()?.class, sql!("{name}({})", x.real()?));
+            return Ok(Some(rounded.with_flag(|| x.is_integer())));
         }
         ("round", [x] | [x, _]) => {
             let digits = values.get(1).map_or(Some(0), Value::whole_constant);
@@ -398,7 +412,7 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
             (Class::Real, sql!("round({}, {digits})", x.real()?))
         }
         ("length", [_]) | ("instr", [_, _]) => (Class::Integer, of_texts()?),
-        // Older versions return an integer unchanged if the pattern is empty.
+        // Older versions return an integer unchanged if the pattern is empty, so route only texts.
         ("replace", [x, _, _]) if x.is_routed && !x.class.is_text() => return Ok(None),
         // With an empty pattern, SQLite returns the text even if the replacement is NULL.
         ("replace", [x, pattern, _]) => (
@@ -415,27 +429,13 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
         ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?, x.is_routed)),
         ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?, x.is_routed)),
         ("substr" | "substring", [x, start] | [x, start, _]) => {
-            // Older versions of SQLite truncate these arguments to 32 bits.
-            let narrow = |value: &Value| {
-                value
-                    .whole_constant()
-                    .map_or_else(
-                        || value.integer(),
-                        |whole| Ok(sql!("CAST({whole} AS BIGINT)")),
-                    )
-                    .map(|sql| {
-                        if x.is_routed {
-                            sql!("CAST({sql} AS INTEGER)")
-                        } else {
-                            sql
-                        }
-                    })
+            let length = match values.get(2) {
+                Some(length) => substring_argument(length, x.is_routed)?,
+                None => "1000000000".into(),
             };
-            let length = values.get(2).map_or(Ok("1000000000".into()), narrow)?;
-            (
-                Class::Text,
-                strict(substring(&x.text()?, &narrow(start)?, &length)),
-            )
+            let text = x.text()?;
+            let start = substring_argument(start, x.is_routed)?;
+            (Class::Text, strict(substring(&text, &start, &length)))
         }
         ("printf" | "format", [format, values @ ..]) => return Ok(printf(format, values)),
         ("json_extract" | "json_type", _) => return Ok(json_function::call(name, values)),
@@ -446,11 +446,13 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
 
 /// Translates a constant format with `%s`, and with `%d`, `%+d` or `%02d` of integers.
 fn printf(format: &Value, values: &[Value]) -> Option<Value> {
-    // Older versions return NULL in place of an empty result.
-    let mut parts = format
-        .constant_text()
-        .filter(|format| !format.replace("%s", "").is_empty())?
-        .split('%');
+    let format = format.constant_text()?;
+    // Older versions return NULL in place of an empty result, so refuse formats that can have one.
+    if format.replace("%s", "").is_empty() {
+        return None;
+    }
+
+    let mut parts = format.split('%');
     let mut pieces = vec![literal(parts.next()?)];
     let mut values = values.iter();
     for part in parts {
@@ -475,6 +477,19 @@ fn printf(format: &Value, values: &[Value]) -> Option<Value> {
     ))
 }
 
+/// Translates the start or the length of `substr`.
+fn substring_argument(value: &Value, is_routed: bool) -> Outcome<Sql> {
+    let sql = match value.whole_constant() {
+        Some(whole) => sql!("CAST({whole} AS BIGINT)"),
+        None => value.integer()?,
+    };
+    // Older versions of SQLite truncate it to 32 bits, so a routed query fails on a larger one.
+    if is_routed {
+        return Ok(sql!("CAST({sql} AS INTEGER)"));
+    }
+    Ok(sql)
+}
+
 /// A negative start counts from the end, and a negative length takes the preceding characters.
 fn substring(text: &Sql, start: &Sql, length: &Sql) -> Sql {
     let start = sql!("CASE WHEN {start} < 0 THEN length({text}) + {start} + 1 ELSE {start} END");
@@ -482,7 +497,8 @@ fn substring(text: &Sql, start: &Sql, length: &Sql) -> Sql {
     sql!("substring({text}, {first}, greatest({start} + greatest({length}, 0) - {first}, 0))")
 }
 
-/// SQLite rounds through decimal text, whose last digit at a tie depends on its version.
+/// Translates `round` for a routed query. SQLite rounds through decimal text, whose last digit at a
+/// tie depends on its version, so the result fails near a tie.
 fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
     /// With more digits, older versions may also parse that text incorrectly.
     const MAX_EXACT_DIGITS: u32 = 4;
@@ -490,7 +506,7 @@ fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
     let factor = 10u64.pow(digits);
     let rounded = sql!("round({real}, {digits})");
     let scaled = sql!("abs({real} * {factor})");
-    // All versions round away from zero if the binary value is exactly halfway.
+    // All versions round away from zero if the binary value is exactly halfway, so that is allowed.
     let is_near_tie = sql!(
         "abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0",
         2u64 << digits

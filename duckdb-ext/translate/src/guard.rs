@@ -28,7 +28,7 @@ pub(crate) fn exact_in_double(double: &Sql) -> Sql {
 }
 
 /// Returns the value of all rows of a group, or of those that tie for the first place in the clause
-/// `order`. SQLite would choose among several by its plan.
+/// `order`. SQLite would choose among several values by its plan, so the result then fails.
 pub(crate) fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
     let reason = format!("the column {column} has several values in one group");
     if order.is_empty() {
@@ -37,8 +37,8 @@ pub(crate) fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
         );
         return unless(&varies, &reason, &sql!("min({value})"));
     }
-    let [least, greatest] = ["ASC NULLS FIRST", "DESC NULLS LAST"]
-        .map(|way| sql!("first({value}{order}, {value} {way})"));
+    let least = sql!("first({value}{order}, {value} ASC NULLS FIRST)");
+    let greatest = sql!("first({value}{order}, {value} DESC NULLS LAST)");
     unless(
         &sql!("{least} IS DISTINCT FROM {greatest}"),
         &reason,

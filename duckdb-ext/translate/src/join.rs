@@ -12,35 +12,50 @@ use crate::value::{Class, Storage, Value};
 
 impl Scope<'_> {
     pub(crate) fn joins(&self, from: &FromClause<'_>) -> Outcome<Relation> {
-        let first = self.table(from.select.ok_or("its FROM clause is empty")?)?;
-        from.joins
-            .iter()
-            .flatten()
-            .try_fold(first, |left, right| self.join(left, right))
+        let mut relation = self.table(from.select.ok_or("its FROM clause is empty")?)?;
+        for join in from.joins.iter().flatten() {
+            relation = self.join(relation, join)?;
+        }
+        Ok(relation)
     }
 
     fn join(&self, mut left: Relation, join: &JoinedSelectTable<'_>) -> Outcome<Relation> {
         let mut right = self.table(&join.table)?;
-        let is = |flag| matches!(join.operator, JoinOperator::TypedJoin(Some(flags)) if flags.contains(flag));
+        let is = |flag| match join.operator {
+            JoinOperator::TypedJoin(Some(flags)) => flags.contains(flag),
+            _ => false,
+        };
+
+        // USING and NATURAL compare the columns that have the same name, and show them once.
         let mut conditions = Sql::new("true");
         for column in right.columns.iter_mut().filter(|column| !column.is_hidden) {
-            let is_listed = matches!(&join.constraint, Some(JoinConstraint::Using(names)) if names.iter().any(|name| column.is_named(&unquote(name.0))));
-            let partner = left
+            let is_listed = match &join.constraint {
+                Some(JoinConstraint::Using(names)) => {
+                    names.iter().any(|name| column.is_named(&unquote(name.0)))
+                }
+                _ => false,
+            };
+            if !is_listed && !is(JoinType::NATURAL) {
+                continue;
+            }
+            let Some(partner) = left
                 .columns
                 .iter()
-                .find(|other| !other.is_hidden && other.is_named(&column.name));
-            if let Some(partner) = partner.filter(|_| is_listed || is(JoinType::NATURAL)) {
-                if is(JoinType::RIGHT) {
-                    return Err(
-                        "it has no exact translation of a RIGHT or FULL JOIN without ON".into(),
-                    );
-                }
-                let scope = self.inner(&[]);
-                let (one, other) = scope.read(partner)?.compared_with(&scope.read(column)?)?;
-                conditions.push(sql!(" AND {one} = {other}"));
-                column.is_merged = true;
+                .find(|other| !other.is_hidden && other.is_named(&column.name))
+            else {
+                continue;
+            };
+            if is(JoinType::RIGHT) {
+                return Err(
+                    "it has no exact translation of a RIGHT or FULL JOIN without ON".into(),
+                );
             }
+            let scope = self.inner(&[]);
+            let (one, other) = scope.read(partner)?.compared_with(&scope.read(column)?)?;
+            conditions.push(sql!(" AND {one} = {other}"));
+            column.is_merged = true;
         }
+
         left.columns.extend(right.columns);
         if let Some(JoinConstraint::On(condition)) = &join.constraint {
             conditions = self.inner(&left.columns).value(condition)?.condition()?;
@@ -57,6 +72,7 @@ impl Scope<'_> {
         ))
     }
 
+    /// Translates one item of a FROM clause, and qualifies its columns with a unique alias.
     fn table(&self, table: &SelectTable<'_>) -> Outcome<Relation> {
         let (mut relation, name, alias) = match table {
             SelectTable::Table(name, alias, _) => {
@@ -65,6 +81,7 @@ impl Scope<'_> {
                     .as_ref()
                     .is_some_and(|schema| !unquote(schema.0).eq_ignore_ascii_case("main"));
                 self.refuse_if(is_attached, "it reads another database")?;
+                // A name with a schema cannot refer to a table of WITH.
                 let catalog = if name.db_name.is_some() {
                     self.stored
                 } else {
@@ -79,14 +96,8 @@ impl Scope<'_> {
                 let first = self.value(first)?.integer()?;
                 let last = self.value(last)?.integer()?;
                 let columns = vec![Column::new("value", Value::new(Class::Integer, "c0"))];
-                (
-                    Relation::new(
-                        sql!("(FROM generate_series({first}, {last}) AS series(c0))"),
-                        columns,
-                    ),
-                    name.name.0,
-                    alias,
-                )
+                let sql = sql!("(FROM generate_series({first}, {last}) AS series(c0))");
+                (Relation::new(sql, columns), name.name.0, alias)
             }
             SelectTable::TableCall(name, ..) => {
                 return Err(Untranslatable(format!(
@@ -103,6 +114,7 @@ impl Scope<'_> {
                 return Err("it has no exact translation of a join with an alias".into());
             }
         };
+
         let name = alias.as_ref().map_or_else(|| unquote(name), alias_of);
         let unique = self.budget.alias();
         for Column { table, value, .. } in &mut relation.columns {
@@ -114,7 +126,7 @@ impl Scope<'_> {
                 *flag = sql!("{unique}.{}", *flag);
             }
         }
-        for (key, _) in relation.order.keys.iter_mut() {
+        for (key, _) in &mut relation.order.keys {
             *key = sql!("{unique}.{}", *key);
         }
         Ok(Relation {

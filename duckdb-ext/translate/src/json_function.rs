@@ -7,15 +7,12 @@ use crate::value::{Class, Value};
 
 /// Translates `json_extract`, `json_type` or `->>` with a constant path.
 pub(crate) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
-    let [
-        document @ Value {
-            class: Class::Text, ..
-        },
-        path,
-    ] = arguments
-    else {
+    let [document, path] = arguments else {
         return None;
     };
+    if document.class != Class::Text {
+        return None;
+    }
     let is_word = |key: &str| {
         key.starts_with(|first: char| first.is_ascii_alphabetic())
             && key

@@ -7,6 +7,28 @@
 //! Views and routed queries share these rules. A routed query must also reproduce what SQL leaves
 //! to one connection's plan and version: the order of rows, the choice among ties, and the last bit
 //! of a real. It fails at run time where it cannot. See docs/design/routing.md#the-router.
+//!
+//! Start from [`translate`] for a view, and from [`RoutedQuery`] for a routed query. Both learn
+//! about the mirror's tables from a callback, which [`relation_of`] implements. This crate only
+//! produces text. The extension runs it, and registers the [`runtime`] functions that it may call.
+//!
+//! ```
+//! use maniac_sqlite_format::{Encoding, Schema, Table};
+//! use maniac_translate::{Outcome, Relation, translate};
+//!
+//! fn no_tables(_: &Table) -> Outcome<Relation> {
+//!     Err("it reads a table".into())
+//! }
+//! let schema = Schema::from_rows(Vec::new(), Encoding::Utf8).unwrap();
+//! let view = |statement: &str| translate(statement, &schema, &no_tables, true);
+//!
+//! // SQLite divides integers without a fraction, for which DuckDB has another operator.
+//! let query = view("CREATE VIEW v AS SELECT 7 / 2 AS half").unwrap();
+//! assert!(query.contains(" // "));
+//!
+//! // A function without an exact translation is refused.
+//! assert!(view("CREATE VIEW v AS SELECT random()").is_err());
+//! ```
 
 #![warn(missing_docs)]
 

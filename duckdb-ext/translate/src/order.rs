@@ -30,17 +30,12 @@ impl Order {
         terms: OrderBy<'_>,
         value: impl Fn(&Expr<'_>) -> Outcome<Value>,
     ) -> Outcome<Order> {
-        let key = |term: &SortedColumn<'_>| {
-            Ok((
-                value(&term.expr)?.sort_key()?,
-                direction(term.order == Some(SortOrder::Desc), term.nulls),
-            ))
-        };
-        let keys = terms
-            .unwrap_or_default()
-            .iter()
-            .map(key)
-            .collect::<Outcome<Vec<_>>>()?;
+        let mut keys = Vec::new();
+        for term in terms.unwrap_or_default() {
+            let key = value(&term.expr)?.sort_key()?;
+            let descends = term.order == Some(SortOrder::Desc);
+            keys.push((key, direction(descends, term.nulls)));
+        }
         Ok(Order {
             known: keys.len(),
             keys,
@@ -49,7 +44,7 @@ impl Order {
     }
 
     /// Returns the order of a query that reads these rows and has no ORDER BY. Below the outermost
-    /// query, SQLite may discard the order of a subquery.
+    /// query, SQLite may discard the order of a subquery, so none of its keys counts as known.
     pub(crate) fn inherited(&self, is_outermost: bool) -> Order {
         if is_outermost {
             self.clone()
@@ -95,10 +90,12 @@ impl Order {
 
     /// Returns the items that add the keys to a select list, and refers to them by those names.
     pub(crate) fn project(&mut self) -> Sql {
-        let item = |(index, (key, _)): (usize, &mut (Sql, Sql))| {
-            sql!(", {} AS s{index}", std::mem::replace(key, sql!("s{index}")))
-        };
-        self.keys.iter_mut().enumerate().map(item).collect()
+        let mut items = Sql::default();
+        for (index, (key, _)) in self.keys.iter_mut().enumerate() {
+            let expression = std::mem::replace(key, sql!("s{index}"));
+            items.push(sql!(", {expression} AS s{index}"));
+        }
+        items
     }
 
     /// Returns the ORDER BY clause with a leading space, or nothing.
@@ -114,6 +111,8 @@ impl Order {
         if self.is_total {
             return sql!("SELECT * FROM ({query}){all} LIMIT {rows} OFFSET {offset}");
         }
+
+        // Read one more row, to see whether a group of tied rows spans either end of the result.
         let ranked = sql!(
             "SELECT *, rank() OVER ({known}) AS first_peer, count(*) OVER ({known}) AS last_peer \
              FROM (SELECT * FROM ({query}){all} LIMIT {})",
@@ -134,22 +133,20 @@ impl Order {
 }
 
 fn direction(descends: bool, nulls: Option<NullsOrder>) -> Sql {
-    let nulls = if nulls.map_or(!descends, |nulls| nulls == NullsOrder::First) {
-        "FIRST"
-    } else {
-        "LAST"
+    let are_nulls_first = match nulls {
+        Some(nulls) => nulls == NullsOrder::First,
+        None => !descends,
     };
+    let nulls = if are_nulls_first { "FIRST" } else { "LAST" };
     sql!("{} NULLS {nulls}", if descends { "DESC" } else { "ASC" })
 }
 
 fn clause(keys: &[(Sql, Sql)]) -> Sql {
-    match keys {
-        [] => Sql::default(),
-        _ => sql!(
-            " ORDER BY {}",
-            keys.iter()
-                .map(|(key, direction)| sql!("{key} {direction}"))
-                .joined(", ")
-        ),
+    if keys.is_empty() {
+        return Sql::default();
     }
+    let terms = keys
+        .iter()
+        .map(|(key, direction)| sql!("{key} {direction}"));
+    sql!(" ORDER BY {}", terms.joined(", "))
 }

@@ -18,8 +18,10 @@ const FIELDS: [&str; 6] = ["year", "month", "day", "hour", "minute", "second"];
 pub(crate) fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
     let [unit, time] = arguments else { return None };
     let unit = literal(unit.constant_text().filter(|unit| FIELDS.contains(unit))?);
-    let time = (is_timestamp(time) || time.class == Class::Time(TimeFormat::DATE))
-        .then(|| within_years(&time.sql))?;
+    if !is_timestamp(time) && time.class != Class::Time(TimeFormat::DATE) {
+        return None;
+    }
+    let time = within_years(&time.sql);
     match name {
         "date_part" => Some(Value::new(
             Class::Integer,
@@ -46,18 +48,19 @@ pub(crate) fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<
         (_, [unit, time, zones @ ..]) => (unit.constant_text(), time, zones),
         _ => return Ok(None),
     };
-    let has_clock = match time.class {
-        _ if is_timestamp(time) => true,
-        Class::Time(TimeFormat::DATE)
-            if name.starts_with("date_") && zones.iter().all(|zone| zone.class == Class::Null) =>
-        {
-            false
-        }
-        _ => return Ok(None),
-    };
+
+    // A date is accepted only by the functions for dates, and only without time zones.
+    let has_clock = is_timestamp(time);
+    let is_plain_date = time.class == Class::Time(TimeFormat::DATE)
+        && name.starts_with("date_")
+        && zones.iter().all(|zone| zone.class == Class::Null);
+    if !has_clock && !is_plain_date {
+        return Ok(None);
+    }
     let Some(unit) = unit else { return Ok(None) };
     let time = local(&time.sql, zones, query)
         .ok_or("it converts times from another time zone than UTC, or to an unknown one")?;
+
     let is_of_calendar = ["year", "quarter", "month", "week", "day"].contains(&unit);
     let is_field = is_of_calendar || (has_clock && FIELDS.contains(&unit));
     let truncated = |format, to: &'static str| {
@@ -95,14 +98,14 @@ fn local(time: &Sql, zones: &[Value], query: &Query) -> Option<Sql> {
     let [zone, stored] = zones else {
         return Some(time.clone());
     };
-    if stored.constant.is_some() && (zone.class == Class::Null || zone.constant == stored.constant)
-    {
+    let is_same_zone = zone.class == Class::Null || zone.constant == stored.constant;
+    if stored.constant.is_some() && is_same_zone {
         return Some(time.clone());
     }
-    let transitions = query
-        .time_zones
-        .get(zone.constant_text()?)
-        .filter(|_| stored.constant_text() == Some("UTC"))?;
+    if stored.constant_text() != Some("UTC") {
+        return None;
+    }
+    let transitions = query.time_zones.get(zone.constant_text()?)?;
     Some(sql!(
         "make_timestamp({TO_LOCAL}(epoch_us({time}), {}))",
         literal(transitions)

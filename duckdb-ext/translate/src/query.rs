@@ -17,6 +17,21 @@ use crate::value::{Class, Storage, Value, list};
 /// A limit that no result reaches, and that DuckDB accepts.
 const NO_LIMIT: u64 = 1 << 60;
 
+/// A table of a WITH clause.
+struct LocalTable {
+    name: String,
+    /// The table, or the reason why it cannot be read yet.
+    relation: Outcome<Relation>,
+}
+
+/// The parts of a SELECT that are computed after any grouping.
+struct Output {
+    results: Vec<Column>,
+    order: Order,
+    /// The HAVING clause with a leading space, or nothing.
+    having: Sql,
+}
+
 impl Scope<'_> {
     /// Translates a query into a parenthesized one whose columns are `c0`, `c1` and so on.
     pub(crate) fn query(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
@@ -27,77 +42,91 @@ impl Scope<'_> {
         )
     }
 
+    /// Translates a query together with the tables of its WITH clause.
     fn with(
         &self,
         tables: &[CommonTableExpr<'_>],
         query: &Select<'_>,
         role: Role,
     ) -> Outcome<Relation> {
-        let mut known: Vec<(String, Outcome<Relation>)> = Vec::new();
-        for name in tables.iter().map(|table| unquote(table.tbl_name.0)) {
+        // All names hide the schema's tables from the start, even before they are defined.
+        let mut locals = Vec::new();
+        for table in tables {
+            let name = unquote(table.tbl_name.0);
             let refusal = format!("it reads {name} before WITH has defined it");
-            known.push((name, Err(Untranslatable(refusal))));
+            locals.push(LocalTable {
+                name,
+                relation: Err(Untranslatable(refusal)),
+            });
         }
-        let scoped = |known: &[(String, Outcome<Relation>)],
-                      work: &dyn Fn(&Scope<'_>) -> Outcome<Relation>| {
-            let find = |name: &str| {
-                known
-                    .iter()
-                    .find(|(local, _)| local.eq_ignore_ascii_case(name))
-            };
-            work(&Scope {
-                catalog: &|name| {
-                    find(name).map_or_else(|| (self.catalog)(name), |(_, found)| found.clone())
-                },
-                ..*self
-            })
-        };
+
         let mut definitions = Vec::new();
         for (index, table) in tables.iter().enumerate() {
             let alias = self.budget.alias();
             let named = |relation: Relation| {
-                Relation {
+                let aliased = Relation {
                     sql: alias.clone(),
                     ..relation
-                }
-                .renamed(table.columns)
+                };
+                aliased.renamed(table.columns)
             };
-            // A recursive query reads the rows of its first part.
+
+            // A compound query may be recursive. It then reads rows like those of its first part,
+            // so that part defines the name in the meantime.
             if table.select.body.compounds.is_some() && table.select.with.is_none() {
-                let mut first = scoped(&known, &|scope| {
+                let mut first = self.with_locals(&locals, |scope| {
                     scope.select(&table.select.body.select, None, Role::Table)
                 })?;
-                for column in first.columns.iter_mut() {
+                for column in &mut first.columns {
                     column.value.storage = Storage::Unknown;
                 }
-                known[index].1 = named(first);
+                locals[index].relation = named(first);
             }
-            let rows = scoped(&known, &|scope| scope.query(table.select, Role::Table))?;
-            let is_recursive = rows.sql.contains(&format!("{alias} AS"));
+
+            let rows = self.with_locals(&locals, |scope| scope.query(table.select, Role::Table))?;
             let whole = named(rows.clone());
+            let is_recursive = rows.sql.contains(&format!("{alias} AS"));
             self.refuse_if(is_recursive, "it is recursive")?;
-            if is_recursive
-                && (classes(&whole) != classes(&known[index].1)
+            if is_recursive {
+                let changes_classes = classes(&whole) != classes(&locals[index].relation);
+                if changes_classes
                     || table.select.order_by.is_some()
-                    || table.select.limit.is_some())
-            {
-                return Err("it has no exact translation of this recursive query".into());
+                    || table.select.limit.is_some()
+                {
+                    return Err("it has no exact translation of this recursive query".into());
+                }
             }
-            definitions.push(sql!(
-                "WITH {}{alias} AS {}",
-                if is_recursive { "RECURSIVE " } else { "" },
-                rows.sql
-            ));
-            known[index].1 = whole;
+            let recursive = if is_recursive { "RECURSIVE " } else { "" };
+            definitions.push(sql!("WITH {recursive}{alias} AS {}", rows.sql));
+            locals[index].relation = whole;
         }
-        let body = scoped(&known, &|scope| {
+
+        // Wrap the body in one WITH for each table, with the first table outermost.
+        let mut body = self.with_locals(&locals, |scope| {
             scope.limited(scope.compound(query, role)?, query, role)
         })?;
-        Ok(Relation {
-            sql: definitions
-                .iter()
-                .rfold(body.sql, |sql, with| sql!("({with} SELECT * FROM {sql})")),
-            ..body
+        for with in definitions.iter().rev() {
+            body.sql = sql!("({with} SELECT * FROM {})", body.sql);
+        }
+        Ok(body)
+    }
+
+    /// Calls `work` with a scope in which `locals` hide other tables of the same names.
+    fn with_locals(
+        &self,
+        locals: &[LocalTable],
+        work: impl FnOnce(&Scope<'_>) -> Outcome<Relation>,
+    ) -> Outcome<Relation> {
+        let catalog = |name: &str| match locals
+            .iter()
+            .find(|local| local.name.eq_ignore_ascii_case(name))
+        {
+            Some(local) => local.relation.clone(),
+            None => (self.catalog)(name),
+        };
+        work(&Scope {
+            catalog: &catalog,
+            ..*self
         })
     }
 
@@ -112,23 +141,21 @@ impl Scope<'_> {
         query: &Select<'_>,
         role: Role,
     ) -> Outcome<Relation> {
-        let (rows, offset) = match query.limit {
-            Some(limit) => (
-                self.count(&limit.expr, NO_LIMIT)?,
-                limit
-                    .offset
-                    .as_ref()
-                    .map_or(Ok(0), |offset| self.count(offset, 0))?,
-            ),
-            None => (NO_LIMIT, 0),
-        };
-        let rows = if role == Role::Scalar {
-            rows.min(1)
-        } else {
-            rows
-        };
-        let is_limited = (rows, offset) != (NO_LIMIT, 0);
+        let mut rows = NO_LIMIT;
+        let mut offset = 0;
+        if let Some(limit) = query.limit {
+            rows = self.count(&limit.expr, NO_LIMIT)?;
+            if let Some(expression) = &limit.offset {
+                offset = self.count(expression, 0)?;
+            }
+        }
+        if role == Role::Scalar {
+            rows = rows.min(1);
+        }
+        let is_limited = rows != NO_LIMIT || offset != 0;
+
         if self.is_routed() {
+            // EXISTS does not care which rows the limit keeps, so ties are harmless.
             order.is_total |= role == Role::Exists;
             let sql = if is_limited {
                 order.limit_exactly(&sql, rows, offset)
@@ -141,19 +168,18 @@ impl Scope<'_> {
                 order,
             });
         }
+
         let sorted = if order.keys.is_empty() {
             sql
         } else {
             sql!("SELECT * FROM ({sql}){}", order.clause())
         };
-        Ok(Relation::new(
-            if is_limited {
-                sql!("({sorted} LIMIT {rows} OFFSET {offset})")
-            } else {
-                sql!("({sorted})")
-            },
-            columns,
-        ))
+        let sql = if is_limited {
+            sql!("({sorted} LIMIT {rows} OFFSET {offset})")
+        } else {
+            sql!("({sorted})")
+        };
+        Ok(Relation::new(sql, columns))
     }
 
     /// Returns the value of LIMIT or OFFSET, or `if_negative`.
@@ -164,12 +190,12 @@ impl Scope<'_> {
                 | Expr::Variable(_)
                 | Expr::Unary(UnaryOperator::Negative, Expr::Literal(_))
         );
-        let count = self.value(count)?.whole_constant().filter(|_| is_plain);
-        Ok(
-            u64::try_from(count.ok_or("its LIMIT or OFFSET is not a plain number")?)
-                .unwrap_or(if_negative)
-                .min(NO_LIMIT),
-        )
+        match self.value(count)?.whole_constant() {
+            Some(count) if is_plain => {
+                Ok(u64::try_from(count).unwrap_or(if_negative).min(NO_LIMIT))
+            }
+            _ => Err("its LIMIT or OFFSET is not a plain number".into()),
+        }
     }
 
     fn compound(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
@@ -177,26 +203,23 @@ impl Scope<'_> {
             return self.select(&query.body.select, query.order_by, role);
         };
         let mut all = self.select(&query.body.select, None, Role::Table)?;
+        let keeps_order = role == Role::Outermost && query.order_by.is_none();
         for part in parts {
-            let keeps_order = role == Role::Outermost && query.order_by.is_none();
-            all = combine(
-                all,
-                part.operator,
-                &self.select(&part.select, None, Role::Table)?,
-                keeps_order,
-            )?;
+            let next = self.select(&part.select, None, Role::Table)?;
+            all = combine(all, part.operator, &next, keeps_order)?;
         }
         if query.order_by.is_none() {
             return Ok(all);
         }
+
         let mut order = Order::of(query.order_by, |term| {
             let result = result_of(term, &all.columns, |_| true)?
                 .ok_or("it orders a compound query by an expression")?;
             self.refuse_if(
                 matches!(term, Expr::Collate(..)),
                 "it orders a compound query under a collation",
-            )
-            .map(|()| result)
+            )?;
+            Ok(result)
         })?;
         order.is_total = sorts_by_all(&order, &all.columns);
         Ok(Relation {
@@ -206,6 +229,7 @@ impl Scope<'_> {
         })
     }
 
+    /// Translates a single SELECT, whose ORDER BY has these `terms`.
     fn select(&self, select: &OneSelect<'_>, terms: OrderBy<'_>, role: Role) -> Outcome<Relation> {
         let OneSelect::Select {
             distinctness,
@@ -219,24 +243,28 @@ impl Scope<'_> {
         else {
             return Err("it has no exact translation of VALUES".into());
         };
+
+        // Translate FROM, and build the scope of its rows.
         let has_joins = from.as_ref().is_some_and(|from| {
             from.joins.is_some() || matches!(from.select, Some(SelectTable::Sub(..)))
         });
-        let from = from
-            .as_ref()
-            .map_or(Ok(Relation::new("(SELECT 1)".into(), Vec::new())), |from| {
-                self.joins(from)
-            })?;
+        let from = match from {
+            Some(from) => self.joins(from)?,
+            None => Relation::new("(SELECT 1)".into(), Vec::new()),
+        };
         let aliases = columns.iter().filter_map(|column| match column {
             ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias), expression)),
             _ => None,
         });
-        let rowid = from
-            .rowid()
-            .filter(|_| !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid));
         let aliases = aliases.collect::<Vec<_>>();
+        let aggregates_by_rowid =
+            !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid);
         let aggregates = Aggregates {
-            rowid: rowid.cloned(),
+            rowid: if aggregates_by_rowid {
+                from.rowid().cloned()
+            } else {
+                None
+            },
             ..Aggregates::default()
         };
         let windows = window_clause.unwrap_or_default();
@@ -246,57 +274,51 @@ impl Scope<'_> {
             aggregates: Some(&aggregates),
             ..self.inner(&from.columns)
         };
-        let output = |scope: &Scope<'_>| -> Outcome<(Vec<Column>, Order, Sql)> {
-            let results = Scope {
-                aliases: &[],
-                ..*scope
-            }
-            .results(columns)?;
-            let is_alias = |name: &str| {
-                aliases
-                    .iter()
-                    .any(|(alias, _)| alias.eq_ignore_ascii_case(name))
-            };
-            let order = Order::of(terms, |term| {
-                result_of(term, &results, is_alias)?.map_or_else(|| scope.value(term), Ok)
-            })?;
-            Ok((results, order, scope.clause("HAVING", *having)?))
-        };
-        let (mut results, mut order, mut tail) = output(&rows)?;
+
+        // The first translation of the output finds out whether the query aggregates. If it does,
+        // the output is translated again for groups.
+        let mut output = rows.output(columns, terms, *having)?;
+        let mut group_clause = Sql::default();
         let mut group_keys = None;
         if group_by.is_some() || aggregates.any.get() {
-            let key = |term| {
-                result_of(term, &results, |_| false)?
-                    .map_or_else(|| rows.value(term), Ok)?
-                    .sort_key()
-            };
-            let keys = group_by
-                .unwrap_or_default()
-                .iter()
-                .map(key)
-                .collect::<Outcome<Vec<_>>>()?;
-            // SQLite may optimize a `min` or `max` away unless it is a result.
+            let mut keys = Vec::new();
+            for term in group_by.unwrap_or_default() {
+                let value = match result_of(term, &output.results, |_| false)? {
+                    Some(result) => result,
+                    None => rows.value(term)?,
+                };
+                keys.push(value.sort_key()?);
+            }
+
+            // SQLite may optimize a `min` or `max` away unless it is a result. A routed query
+            // therefore lets it choose a group's row only if that is certain.
             let is_decisive = role != Role::Exists
                 && !aggregates.is_extreme_ambiguous.get()
                 && !aggregates.has_window.get()
                 && columns.iter().any(is_extreme);
-            let extreme = aggregates
-                .extreme
-                .take()
-                .filter(|_| is_decisive || !self.is_routed());
-            let grouping = Grouping {
-                keys,
-                order: extreme.unwrap_or_default(),
+            let order = match aggregates.extreme.take() {
+                Some(order) if is_decisive || !self.is_routed() => order,
+                _ => Sql::default(),
             };
-            (results, order, tail) = output(&Scope {
+
+            let grouping = Grouping { keys, order };
+            let groups = Scope {
                 grouping: Some(&grouping),
                 ..rows
-            })?;
+            };
+            output = groups.output(columns, terms, *having)?;
             if group_by.is_some() {
-                tail = sql!(" GROUP BY {}{tail}", grouping.keys.iter().joined(", "));
+                group_clause = sql!(" GROUP BY {}", grouping.keys.iter().joined(", "));
             }
             group_keys = Some(grouping.keys);
         }
+        let Output {
+            mut results,
+            mut order,
+            having,
+        } = output;
+
+        // Apply DISTINCT, or else break the ties of a routed query as SQLite's plan does.
         let mut distinct = Sql::default();
         if *distinctness == Some(Distinctness::Distinct) {
             distinct = self.distinct(&mut results, &order)?;
@@ -307,8 +329,7 @@ impl Scope<'_> {
             } else {
                 &InputOrder::Unknown
             };
-            if let Some(window) = aggregates.window_orders[usize::from(group_keys.is_some())].get()
-            {
+            if let Some(window) = aggregates.window_order(group_keys.is_some()).get() {
                 order.keys.extend_from_slice(&window.keys);
             }
             match group_keys {
@@ -320,10 +341,8 @@ impl Scope<'_> {
                     && where_clause.is_none()
                     && matches!(input, InputOrder::Groups(_)) =>
                 {
-                    order.then_by_groups(
-                        from.order.keys.iter().map(|(key, _)| key.clone()).collect(),
-                        input,
-                    )
+                    let keys = from.order.keys.iter().map(|(key, _)| key.clone()).collect();
+                    order.then_by_groups(keys, input)
                 }
                 None if is_reordered => order.keys.extend_from_slice(&from.order.keys),
                 None if terms.is_none() && !from.order.keys.is_empty() => {
@@ -336,17 +355,19 @@ impl Scope<'_> {
             }
         }
         order.is_total |= self.is_routed() && sorts_by_all(&order, &results);
+
+        // Assemble the statement.
         if role != Role::Outermost {
-            for result in results.iter_mut() {
+            for result in &mut results {
                 result.value.allow_materialization();
             }
         }
-        let selected = number(&mut results);
+        let selected = number_columns(&mut results);
         let keys = order.project();
         let filter = rows.clause("WHERE", *where_clause)?;
         Ok(Relation {
             sql: sql!(
-                "SELECT {distinct}{selected}{keys} FROM {}{filter}{tail}",
+                "SELECT {distinct}{selected}{keys} FROM {}{filter}{group_clause}{having}",
                 from.sql
             ),
             columns: results,
@@ -354,7 +375,38 @@ impl Scope<'_> {
         })
     }
 
-    /// SQLite keeps the first of several equal rows, so a routed query must not distinguish them.
+    fn output(
+        &self,
+        columns: &[ResultColumn<'_>],
+        terms: OrderBy<'_>,
+        having: Option<&Expr<'_>>,
+    ) -> Outcome<Output> {
+        // A result cannot refer to the alias of another.
+        let without_aliases = Scope {
+            aliases: &[],
+            ..*self
+        };
+        let results = without_aliases.results(columns)?;
+
+        let is_alias = |name: &str| {
+            self.aliases
+                .iter()
+                .any(|(alias, _)| alias.eq_ignore_ascii_case(name))
+        };
+        let order = Order::of(terms, |term| match result_of(term, &results, is_alias)? {
+            Some(result) => Ok(result),
+            None => self.value(term),
+        })?;
+        let having = self.clause("HAVING", having)?;
+        Ok(Output {
+            results,
+            order,
+            having,
+        })
+    }
+
+    /// Returns the DISTINCT keyword of a select list. SQLite keeps the first of several equal rows,
+    /// so a routed query is refused if it could distinguish them.
     fn distinct(&self, results: &mut [Column], order: &Order) -> Outcome<Sql> {
         for Column { value, .. } in &mut *results {
             self.refuse_if(
@@ -379,79 +431,99 @@ impl Scope<'_> {
     }
 
     fn clause(&self, keyword: &'static str, condition: Option<&Expr<'_>>) -> Outcome<Sql> {
-        condition.map_or(Ok(Sql::default()), |condition| {
-            Ok(sql!(" {keyword} {}", self.value(condition)?.condition()?))
-        })
+        let Some(condition) = condition else {
+            return Ok(Sql::default());
+        };
+        Ok(sql!(" {keyword} {}", self.value(condition)?.condition()?))
     }
 
     fn results(&self, columns: &[ResultColumn<'_>]) -> Outcome<Vec<Column>> {
         let mut results = Vec::new();
         for column in columns {
-            let table = match column {
-                ResultColumn::Star => None,
-                ResultColumn::TableStar(table) => Some(unquote(table.0)),
-                ResultColumn::Expr(expression, alias) => {
-                    let value = self.result(expression)?;
-                    let is_predicate = value.class == Class::Boolean
-                        && value.collation.is_none()
-                        && !self.is_routed();
-                    let declared = self
-                        .columns
-                        .iter()
-                        .find(|column| {
-                            is_column(expression)
-                                && !column.is_hidden
-                                && column.value.sql == value.sql
-                        })
-                        .map(|column| column.name.clone());
-                    let name = alias
-                        .as_ref()
-                        .map(alias_of)
-                        .or(declared)
-                        .unwrap_or_else(|| name_of(expression, self.statement));
-                    results.push(Column::new(
-                        &name,
-                        if is_predicate { value.number()? } else { value },
-                    ));
-                    continue;
+            match column {
+                ResultColumn::Star => self.expand_star(None, &mut results)?,
+                ResultColumn::TableStar(table) => {
+                    self.expand_star(Some(&unquote(table.0)), &mut results)?
                 }
-            };
-            for column in self
-                .columns
-                .iter()
-                .filter(|column| !column.is_hidden && column.is_in(table.as_deref()))
-            {
-                // A subquery may select a column that the mirror lacks, if nothing reads it.
-                let is_lacking = column.readable().is_err();
-                let value = if is_lacking {
-                    Value::new(column.value.class, "NULL")
-                } else {
-                    self.read(column)?
-                };
-                results.push(Column::new(&column.name, value));
+                ResultColumn::Expr(expression, alias) => {
+                    results.push(self.result_column(expression, alias.as_ref().map(alias_of))?);
+                }
             }
         }
         Ok(results)
     }
+
+    fn result_column(&self, expression: &Expr<'_>, alias: Option<String>) -> Outcome<Column> {
+        let value = self.result(expression)?;
+        let declared = self
+            .columns
+            .iter()
+            .find(|column| {
+                is_column(expression) && !column.is_hidden && column.value.sql == value.sql
+            })
+            .map(|column| column.name.clone());
+        let name = alias
+            .or(declared)
+            .unwrap_or_else(|| name_of(expression, self.statement));
+
+        // A view returns the result of a predicate as 0 or 1, as SQLite does.
+        let is_predicate =
+            value.class == Class::Boolean && value.collation.is_none() && !self.is_routed();
+        let value = if is_predicate { value.number()? } else { value };
+        Ok(Column::new(&name, value))
+    }
+
+    /// Appends the columns of `*` or `table.*` to `results`.
+    fn expand_star(&self, table: Option<&str>, results: &mut Vec<Column>) -> Outcome<()> {
+        for column in self.columns {
+            if column.is_hidden || !column.is_in(table) {
+                continue;
+            }
+            // A subquery may select a column that the mirror lacks, if nothing reads it.
+            let is_lacking = column.readable().is_err();
+            let value = if is_lacking {
+                Value::new(column.value.class, "NULL")
+            } else {
+                self.read(column)?
+            };
+            results.push(Column::new(&column.name, value));
+        }
+        Ok(())
+    }
 }
 
 fn classes(relation: &Outcome<Relation>) -> Vec<Class> {
+    let Ok(relation) = relation else {
+        return Vec::new();
+    };
     relation
+        .columns
         .iter()
-        .flat_map(|relation| &relation.columns)
         .map(|column| column.value.class)
         .collect()
 }
 
+/// Returns true if a result is a call of the aggregate `min` or `max`.
 fn is_extreme(column: &ResultColumn<'_>) -> bool {
-    matches!(column, ResultColumn::Expr(Expr::FunctionCall { name, args: Some([_]), .. }, _)
-        if ["min", "max"].iter().any(|extreme| name.0.eq_ignore_ascii_case(extreme)))
+    let ResultColumn::Expr(
+        Expr::FunctionCall {
+            name,
+            args: Some([_]),
+            ..
+        },
+        _,
+    ) = column
+    else {
+        return false;
+    };
+    name.0.eq_ignore_ascii_case("min") || name.0.eq_ignore_ascii_case("max")
 }
 
 /// Returns the select list of the results, which become columns `c0`, `c1` with distinct names.
-fn number(results: &mut [Column]) -> Sql {
+fn number_columns(results: &mut [Column]) -> Sql {
     let mut selected = Vec::new();
     for index in 0..results.len() {
+        // SQLite names the duplicates of `a` as `a:1`, `a:2` and so on.
         let stem = results[index].name.clone();
         let mut count = 0;
         while results[..index]
@@ -461,23 +533,21 @@ fn number(results: &mut [Column]) -> Sql {
             count += 1;
             results[index].name = format!("{stem}:{count}");
         }
+
         let value = &mut results[index].value;
-        selected.push(sql!(
-            "{} AS c{index}",
-            std::mem::replace(&mut value.sql, sql!("c{index}"))
-        ));
+        let expression = std::mem::replace(&mut value.sql, sql!("c{index}"));
+        selected.push(sql!("{expression} AS c{index}"));
         if let Storage::Flag(flag) = &mut value.storage {
-            selected.push(sql!(
-                "{} AS f{index}",
-                std::mem::replace(flag, sql!("f{index}"))
-            ));
+            let expression = std::mem::replace(flag, sql!("f{index}"));
+            selected.push(sql!("{expression} AS f{index}"));
         }
         value.constant = None;
     }
     selected.iter().joined(", ")
 }
 
-/// With `keeps_order`, the result is sorted as SQLite usually returns it.
+/// Joins two parts of a compound query. With `keeps_order`, the result is sorted as SQLite usually
+/// returns it.
 fn combine(
     mut left: Relation,
     operator: CompoundOperator,
@@ -489,6 +559,8 @@ fn combine(
             "the parts of its {operator} have different numbers of columns"
         )));
     }
+
+    // Build a select list for each part, which converts its columns to the common class.
     let mut lists = [Vec::new(), Vec::new()];
     for (Column { value, .. }, other) in left.columns.iter_mut().zip(&right.columns) {
         let class = value.class.union(other.value.class)?;
@@ -503,21 +575,25 @@ fn combine(
             list.push(sql!("{} AS {}", part.as_class(class), part.sql));
         }
         merge_properties(value, &other.value)?;
-        if class.is_text()
+
+        let collations_differ = class.is_text()
             && value.collated(Class::Text, value.collation.as_ref())
-                != value.collated(Class::Text, other.value.collation.as_ref())
-        {
-            // The collation that SQLite applies to such a column depends on its query plan.
-            if value.is_routed {
-                return Err(Untranslatable(format!(
-                    "the parts of its {operator} have different collations"
-                )));
-            }
-            value.class = Class::Unknown;
-        } else {
-            value.class = class;
+                != value.collated(Class::Text, other.value.collation.as_ref());
+        // The collation that SQLite applies to such a column depends on its query plan. A routed
+        // query is refused, and in a view the column's class becomes unknown.
+        if collations_differ && value.is_routed {
+            return Err(Untranslatable(format!(
+                "the parts of its {operator} have different collations"
+            )));
         }
+        value.class = if collations_differ {
+            Class::Unknown
+        } else {
+            class
+        };
     }
+
+    // UNION ALL returns one part after the other. The other operators sort by all columns.
     let mut order = Order::default();
     if keeps_order && operator == CompoundOperator::UnionAll {
         for (index, (list, part)) in lists.iter_mut().zip([&left, right]).enumerate() {
@@ -530,10 +606,11 @@ fn combine(
             order.then_by(key.into(), false);
         }
     } else if keeps_order {
-        for column in left.columns.iter() {
+        for column in &left.columns {
             order.then_by(column.value.sql.clone(), false);
         }
     }
+
     let [one, other] = lists.map(|list| list.iter().joined(", "));
     let operator = Sql::unchecked(operator.to_string());
     let sql = sql!(
@@ -593,9 +670,8 @@ fn result_of(
     let result = match term {
         Expr::Collate(inner, name) => {
             let collation = Some(Collation::named(&unquote(name)));
-            return Ok(
-                result_of(inner, results, is_alias)?.map(|value| Value { collation, ..value })
-            );
+            let result = result_of(inner, results, is_alias)?;
+            return Ok(result.map(|value| Value { collation, ..value }));
         }
         Expr::Parenthesized(inner) if inner.len() == 1 => {
             return result_of(&inner[0], results, is_alias);
@@ -604,15 +680,14 @@ fn result_of(
             let mut named = results
                 .iter()
                 .filter(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name));
-            match (named.next(), named.next()) {
-                (_, Some(_)) => {
-                    return Err(Untranslatable(format!(
-                        "it orders by {}, which names several results",
-                        name.0
-                    )));
-                }
-                (result, None) => result,
+            let first = named.next();
+            if named.next().is_some() {
+                return Err(Untranslatable(format!(
+                    "it orders by {}, which names several results",
+                    name.0
+                )));
             }
+            first
         }
         _ => unsigned(term).and_then(|position| results.get(position.checked_sub(1)? as usize)),
     };
@@ -626,22 +701,28 @@ pub(crate) fn name_of(expression: &Expr<'_>, statement: &str) -> String {
         Expr::Qualified(_, name) | Expr::DoublyQualified(_, _, name) => unquote(name.0),
         _ => {
             let printed = expression.to_string();
-            let letters = |text: &str| {
-                text.bytes()
-                    .enumerate()
-                    .filter(|(_, byte)| !byte.is_ascii_whitespace())
-                    .unzip()
-            };
-            let (offsets, written): (Vec<usize>, Vec<u8>) = letters(statement);
-            let (_, wanted) = letters(&printed);
-            let start = written
-                .windows(wanted.len())
-                .position(|window| window.eq_ignore_ascii_case(&wanted));
-            start.map_or(printed, |start| {
-                statement[offsets[start]..=offsets[start + wanted.len() - 1]].to_string()
-            })
+            match as_written(&printed, statement) {
+                Some(written) => written.to_string(),
+                None => printed,
+            }
         }
     }
+}
+
+/// Finds a printed expression in its statement, ignoring case and white space.
+fn as_written<'s>(printed: &str, statement: &'s str) -> Option<&'s str> {
+    let without_spaces = |text: &str| -> (Vec<usize>, Vec<u8>) {
+        text.bytes()
+            .enumerate()
+            .filter(|(_, byte)| !byte.is_ascii_whitespace())
+            .unzip()
+    };
+    let (offsets, haystack) = without_spaces(statement);
+    let (_, needle) = without_spaces(printed);
+    let start = haystack
+        .windows(needle.len())
+        .position(|window| window.eq_ignore_ascii_case(&needle))?;
+    Some(&statement[offsets[start]..=offsets[start + needle.len() - 1]])
 }
 
 /// Returns whether `expression` is a column reference, with or without parentheses.

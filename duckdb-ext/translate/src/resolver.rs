@@ -34,11 +34,10 @@ impl<'a> Resolver<'a> {
     /// Translates a SELECT or CREATE VIEW statement whose columns must all be readable.
     pub(crate) fn translate(&self, sql: &str) -> Outcome<Relation> {
         let relation = self.inline(sql)?;
-        relation
-            .columns
-            .iter()
-            .try_for_each(|column| column.readable().map(drop))
-            .map(|()| relation)
+        for column in &relation.columns {
+            column.readable()?;
+        }
+        Ok(relation)
     }
 
     fn inline(&self, sql: &str) -> Outcome<Relation> {
@@ -49,10 +48,12 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve(&self, name: &str) -> Outcome<Relation> {
-        match (self.schema.table(name), view_statement(self.schema, name)) {
-            (Some(table), _) => (self.tables)(table),
-            (None, Some(sql)) => self.inline(sql),
-            (None, None) => Err(Untranslatable(format!(
+        if let Some(table) = self.schema.table(name) {
+            return (self.tables)(table);
+        }
+        match view_statement(self.schema, name) {
+            Some(sql) => self.inline(sql),
+            None => Err(Untranslatable(format!(
                 "it reads {name}, which the mirror does not have"
             ))),
         }

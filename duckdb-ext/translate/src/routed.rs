@@ -43,6 +43,7 @@ impl RoutedQuery {
             class if class.is_integer() => sql!("CAST({} AS BIGINT)", value.sql),
             _ => value.sql.clone(),
         });
+        // One row beyond the limit lets `convert` detect a result that is too large.
         let sql = sql!(
             "SELECT {} FROM {}{} LIMIT {}",
             outputs.joined(", "),
@@ -70,23 +71,32 @@ impl RoutedQuery {
         let mut values = values.into_iter().map(Cell::from);
         for class in self.classes.iter().cycle() {
             let Some(cell) = values.next() else { break };
-            cells.push(match (cell, (*class == Class::Numeric).then(|| values.next()).flatten()) {
-                (Cell::Real(number), Some(Cell::Integer(1))) => Cell::Integer(number as i64),
-                (Cell::Real(number), Some(Cell::Null)) if number.trunc() == number => {
-                    return Err("a whole number in its result may be an integer or a real; cast it to REAL".into());
-                }
-                (Cell::Text(tagged), _) if *class == Class::Json => {
-                    json::untagged(&String::from_utf8_lossy(&tagged))?.into()
-                }
-                (cell, _) => cell,
-            });
+            let is_integer = if *class == Class::Numeric {
+                values.next()
+            } else {
+                None
+            };
+            cells.push(convert_cell(cell, *class, is_integer)?);
         }
         if cells.len() > MAX_ROWS * self.columns() {
-            Err(Untranslatable(format!(
+            return Err(Untranslatable(format!(
                 "its result has more than {MAX_ROWS} rows"
-            )))
-        } else {
-            Ok(cells)
+            )));
         }
+        Ok(cells)
+    }
+}
+
+/// Converts one value. `is_integer` is the extra column of a class that mixes integers and reals.
+fn convert_cell(cell: Cell, class: Class, is_integer: Option<Cell>) -> Outcome<Cell> {
+    match (cell, is_integer) {
+        (Cell::Real(number), Some(Cell::Integer(1))) => Ok(Cell::Integer(number as i64)),
+        (Cell::Real(number), Some(Cell::Null)) if number.trunc() == number => {
+            Err("a whole number in its result may be an integer or a real; cast it to REAL".into())
+        }
+        (Cell::Text(tagged), _) if class == Class::Json => {
+            Ok(json::untagged(&String::from_utf8_lossy(&tagged))?.into())
+        }
+        (cell, _) => Ok(cell),
     }
 }

@@ -60,10 +60,12 @@ impl Column {
         }
     }
 
+    /// Returns true if a reference with this qualifier, or without one, can mean the column.
     pub(crate) fn is_in(&self, table: Option<&str>) -> bool {
-        table.map_or(!self.is_merged, |table| {
-            self.table.eq_ignore_ascii_case(table)
-        })
+        match table {
+            Some(table) => self.table.eq_ignore_ascii_case(table),
+            None => !self.is_merged,
+        }
     }
 }
 
@@ -124,15 +126,15 @@ impl Budget {
             return Err(TOO_LARGE.into());
         }
         self.depth.update(|depth| depth + 1);
-        let done = work();
+        let outcome = work();
         self.depth.update(|depth| depth - 1);
-        let done = done?;
-        self.bytes.update(|bytes| bytes + size(&done));
+
+        let translation = outcome?;
+        self.bytes.update(|bytes| bytes + size(&translation));
         if self.bytes.get() > MAX_BYTES {
-            Err(TOO_LARGE.into())
-        } else {
-            Ok(done)
+            return Err(TOO_LARGE.into());
         }
+        Ok(translation)
     }
 
     /// Returns an alias that is unique in the statement.
@@ -160,15 +162,28 @@ pub(crate) enum Role {
 pub(crate) struct Aggregates {
     /// The rowid, if SQLite passes the rows of each group to them in its order.
     pub rowid: Option<Sql>,
+    /// True if the SELECT calls an aggregate without OVER.
     pub any: Cell<bool>,
     pub has_window: Cell<bool>,
-    /// The order of the first window, as translated before and after grouping. SQLite usually
-    /// returns the rows in it.
-    pub window_orders: [OnceCell<Order>; 2],
+    /// The order of the first window, as translated before grouping. SQLite usually returns the
+    /// rows in it.
+    pub window_order_of_rows: OnceCell<Order>,
+    /// The same order, as translated after grouping.
+    pub window_order_of_groups: OnceCell<Order>,
     /// The order whose first row has the result of the last `min` or `max`.
     pub extreme: RefCell<Option<Sql>>,
     /// True if there are several such orders, or a call has FILTER or DISTINCT.
     pub is_extreme_ambiguous: Cell<bool>,
+}
+
+impl Aggregates {
+    pub(crate) fn window_order(&self, is_grouped: bool) -> &OnceCell<Order> {
+        if is_grouped {
+            &self.window_order_of_groups
+        } else {
+            &self.window_order_of_rows
+        }
+    }
 }
 
 /// How an aggregate query reads a column outside of an aggregate.
@@ -185,15 +200,20 @@ pub(crate) struct Scope<'a> {
     pub statement: &'a str,
     /// The routed query that is being translated. It is `None` for a view of the mirror.
     pub routed: Option<&'a Query>,
-    /// Resolves tables and views. `catalog` looks at common table expressions first.
+    /// Resolves the schema's tables and views.
     pub stored: Catalog<'a>,
+    /// Like `stored`, but looks at common table expressions first.
     pub catalog: Catalog<'a>,
     pub budget: &'a Budget,
+    /// The scope of the enclosing query.
     pub outer: Option<&'a Scope<'a>>,
+    /// The columns of the FROM clause.
     pub columns: &'a [Column],
+    /// The aliases of the results, with their expressions.
     pub aliases: &'a [(String, &'a Expr<'a>)],
     pub windows: &'a [WindowDef<'a>],
     pub aggregates: Option<&'a Aggregates>,
+    /// Present while the output of an aggregate query is translated.
     pub grouping: Option<&'a Grouping>,
 }
 
@@ -255,50 +275,59 @@ impl<'a> Scope<'a> {
 
     /// Resolves a column, or else a result's alias, from the innermost query outwards.
     pub(crate) fn resolve(&self, table: Option<&str>, name: &str) -> Option<Outcome<Value>> {
-        let mut found = self
+        let mut candidates = self
             .columns
             .iter()
             .filter(|column| column.is_in(table) && column.is_named(name));
-        let alias = self
+        if let Some(column) = candidates.next() {
+            if candidates.next().is_some() {
+                return Some(Err(Untranslatable(format!(
+                    "the column name {name} is ambiguous"
+                ))));
+            }
+            return Some(self.read(column));
+        }
+
+        let aliased = self
             .aliases
             .iter()
-            .find(|(alias, _)| table.is_none() && alias.eq_ignore_ascii_case(name));
-        match (found.next(), found.next(), alias) {
-            (Some(column), None, _) => Some(self.read(column)),
-            (Some(_), Some(_), _) => Some(Err(Untranslatable(format!(
-                "the column name {name} is ambiguous"
-            )))),
-            (None, _, Some((_, expression))) => Some(
-                Scope {
-                    aliases: &[],
-                    ..*self
-                }
-                .value(expression),
-            ),
-            (None, _, None) => self.outer?.resolve(table, name),
+            .find(|(alias, _)| alias.eq_ignore_ascii_case(name));
+        if table.is_none()
+            && let Some((_, expression)) = aliased
+        {
+            let without_aliases = Scope {
+                aliases: &[],
+                ..*self
+            };
+            return Some(without_aliases.value(expression));
         }
+
+        self.outer?.resolve(table, name)
     }
 
+    /// Returns a column's value in the current row, or in the current group.
     pub(crate) fn read(&self, column: &Column) -> Outcome<Value> {
-        let name = &column.name;
-        let value = &Value {
+        let value = Value {
             is_routed: self.is_routed(),
             ..column.readable()?.clone()
         };
-        match self
-            .grouping
-            .filter(|grouping| !grouping.keys.contains(&value.sql))
-        {
-            Some(Grouping { order, .. }) if self.is_routed() => Ok(Value {
-                sql: guard::uniform(&value.sql, name, order),
-                ..value.clone().without_flag()
-            }),
-            Some(Grouping { order, .. }) => Ok(Value {
-                sql: sql!("first({}{order})", value.sql),
-                ..value.clone()
-            }),
-            None if self.grouping.is_some() => Ok(value.clone().without_flag()),
-            None => Ok(value.clone()),
+        let Some(Grouping { keys, order }) = self.grouping else {
+            return Ok(value);
+        };
+        if keys.contains(&value.sql) {
+            return Ok(value.without_flag());
+        }
+
+        // SQLite takes any other column from one of the group's rows.
+        if self.is_routed() {
+            let sql = guard::uniform(&value.sql, &column.name, order);
+            Ok(Value {
+                sql,
+                ..value.without_flag()
+            })
+        } else {
+            let sql = sql!("first({}{order})", value.sql);
+            Ok(Value { sql, ..value })
         }
     }
 }

@@ -16,10 +16,10 @@ pub(crate) fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
         statement,
         ..*scope
     };
-    match Parser::new(&arena, statement.as_bytes())
+    let command = Parser::new(&arena, statement.as_bytes())
         .next()
-        .map_err(|error| Untranslatable(error.to_string()))?
-    {
+        .map_err(|error| Untranslatable(error.to_string()))?;
+    match command {
         Some(Cmd::Stmt(Stmt::CreateView {
             columns, select, ..
         })) => scope.query(select, Role::Table)?.renamed(columns),
@@ -36,12 +36,16 @@ fn with_offsets(statement: &str) -> Outcome<String> {
     while let Ok((start, Some(_), end)) = scanner.scan(statement.as_bytes()) {
         tokens.push(start..end);
     }
+
+    // Work backwards, so that a replacement does not move the tokens that are still to come.
     let mut rewritten = statement.to_string();
     for window in tokens.windows(4).rev() {
         let [keyword, offset, comma, count] =
             [0, 1, 2, 3].map(|index| &statement[window[index].clone()]);
+        if !keyword.eq_ignore_ascii_case("LIMIT") {
+            continue;
+        }
         match [offset, comma, count] {
-            _ if !keyword.eq_ignore_ascii_case("LIMIT") => {}
             ["-", _, ","] | [_, ",", "-"] => {
                 return Err("its LIMIT or OFFSET is not a plain number".into());
             }

@@ -15,27 +15,28 @@ pub(crate) struct Aggregation {
     /// These clauses for the whole partition, if rows can leave the frame. SQLite subtracts such
     /// rows, so their rounding errors remain in its sum.
     pub partition: Option<Sql>,
+    /// True if SQLite's version compensates for the rounding errors of a sum.
     pub is_compensated: bool,
     /// The rowid, if SQLite adds the rows in its order and without compensation.
     pub rowid: Option<Sql>,
 }
 
 impl Aggregation {
+    /// Returns a call of an aggregate over these rows.
     pub(crate) fn call(&self, name: &Sql, arguments: &Sql) -> Sql {
-        sql!(
-            "{name}({}{arguments}){}",
-            if self.is_distinct { "DISTINCT " } else { "" },
-            self.tail
-        )
+        let distinct = if self.is_distinct { "DISTINCT " } else { "" };
+        sql!("{name}({distinct}{arguments}){}", self.tail)
     }
 
     /// Translates the function `name` of a number. `sum` is an integer if all its inputs are.
     pub(crate) fn sum(&self, name: &str, x: &Value) -> Outcome<Value> {
         let x = x.number()?;
-        let total = match x.class {
-            _ if !x.is_routed => self.call(&"sum".into(), &x.real()?),
-            Class::Integer => self.of_integers(&x.sql),
-            _ => self.of_reals(&x.sql),
+        let total = if !x.is_routed {
+            self.call(&"sum".into(), &x.real()?)
+        } else if x.class == Class::Integer {
+            self.of_integers(&x.sql)
+        } else {
+            self.of_reals(&x.sql)
         };
         let count = self.call(&"count".into(), &x.sql);
         Ok(match name {
@@ -58,9 +59,11 @@ impl Aggregation {
         })
     }
 
-    /// A compensated sum adds integers as such until they overflow. A plain one adds doubles.
+    /// Returns the sum of integers as a DOUBLE. SQLite's compensated sum adds them as integers
+    /// until they overflow, and a plain one adds doubles. The result fails near those limits.
     fn of_integers(&self, x: &Sql) -> Sql {
-        let limit = 1u64 << if self.is_compensated { 62 } else { 53 };
+        let exact_bits = if self.is_compensated { 62 } else { 53 };
+        let limit = 1u64 << exact_bits;
         let is_large = sql!(
             "sum(abs({x})){} >= {limit}",
             self.partition.as_ref().unwrap_or(&self.tail)
@@ -86,10 +89,11 @@ impl Aggregation {
         } else {
             PLAIN
         };
-        let (all, steps) = self
-            .partition
-            .as_ref()
-            .map_or((&self.tail, 1), |partition| (partition, 2));
+        // A row that can leave the frame is added and later subtracted, which makes two steps.
+        let (all, steps) = match &self.partition {
+            Some(partition) => (partition, 2),
+            None => (&self.tail, 1),
+        };
         let units = self.call(&"sum".into(), &term);
         let count = sql!("{steps} * count({x}){all}");
         let total = sql!(

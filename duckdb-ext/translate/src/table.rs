@@ -44,9 +44,11 @@ pub fn relation_of(
         .iter()
         .filter(|column| column.generated != Generated::Virtual);
     // A table without a declared key has its rowid first.
-    let first = table.columns.len().saturating_sub(stored.clone().count());
-    let affinities =
-        std::iter::repeat_n(Affinity::Integer, first).chain(stored.map(|column| column.affinity));
+    let implicit_columns = table.columns.len().saturating_sub(stored.clone().count());
+    let affinities = std::iter::repeat_n(Affinity::Integer, implicit_columns)
+        .chain(stored.map(|column| column.affinity));
+
+    // Select each column of the mirror as the value that it has in SQLite.
     let mut values = Vec::new();
     let mut list = Vec::new();
     for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
@@ -69,27 +71,25 @@ pub fn relation_of(
             ..value
         });
     }
+
     let missing = || Value::new(Class::Missing, "");
-    let rowid = table
-        .key
-        .first()
-        .filter(|_| table.key_is_rowid)
-        .map_or_else(missing, |key| values[*key].clone());
-    let mut values = values.into_iter().skip(first);
-    let declared = definition.columns.iter().map(|column| {
-        let value = (column.generated != Generated::Virtual)
-            .then(|| values.next())
-            .flatten()
-            .unwrap_or_else(missing);
-        Column::new(
-            &column.name,
-            Value {
-                collation: Some(column.collation.clone()),
-                ..value
-            },
-        )
-    });
-    let mut columns: Vec<Column> = declared.collect();
+    let rowid = match table.key.first() {
+        Some(key) if table.key_is_rowid => values[*key].clone(),
+        _ => missing(),
+    };
+
+    // Give the values SQLite's names. The mirror does not have virtual generated columns.
+    let mut values = values.into_iter().skip(implicit_columns);
+    let mut columns = Vec::new();
+    for column in &definition.columns {
+        let mut value = if column.generated == Generated::Virtual {
+            missing()
+        } else {
+            values.next().unwrap_or_else(missing)
+        };
+        value.collation = Some(column.collation.clone());
+        columns.push(Column::new(&column.name, value));
+    }
     for name in ["rowid", "oid", "_rowid_"] {
         if !definition.without_rowid && !columns.iter().any(|column| column.is_named(name)) {
             columns.push(Column {
@@ -133,14 +133,12 @@ fn declared_value(column: &MirrorColumn, affinity: Affinity) -> Value {
 fn recovered_value(column: &MirrorColumn, representation: Representation) -> Value {
     let stored = ident(&column.name);
     let cast = |class, to| {
-        (
-            class,
-            if column.column_type == to {
-                stored.clone()
-            } else {
-                sql!("CAST({stored} AS {to})")
-            },
-        )
+        let sql = if column.column_type == to {
+            stored.clone()
+        } else {
+            sql!("CAST({stored} AS {to})")
+        };
+        (class, sql)
     };
     let (class, sql) = match representation {
         Representation::Text => cast(Class::Text, ColumnType::Varchar),

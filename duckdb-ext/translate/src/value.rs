@@ -172,12 +172,8 @@ impl Value {
 
     /// Returns a value of the class `Json` without the check that only its comparison needs.
     fn tagged(&self) -> Sql {
-        Sql::unchecked(
-            self.sql
-                .strip_prefix(json::KEY)
-                .unwrap_or(&self.sql)
-                .to_string(),
-        )
+        let unchecked = self.sql.strip_prefix(json::KEY).unwrap_or(&self.sql);
+        Sql::unchecked(unchecked.to_string())
     }
 
     /// Returns an expression that is an integer in the same rows as this one.
@@ -191,25 +187,23 @@ impl Value {
 
     /// Describes the value as read from another row or query, where its flag does not apply.
     pub(crate) fn without_flag(self) -> Value {
-        Value {
-            storage: if self.storage == Storage::ByValue {
-                Storage::ByValue
-            } else {
-                Storage::Unknown
-            },
-            ..self
-        }
+        let storage = match self.storage {
+            Storage::ByValue => Storage::ByValue,
+            Storage::Unknown | Storage::Flag(_) => Storage::Unknown,
+        };
+        Value { storage, ..self }
     }
 
     /// Accounts for the affinity that SQLite applies if it stores a subquery's column, which turns
     /// whole reals into integers.
     pub(crate) fn allow_materialization(&mut self) {
-        match (self.class, &self.storage) {
-            _ if self.affinity != Some(Affinity::Numeric) => {}
-            (Class::Real, _) | (Class::Numeric, Storage::Flag(_)) => {
-                (self.class, self.storage) = (Class::Numeric, Storage::Unknown)
-            }
-            _ => {}
+        let may_have_whole_reals = matches!(
+            (self.class, &self.storage),
+            (Class::Real, _) | (Class::Numeric, Storage::Flag(_))
+        );
+        if self.affinity == Some(Affinity::Numeric) && may_have_whole_reals {
+            self.class = Class::Numeric;
+            self.storage = Storage::Unknown;
         }
     }
 
@@ -227,10 +221,14 @@ impl Value {
 
     /// Returns an expression that is true if a number is an integer, and NULL if that is unknown.
     pub(crate) fn is_integer(&self) -> Sql {
+        if self.class == Class::Json {
+            return sql!("suffix({}, 'i')", self.tagged());
+        }
+        if self.class != Class::Numeric {
+            return sql!("{}", self.class.is_integer());
+        }
         let sql = &self.sql;
         match &self.storage {
-            _ if self.class == Class::Json => sql!("suffix({}, 'i')", self.tagged()),
-            _ if self.class != Class::Numeric => sql!("{}", self.class.is_integer()),
             Storage::Unknown => sql!("nullif(trunc({sql}) = {sql}, true)"),
             Storage::ByValue => sql!("(trunc({sql}) = {sql})"),
             Storage::Flag(flag) => flag.clone(),
@@ -239,12 +237,10 @@ impl Value {
 
     /// Returns the length of the value's SQL in bytes.
     pub(crate) fn size(&self) -> usize {
-        self.sql.len()
-            + if let Storage::Flag(flag) = &self.storage {
-                flag.len()
-            } else {
-                0
-            }
+        match &self.storage {
+            Storage::Flag(flag) => self.sql.len() + flag.len(),
+            Storage::Unknown | Storage::ByValue => self.sql.len(),
+        }
     }
 
     pub(crate) fn has_numeric_affinity(&self) -> bool {
@@ -266,10 +262,10 @@ impl Value {
             (Class::Integer, Class::Numeric) if self.is_routed => {
                 guard::exact_in_double(&cast("DOUBLE"))
             }
-            (own, Class::Real | Class::Numeric) if own != Class::Real => cast("DOUBLE"),
+            (from, Class::Real | Class::Numeric) if from != Class::Real => cast("DOUBLE"),
             (Class::Time(format), Class::Text) => format.format(&self.sql),
-            (own, Class::Integer) if own != class => cast("BIGINT"),
-            (own, Class::Text) if own != class => cast("VARCHAR"),
+            (from, Class::Integer) if from != class => cast("BIGINT"),
+            (from, Class::Text) if from != class => cast("VARCHAR"),
             _ => self.sql.clone(),
         }
     }
@@ -286,26 +282,27 @@ impl Value {
         } else {
             self.class
         };
-        self.require(class.is_number(), "a number")
-            .map(|()| self.derived(class, self.as_class(class)))
+        self.require(class.is_number(), "a number")?;
+        Ok(self.derived(class, self.as_class(class)))
     }
 
     pub(crate) fn integer(&self) -> Outcome<Sql> {
-        self.require(self.class.is_integer(), "an integer")
-            .map(|()| self.as_class(Class::Integer))
+        self.require(self.class.is_integer(), "an integer")?;
+        Ok(self.as_class(Class::Integer))
     }
 
     pub(crate) fn real(&self) -> Outcome<Sql> {
-        self.number().map(|_| self.as_class(Class::Real))
+        // Refuse anything but a number.
+        self.number()?;
+        Ok(self.as_class(Class::Real))
     }
 
     pub(crate) fn text(&self) -> Outcome<Sql> {
-        match self.class {
-            Class::Text | Class::Time(_) | Class::Json => Ok(self.as_class(Class::Text)),
-            class => self
-                .require(class.is_integer(), "a text")
-                .and_then(|()| Ok(self.number()?.as_class(Class::Text))),
+        if self.class.is_text() || self.class == Class::Json {
+            return Ok(self.as_class(Class::Text));
         }
+        self.require(self.class.is_integer(), "a text")?;
+        Ok(self.number()?.as_class(Class::Text))
     }
 
     pub(crate) fn condition(&self) -> Outcome<Sql> {
@@ -322,20 +319,18 @@ impl Value {
 
     /// Converts the value to `class` for a comparison under `collation`.
     pub(crate) fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
+        let is_comparable = match class {
+            Class::Unknown | Class::Missing | Class::Inexact | Class::Incomplete => false,
+            Class::Instant | Class::Ordered(ColumnType::Timestamp) => false,
+            Class::Json => matches!(collation, None | Some(Collation::Unset | Collation::Binary)),
+            _ => true,
+        };
+        if !is_comparable {
+            return Err(Untranslatable(format!("it compares {}", class.describe())));
+        }
+
         let sql = self.as_class(class);
         match (class, collation) {
-            (
-                Class::Unknown
-                | Class::Missing
-                | Class::Inexact
-                | Class::Incomplete
-                | Class::Instant,
-                _,
-            )
-            | (Class::Ordered(ColumnType::Timestamp), _)
-            | (Class::Json, Some(Collation::NoCase | Collation::Rtrim | Collation::Other(_))) => {
-                Err(Untranslatable(format!("it compares {}", class.describe())))
-            }
             (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql, self.is_routed)),
             (Class::Text, Some(Collation::Rtrim)) => Ok(sql!("rtrim({sql}, ' ')")),
             (Class::Text | Class::Time(_), Some(Collation::Other(name))) => Err(Untranslatable(
@@ -352,7 +347,8 @@ impl Value {
                 Affinity::Text.apply(number.clone())
             }
             Some(text @ Constant::Text(digits)) if other.has_numeric_affinity() => {
-                // Older versions of SQLite round other reals incorrectly when they parse them.
+                // Older versions of SQLite round other reals incorrectly when they parse them, so
+                // only integers and short decimals are converted.
                 let is_short = |point| digits.len() <= usize::min(15, point + 5);
                 let is_plain = !digits.iter().any(u8::is_ascii_alphabetic)
                     && digits.len() <= 19
@@ -361,8 +357,8 @@ impl Value {
                         .position(|digit| *digit == b'.')
                         .is_none_or(is_short);
                 let number = Affinity::Numeric.apply(text.clone());
-                self.require(is_plain || number == *text, "a number")
-                    .map(|()| number)?
+                self.require(is_plain || number == *text, "a number")?;
+                number
             }
             _ => return Ok(self.clone()),
         };
@@ -390,6 +386,8 @@ impl Value {
         ))
     }
 
+    /// Returns the collation of a comparison. A COLLATE clause beats a column's collation, and
+    /// otherwise the left operand decides.
     fn collation_with<'v>(&'v self, right: &'v Value) -> Option<&'v Collation> {
         let [first, second] = if right.has_collate_clause && !self.has_collate_clause {
             [right, self]
@@ -424,10 +422,10 @@ impl Value {
             return Ok(range);
         }
         let (left, right) = if matches!(sign, "<" | ">") {
-            left.operands(&right)
+            left.operands(&right)?
         } else {
-            left.compared_with(&right)
-        }?;
+            left.compared_with(&right)?
+        };
         Ok(sql!("{left} {sign} {right}"))
     }
 
@@ -449,24 +447,33 @@ impl Value {
             "=" => sql!("({time} >= {} AND {time} < {})", start(), end()),
             _ => return None,
         };
-        // Only the first time that reaches the constant can have spellings on both sides of it.
+
+        // The fraction of an `Instant` has an unknown number of digits in SQLite. That matters only
+        // if the comparison depends on the text after the seconds.
+        let includes_equal_text = !matches!(sign, "<" | ">=");
         let reaches_fraction =
-            constant.len() + usize::from(!matches!(sign, "<" | ">=")) > "YYYY-MM-DD HH:MM:SS".len();
-        Some(match self.class == Class::Instant && reaches_fraction {
-            true if !self.is_routed => return None,
-            true => guard::unless(
-                &sql!("{time} = {}", start()),
-                "a comparison depends on the format of a time",
-                &range,
-            ),
-            false => range,
-        })
+            constant.len() + usize::from(includes_equal_text) > "YYYY-MM-DD HH:MM:SS".len();
+        if self.class != Class::Instant || !reaches_fraction {
+            return Some(range);
+        }
+        if !self.is_routed {
+            return None;
+        }
+        // Only the first time that reaches the constant can have spellings on both sides of it, so
+        // the query fails on that one.
+        Some(guard::unless(
+            &sql!("{time} = {}", start()),
+            "a comparison depends on the format of a time",
+            &range,
+        ))
     }
 
     fn require(&self, holds: bool, expected: &str) -> Outcome<()> {
-        holds.then_some(()).ok_or_else(|| {
-            Untranslatable(format!("it uses {} as {expected}", self.class.describe()))
-        })
+        if holds {
+            return Ok(());
+        }
+        let actual = self.class.describe();
+        Err(Untranslatable(format!("it uses {actual} as {expected}")))
     }
 }
 
@@ -477,7 +484,8 @@ pub(crate) fn common_class<'v>(values: impl IntoIterator<Item = &'v Value>) -> O
         .try_fold(Class::Null, |class, value| class.union(value.class))
 }
 
-/// SQLite folds the case of ASCII letters only. A view must also work without the extension.
+/// Converts ASCII letters to lower case, as SQLite does. A view must also work without the
+/// extension, so it uses plain SQL.
 pub(crate) fn ascii_lower(sql: &Sql, is_routed: bool) -> Sql {
     if is_routed {
         sql!("{}({sql})", runtime::LOWER)
@@ -494,7 +502,7 @@ pub(crate) fn ascii_upper(sql: &Sql, is_routed: bool) -> Sql {
     }
 }
 
-/// DuckDB's own function is much faster than `translate`, and equivalent on ASCII text.
+/// DuckDB's own function is much faster than `translate`, so it is used for pure ASCII text.
 fn fold_case(sql: &Sql, function: &'static str, from: &'static str, to: &'static str) -> Sql {
     sql!(
         "CASE WHEN strlen({sql}) = length({sql}) THEN {function}({sql}) ELSE translate({sql}, {from}, {to}) END"
@@ -504,14 +512,14 @@ fn fold_case(sql: &Sql, function: &'static str, from: &'static str, to: &'static
 /// Returns the first result whose condition is true, or else the one without a condition.
 pub(crate) fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
     let class = common_class(results)?;
-    let case = |each: &dyn Fn(&Value) -> Sql| {
+    let case = |translate: &dyn Fn(&Value) -> Sql| {
         let branches =
             results
                 .iter()
                 .enumerate()
                 .map(|(index, result)| match conditions.get(index) {
-                    Some(condition) => sql!("WHEN {condition} THEN {}", each(result)),
-                    None => sql!("ELSE {}", each(result)),
+                    Some(condition) => sql!("WHEN {condition} THEN {}", translate(result)),
+                    None => sql!("ELSE {}", translate(result)),
                 });
         sql!("CASE {} END", branches.joined(" "))
     };
@@ -522,12 +530,8 @@ pub(crate) fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
 /// Translates each item, and joins the results with commas.
 pub(crate) fn list<T>(
     items: impl IntoIterator<Item = T>,
-    each: impl FnMut(T) -> Outcome<Sql>,
+    translate: impl FnMut(T) -> Outcome<Sql>,
 ) -> Outcome<Sql> {
-    Ok(items
-        .into_iter()
-        .map(each)
-        .collect::<Outcome<Vec<_>>>()?
-        .iter()
-        .joined(", "))
+    let items: Vec<Sql> = items.into_iter().map(translate).collect::<Outcome<_>>()?;
+    Ok(items.iter().joined(", "))
 }

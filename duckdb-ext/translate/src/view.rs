@@ -94,25 +94,24 @@ impl ColumnSearch<'_> {
 
     fn of_query(&mut self, query: &Select<'_>, statement: &str) -> Vec<String> {
         self.queries += 1;
-        let (OneSelect::Select { columns, from, .. }, ..MAX_EXPANDED_QUERIES) =
-            (&query.body.select, self.queries)
-        else {
+        if self.queries >= MAX_EXPANDED_QUERIES {
+            return Vec::new();
+        }
+        let OneSelect::Select { columns, from, .. } = &query.body.select else {
             return Vec::new();
         };
         let mut names = Vec::new();
         for column in *columns {
             if let ResultColumn::Expr(expression, alias) = column {
-                names.push(
-                    alias
-                        .as_ref()
-                        .map_or_else(|| name_of(expression, statement), alias_of),
-                );
+                let name = match alias {
+                    Some(alias) => alias_of(alias),
+                    None => name_of(expression, statement),
+                };
+                names.push(name);
             } else if let Some(from) = from {
-                for table in from
-                    .select
-                    .into_iter()
-                    .chain(from.joins.iter().flatten().map(|join| &join.table))
-                {
+                // Any star counts as the columns of all tables.
+                let joined = from.joins.iter().flatten().map(|join| &join.table);
+                for table in from.select.into_iter().chain(joined) {
                     names.extend(self.of_table(table, query, statement));
                 }
             }
@@ -132,19 +131,21 @@ impl ColumnSearch<'_> {
             _ => return Vec::new(),
         };
         let mut locals = query.with.iter().flat_map(|with| with.ctes);
-        match (
-            locals.find(|local| unquote(local.tbl_name.0).eq_ignore_ascii_case(&name)),
-            self.schema.table(&name),
-        ) {
-            (Some(local), _) => self.of_query(local.select, statement),
-            (None, Some(table)) => table
+        if let Some(local) =
+            locals.find(|local| unquote(local.tbl_name.0).eq_ignore_ascii_case(&name))
+        {
+            return self.of_query(local.select, statement);
+        }
+        if let Some(table) = self.schema.table(&name) {
+            return table
                 .columns
                 .iter()
                 .map(|column| column.name.clone())
-                .collect(),
-            (None, None) => {
-                view_statement(self.schema, &name).map_or_else(Vec::new, |sql| self.of_view(sql))
-            }
+                .collect();
+        }
+        match view_statement(self.schema, &name) {
+            Some(sql) => self.of_view(sql),
+            None => Vec::new(),
         }
     }
 }

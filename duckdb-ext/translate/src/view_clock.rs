@@ -4,7 +4,7 @@ use maniac_model::sql::{Sql, sql};
 
 use crate::guard;
 
-/// Each modifier multiplies the length of the translation.
+/// Each modifier multiplies the length of the translation, so it is refused beyond this length.
 const MAX_BYTES: usize = 64 << 10;
 
 /// The current TIMESTAMP in whole milliseconds.
@@ -26,20 +26,21 @@ pub(crate) fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
     let count = i64::from(count.parse::<i32>().ok()?);
     let unit = unit.strip_suffix('s').unwrap_or(unit);
     if let "month" | "year" = unit {
-        // SQLite carries the days that a shorter month lacks into the next one.
+        // SQLite carries the days that a shorter month lacks into the next one, so the months are
+        // added to the first day of the month.
         let months = if unit == "year" { 12 * count } else { count };
         let days = sql!("to_days(CAST(day({time}) - 1 AS INTEGER))");
         return Some(within_years(&sql!(
             "({time} - {days} + to_months({months}) + {days})"
         )));
     }
-    let units = [
-        ("second", 1),
-        ("minute", 60),
-        ("hour", 3600),
-        ("day", 86_400),
-    ];
-    let (_, seconds) = units.into_iter().find(|(name, _)| *name == unit)?;
+    let seconds = match unit {
+        "second" => 1,
+        "minute" => 60,
+        "hour" => 3600,
+        "day" => 86_400,
+        _ => return None,
+    };
     Some(within_years(&sql!(
         "({time} + to_seconds({}))",
         count * seconds

@@ -28,29 +28,44 @@ pub const DISPLAY: &str = "_maniac_json_display";
 
 const UNUSUAL: &str = "a JSON document is not one that all versions of SQLite read alike";
 const SIGN: u64 = 1 << 63;
+/// The hexadecimal digits of a tagged number.
+const HEX_DIGITS: usize = 16;
 
-enum Step<'p> {
+enum PathStep<'p> {
     Key(&'p str),
     Index(usize),
 }
 
 /// Splits the first step from a path without its `$`.
-fn step(path: &str) -> Option<(Step<'_>, &str)> {
+fn step(path: &str) -> Option<(PathStep<'_>, &str)> {
     if let Some(rest) = path.strip_prefix('[') {
-        let (digits, rest) = rest.split_once(']').filter(|_| !rest.starts_with('+'))?;
-        return Some((Step::Index(digits.parse::<u16>().ok()?.into()), rest));
+        // Rust's parser would accept a plus sign.
+        if rest.starts_with('+') {
+            return None;
+        }
+        let (digits, rest) = rest.split_once(']')?;
+        return Some((PathStep::Index(digits.parse::<u16>().ok()?.into()), rest));
     }
     let rest = path.strip_prefix('.')?;
     let (key, rest) = match rest.strip_prefix('"') {
         Some(quoted) => quoted.split_once('"')?,
         None => rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len())),
     };
-    (!key.is_empty() && !key.contains(['\\', '"'])).then_some((Step::Key(key), rest))
+    (!key.is_empty() && !key.contains(['\\', '"'])).then_some((PathStep::Key(key), rest))
 }
 
 /// Returns true if a path has only plain keys and indexes.
 pub(crate) fn is_plain_path(path: &str) -> bool {
-    std::iter::successors(path.strip_prefix('$'), |rest| Some(step(rest)?.1)).any(str::is_empty)
+    let Some(mut path) = path.strip_prefix('$') else {
+        return false;
+    };
+    while !path.is_empty() {
+        let Some((_, rest)) = step(path) else {
+            return false;
+        };
+        path = rest;
+    }
+    true
 }
 
 fn split_value(text: &str) -> Checked<(&str, &str)> {
@@ -58,42 +73,57 @@ fn split_value(text: &str) -> Checked<(&str, &str)> {
 }
 
 /// Returns a member of a valid value. SQLite takes the first of several with one key.
-fn member<'d>(mut rest: &'d str, step: &Step<'_>) -> Checked<Option<&'d str>> {
-    let mut separator = if let Step::Key(_) = step { '{' } else { '[' };
+fn member<'d>(mut rest: &'d str, step: &PathStep<'_>) -> Checked<Option<&'d str>> {
+    let mut separator = if let PathStep::Key(_) = step {
+        '{'
+    } else {
+        '['
+    };
     let mut index = 0;
-    while let Some(item) = rest
-        .strip_prefix(separator)
-        .filter(|item| !item.trim_ascii_start().starts_with(['}', ']']))
-    {
-        let (first, after) = split_value(item)?;
-        let (is_wanted, (value, after)) = match step {
-            Step::Index(wanted) => (index == *wanted, (first, after)),
-            // Older versions compare keys without decoding their escapes.
-            Step::Key(_) if first.contains('\\') => return Err(UNUSUAL),
-            Step::Key(wanted) => (
-                first[1..first.len() - 1] == **wanted,
-                split_value(&after[1..])?,
-            ),
-        };
-        if is_wanted {
-            return Ok(Some(value));
+    while let Some(item) = rest.strip_prefix(separator) {
+        let is_empty = item.trim_ascii_start().starts_with(['}', ']']);
+        if is_empty {
+            break;
         }
-        rest = after;
+        let (first, after_first) = split_value(item)?;
+        match step {
+            PathStep::Index(position) => {
+                if index == *position {
+                    return Ok(Some(first));
+                }
+                rest = after_first;
+            }
+            PathStep::Key(key) => {
+                // Older versions compare keys without decoding their escapes, so refuse those.
+                if first.contains('\\') {
+                    return Err(UNUSUAL);
+                }
+                // `first` is the quoted key, and a colon follows it.
+                let (value, after_value) = split_value(&after_first[1..])?;
+                if first[1..first.len() - 1] == **key {
+                    return Ok(Some(value));
+                }
+                rest = after_value;
+            }
+        }
         separator = ',';
-        index = index + 1;
+        index += 1;
     }
     Ok(None)
 }
 
+/// Returns the text of the value at a path, or `None` if the document has none there.
 fn find<'d>(document: &'d str, path: &str) -> Checked<Option<&'d str>> {
-    let ((mut value, ""), Some(mut path)) = (split_value(document)?, path.strip_prefix('$')) else {
+    let (mut value, trailing) = split_value(document)?;
+    if !trailing.is_empty() {
         return Err(UNUSUAL);
-    };
+    }
+    let mut path = path.strip_prefix('$').ok_or(UNUSUAL)?;
     while let Some((step, rest)) = step(path) {
-        let Some(found) = member(value, &step)? else {
+        let Some(child) = member(value, &step)? else {
             return Ok(None);
         };
-        value = found;
+        value = child;
         path = rest;
     }
     Ok(Some(value))
@@ -129,17 +159,20 @@ pub fn extract(document: &str, path: &str) -> Checked<Option<String>> {
             _ => return Err("a number in JSON has an exponent or too many digits"),
         },
     };
+
+    // Map the bits to an unsigned integer that sorts as the number does.
     let ordered = if number < 0.0 {
         !number.to_bits()
     } else {
         number.to_bits() | SIGN
     };
-    let digits = (0..16)
-        .rev()
-        .map(|place| char::from(b"0123456789abcdef"[(ordered >> (4 * place)) as usize & 15]));
-    Ok(Some(
-        ['n'].into_iter().chain(digits).chain([class]).collect(),
-    ))
+    let digit_at = |position: usize| {
+        let nibble = (ordered >> (4 * position)) as usize & 15;
+        char::from(b"0123456789abcdef"[nibble])
+    };
+    let digits = (0..HEX_DIGITS).rev().map(digit_at);
+    let tagged = ['n'].into_iter().chain(digits).chain([class]).collect();
+    Ok(Some(tagged))
 }
 
 /// Returns the tagged result of `json_type` for a plain path.
@@ -179,13 +212,14 @@ pub fn key(tagged: &str) -> Checked<&str> {
 pub fn to_number(tagged: &str) -> Checked<f64> {
     let ordered = tagged
         .strip_prefix('n')
-        .and_then(|digits| u64::from_str_radix(digits.get(..16)?, 16).ok());
+        .and_then(|digits| u64::from_str_radix(digits.get(..HEX_DIGITS)?, 16).ok());
     let ordered = ordered.ok_or("it uses a text from JSON as a number")?;
-    Ok(f64::from_bits(if ordered & SIGN == 0 {
+    let bits = if ordered & SIGN == 0 {
         !ordered
     } else {
         ordered ^ SIGN
-    }))
+    };
+    Ok(f64::from_bits(bits))
 }
 
 /// Returns a tagged text without its tag.

@@ -1,4 +1,6 @@
 //! Validates and skips JSON values (RFC 8259) without decoding them.
+//!
+//! Each `after_` function returns the text that follows an element, or `None` if that is invalid.
 
 /// This is below the limit of every version of SQLite.
 const MAX_DEPTH: usize = 100;
@@ -40,7 +42,9 @@ fn after_members(mut text: &[u8], close: u8, depth: usize) -> Option<&[u8]> {
     }
     loop {
         if close == b'}' {
-            text = after_sign(after_string(after_sign(text, b'"')?)?, b':')?;
+            let key = after_sign(text, b'"')?;
+            let after_key = after_string(key)?;
+            text = after_sign(after_key, b':')?;
         }
         text = after_value(after_space(text), depth)?;
         match after_sign(text, b',') {

@@ -33,18 +33,18 @@ pub fn leading_integer(text: &str) -> Checked<i64> {
 
 /// Parses an integer or a short decimal fraction. Older versions round other reals incorrectly.
 pub(crate) fn parse(text: &str) -> Option<Value> {
+    const MAX_FRACTION_DIGITS: usize = 4;
+    const MAX_REAL_LENGTH: usize = 15;
+
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let Some((whole, fraction)) = unsigned.split_once('.') else {
+        return text.parse().ok().map(Value::Integer);
+    };
     let are_digits =
         |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    match text.strip_prefix('-').unwrap_or(text).split_once('.') {
-        None => text.parse().ok().map(Value::Integer),
-        Some((whole, fraction))
-            if are_digits(whole)
-                && are_digits(fraction)
-                && fraction.len() <= 4
-                && text.len() <= 15 =>
-        {
-            text.parse().ok().map(Value::Real)
-        }
-        Some(_) => None,
+    let is_short = fraction.len() <= MAX_FRACTION_DIGITS && text.len() <= MAX_REAL_LENGTH;
+    if !are_digits(whole) || !are_digits(fraction) || !is_short {
+        return None;
     }
+    text.parse().ok().map(Value::Real)
 }

@@ -17,6 +17,10 @@ pub const IN_ORDER: &str = "_maniac_sum_in_order";
 
 const FRACTION_BITS: i32 = 73;
 const UNITS: f64 = (1u128 << FRACTION_BITS) as f64;
+/// The bits of a double's mantissa that are stored. The leading 1 is implied.
+const STORED_BITS: i32 = 52;
+/// The bias of a double's exponent, if its mantissa is read as an integer.
+const EXPONENT_BIAS: i32 = 1023 + STORED_BITS;
 /// A double represents every integer up to this one. Its inverse is the unit roundoff.
 const PRECISION: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 /// Covers the rounding of the bounds themselves.
@@ -29,14 +33,24 @@ const TOO_LARGE: &str = "a number is too large to compute with as SQLite does";
 /// Fails unless the term's magnitude is below 2^53.
 #[inline]
 pub fn fixed_point(term: f64) -> Checked<i128> {
+    // The term's magnitude is `mantissa * 2^exponent`.
     let bits = term.abs().to_bits();
-    let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
-    let exponent = (bits >> 52) as i32 - 1075;
-    let units = match exponent + FRACTION_BITS {
-        _ if exponent > 0 => return Err(TOO_LARGE),
-        shift @ 0.. => i128::from(mantissa) << shift,
-        shift @ -52..0 => i128::from(mantissa >> -shift | u64::from(mantissa << (64 + shift) != 0)),
-        _ => i128::from(bits != 0),
+    let implied_bit = 1 << STORED_BITS;
+    let mantissa = (bits & (implied_bit - 1)) | implied_bit;
+    let exponent = (bits >> STORED_BITS) as i32 - EXPONENT_BIAS;
+    if exponent > 0 {
+        return Err(TOO_LARGE);
+    }
+
+    let shift = exponent + FRACTION_BITS;
+    let units = if shift >= 0 {
+        i128::from(mantissa) << shift
+    } else if shift >= -STORED_BITS {
+        let has_lost_bits = mantissa << (64 + shift) != 0;
+        i128::from((mantissa >> -shift) | u64::from(has_lost_bits))
+    } else {
+        // The whole term is less than one unit.
+        i128::from(bits != 0)
     };
     Ok(if term < 0.0 { -units } else { units })
 }
@@ -44,7 +58,7 @@ pub fn fixed_point(term: f64) -> Checked<i128> {
 /// Packs a term into a number that sorts by its rowid.
 #[inline]
 pub fn ranked(rowid: i64, term: f64) -> i128 {
-    i128::from(rowid) << 64 | i128::from(term.to_bits())
+    (i128::from(rowid) << 64) | i128::from(term.to_bits())
 }
 
 /// Adds the results of [`ranked`] one by one, by ascending rowid.
@@ -54,10 +68,13 @@ pub fn ranked(rowid: i64, term: f64) -> i128 {
 pub fn in_order(terms: &mut [i128]) -> Checked<f64> {
     // The stable sort is the faster one for the long sorted runs that a scan produces.
     terms.sort();
-    let terms = terms.iter().map(|term| f64::from_bits(*term as u64));
-    let (sum, magnitude) = terms.fold((0.0, 0.0), |(sum, magnitude), term| {
-        (sum + term, magnitude + term.abs())
-    });
+    let mut sum = 0.0;
+    let mut magnitude = 0.0;
+    for ranked in terms {
+        let term = f64::from_bits(*ranked as u64);
+        sum += term;
+        magnitude += term.abs();
+    }
     if magnitude < PRECISION {
         Ok(sum)
     } else {
@@ -116,11 +133,13 @@ impl ExactSum {
     }
 
     fn rounded_if(&self, is_certain: bool, reason: &'static str) -> Checked<f64> {
-        match is_certain {
-            _ if self.magnitude >= PRECISION => Err(TOO_LARGE),
-            true => Ok(self.units as f64 / UNITS),
-            false => Err(reason),
+        if self.magnitude >= PRECISION {
+            return Err(TOO_LARGE);
         }
+        if !is_certain {
+            return Err(reason);
+        }
+        Ok(self.units as f64 / UNITS)
     }
 }
 

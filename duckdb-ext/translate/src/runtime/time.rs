@@ -28,12 +28,16 @@ const UNKNOWN_MODIFIER: &str = "it has no exact translation of a date function's
 pub fn parse(text: &str) -> Checked<Option<i64>> {
     let clock = text.get("YYYY-MM-DD ".len()..).unwrap_or_default();
     let is_utc = !clock.bytes().any(|byte| matches!(byte, b'+' | b'-' | b' '));
-    match timestamp(text).filter(|_| is_utc && !text.starts_with('0')) {
-        None if !text.is_empty() => {
-            Err("a date function reads a text that is not an ISO 8601 time in UTC")
-        }
-        time => Ok(time),
+    if is_utc
+        && !text.starts_with('0')
+        && let Some(time) = timestamp(text)
+    {
+        return Ok(Some(time));
     }
+    if text.is_empty() {
+        return Ok(None);
+    }
+    Err("a date function reads a text that is not an ISO 8601 time in UTC")
 }
 
 /// Returns its argument.
@@ -41,10 +45,11 @@ pub fn parse(text: &str) -> Checked<Option<i64>> {
 /// # Errors
 /// Fails outside the years that all versions of SQLite compute with and print alike.
 pub fn within_years(time: i64) -> Checked<i64> {
-    (YEAR_1000 * MICROS_PER_DAY..=(YEAR_10000 - 1) * MICROS_PER_DAY)
-        .contains(&time)
-        .then_some(time)
-        .ok_or(OUT_OF_RANGE)
+    let supported = YEAR_1000 * MICROS_PER_DAY..=(YEAR_10000 - 1) * MICROS_PER_DAY;
+    if !supported.contains(&time) {
+        return Err(OUT_OF_RANGE);
+    }
+    Ok(time)
 }
 
 /// Applies the modifier `weekday N`, or a whole number of a unit such as `-3 days`.
@@ -55,11 +60,12 @@ pub fn modify(time: i64, modifier: &str) -> Checked<i64> {
     let (count, unit) = modifier.split_once(' ').ok_or(UNKNOWN_MODIFIER)?;
     let day = within_years(time)?.div_euclid(MICROS_PER_DAY);
     if let ("weekday", &[weekday @ b'0'..=b'6']) = (count, unit.as_bytes()) {
-        // Day 0 was a Thursday.
-        return within_years(
-            time + (i64::from(weekday - b'0') - 4 - day).rem_euclid(7) * MICROS_PER_DAY,
-        );
+        /// Day 0 was a Thursday, which SQLite numbers 4.
+        const FIRST_WEEKDAY: i64 = 4;
+        let days_ahead = (i64::from(weekday - b'0') - FIRST_WEEKDAY - day).rem_euclid(7);
+        return within_years(time + days_ahead * MICROS_PER_DAY);
     }
+
     let count = i64::from(count.parse::<i32>().map_err(|_| UNKNOWN_MODIFIER)?);
     let seconds = match unit.strip_suffix('s').unwrap_or(unit) {
         "second" => count,
@@ -73,13 +79,17 @@ pub fn modify(time: i64, modifier: &str) -> Checked<i64> {
     within_years(time.saturating_add(seconds.saturating_mul(SECOND)))
 }
 
-/// SQLite carries the days that a shorter month lacks into the next one.
+/// Adds months to a day. SQLite carries the days that a shorter month lacks into the next one, so
+/// the day of the month is added last.
 fn add_months(day: i64, count: i64) -> Checked<i64> {
     let (year, month, day) = civil_from_days(day);
-    let months @ 0..120_000 = year * 12 + month - 1 + count else {
+    let months = year * 12 + month - 1 + count;
+    if !(0..10_000 * 12).contains(&months) {
         return Err(OUT_OF_RANGE);
-    };
-    Ok(days_of_date(months as u32 / 12, months as u32 % 12 + 1, 1).ok_or(OUT_OF_RANGE)? + day - 1)
+    }
+    let months = months as u32;
+    let first_day = days_of_date(months / 12, months % 12 + 1, 1).ok_or(OUT_OF_RANGE)?;
+    Ok(first_day + day - 1)
 }
 
 /// Converts a time in UTC by a zone's transitions, whose text docs/format.md describes.
@@ -89,6 +99,7 @@ fn add_months(day: i64, count: i64) -> Checked<i64> {
 pub fn to_local(time: i64, transitions: &str) -> Checked<i64> {
     const START_BYTES: usize = 11;
     const RECORD_BYTES: usize = 18;
+    // A record has the transition's time and the new offset, each as a sign and decimal seconds.
     let signed = |field: &[u8]| {
         let magnitude = field[1..]
             .iter()
@@ -96,9 +107,10 @@ pub fn to_local(time: i64, transitions: &str) -> Checked<i64> {
         magnitude * if field[0] == b'-' { -SECOND } else { SECOND }
     };
     let (records, _) = transitions.as_bytes().as_chunks::<RECORD_BYTES>();
-    match records.split_at(records.partition_point(|record| signed(&record[..START_BYTES]) <= time))
-    {
-        ([.., current], [_, ..]) => Ok(time + signed(&current[START_BYTES..])),
-        _ => Err("it converts a time outside the years 1900 to 2099 to another time zone"),
+    let passed = records.partition_point(|record| signed(&record[..START_BYTES]) <= time);
+    if passed == 0 || passed == records.len() {
+        return Err("it converts a time outside the years 1900 to 2099 to another time zone");
     }
+    let current = &records[passed - 1];
+    Ok(time + signed(&current[START_BYTES..]))
 }
