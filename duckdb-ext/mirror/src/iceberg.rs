@@ -26,15 +26,16 @@ pub(crate) struct IcebergExport {
 }
 
 impl IcebergExport {
-    /// Returns `None` unless the mirror is in a lake and publishes. `wanted` changes that.
+    /// Returns `None` unless the mirror is in a lake and publishes. `enable` turns publishing on or
+    /// off, and `None` leaves it as it is.
     pub(crate) fn open(
         connection: &Connection,
-        wanted: Option<bool>,
+        enable: Option<bool>,
         hot: Option<&Target>,
         listing: Arc<Listing>,
     ) -> Result<Option<IcebergExport>> {
         let publisher = if connection.target.lake {
-            Publisher::open(connection, wanted, listing)?
+            Publisher::open(connection, enable, listing)?
         } else {
             None
         };
@@ -106,6 +107,7 @@ impl IcebergExport {
             );
             return Ok(relations);
         };
+
         if let Some(backup) = Definition::backup(session, target)? {
             let histories = backup.histories(session, target).into_iter();
             relations.extend(
@@ -113,20 +115,20 @@ impl IcebergExport {
             );
         }
         let views = stored_view_names(session, hot)?.into_iter();
-        let own = applier.materialized_views();
-        relations.extend(views.map(|name| {
-            if own
+        let lake_views = applier.materialized_views();
+        for name in views {
+            let is_in_lake = lake_views
                 .iter()
-                .any(|view| view.name == name && view.is_live && !view.partition_by.is_empty())
-            {
-                in_lake(name, state.version)
+                .any(|view| view.name == name && view.is_live && !view.partition_by.is_empty());
+            if is_in_lake {
+                relations.push(in_lake(name, state.version));
             } else {
-                Relation {
+                relations.push(Relation {
                     name,
                     rows: Rows::Hot(hot.clone()),
-                }
+                });
             }
-        }));
+        }
         Ok(relations)
     }
 }

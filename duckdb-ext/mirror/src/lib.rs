@@ -1,5 +1,20 @@
 //! Applies the commits of a source to a sink: atomically, in order and exactly once.
 //!
+//! A mirror is a set of DuckDB or DuckLake tables that follows one branch of a SQLite store. This
+//! crate loads those tables, applies later commits in batches, and recovers from failures. It also
+//! keeps history tables, and answers queries about earlier versions and other branches.
+//!
+//! It leaves reading the store to an implementation of [`maniac_model::source::Source`], writing
+//! rows to `maniac_sink`, and incremental view maintenance to `maniac_views`. The SQL functions
+//! that users call are in the extension's own crate.
+//!
+//! Start from these items:
+//!
+//! - [`Mirror`] is the handle that threads share. It has the status, and passes commands on.
+//! - [`attach`] creates or resumes the mirror's tables, and returns a [`Pipeline`].
+//! - [`start`] hands that pipeline to a worker, which applies commits from then on.
+//! - [`Applier`] runs the transactions, and keeps the in-memory state consistent with them.
+//!
 //! ```text
 //!   SQL function ── Mirror (status, commands) ── worker thread ── Scheduler
 //!                                                     │

@@ -22,7 +22,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
         .mapper
         .evolutions()
         .iter()
-        .filter(|one| !one.is_view)
+        .filter(|evolution| !evolution.is_view)
         .map(Evolution::shadow_name)
         .collect();
     shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
@@ -35,6 +35,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
         continuity.files().histories = histories.iter().cloned().collect()
     });
     let others = [state.views.tables(), histories, shadows].concat();
+
     let Some(sink) = sink.maintenance_mut() else {
         return Ok(Vec::new());
     };
@@ -44,9 +45,10 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
         (&state.tables, &others),
         state.version,
     );
-    outcome.inspect_err(|_| {
-        _ = applier
+    if outcome.is_err() {
+        applier
             .connection()
-            .with_continuity(Continuity::mark_in_doubt)
-    })
+            .with_continuity(Continuity::mark_in_doubt);
+    }
+    outcome
 }

@@ -24,16 +24,16 @@ pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<
 /// Returns DuckDB's error if the view cannot be computed.
 pub fn create(
     applier: &mut Applier,
-    asked: &ViewRequest<'_>,
+    request: &ViewRequest<'_>,
     functions: Arc<Functions>,
 ) -> Result<MaterializedView> {
-    let name = asked.name;
+    let name = request.name;
     applier.reconcile()?;
     applier.context().state.views.set_functions(functions);
     if !applier
         .state()
         .views
-        .is_current(applier.connection(), asked)
+        .is_current(applier.connection(), request)
     {
         Migration::check_not_evolving(applier, name)?;
         let schema = applier.connection().target.display_name();
@@ -46,20 +46,23 @@ pub fn create(
                 "{schema} has a table {name} already: choose another name for the view"
             )));
         }
+
         let plan =
             applier
                 .state()
                 .views
-                .plan(applier.connection(), &applier.state().tables, asked)?;
+                .plan(applier.connection(), &applier.state().tables, request)?;
         let cx = applier.context();
         cx.source_views.drop_placeholder(cx.sink, cx.state, name);
         applier.change_views(&format!("view {name} made"), name, |cx| {
-            cx.state.views.add(&mut *cx.sink, asked, plan.clone())?;
-            cx.finish_views(false).map(drop)
+            cx.state.views.add(&mut *cx.sink, request, plan.clone())?;
+            cx.finish_views(false)?;
+            Ok(())
         })?;
         let state = applier.context().state;
         state.views.reserve_names(&mut state.tables);
     }
+
     let created = applier
         .materialized_views()
         .into_iter()
@@ -88,30 +91,29 @@ pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(Materialize
 pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
     applier.reconcile()?;
     Migration::check_not_evolving(applier, name)?;
-    let found = applier.change_views(&format!("view {name} dropped"), name, |cx| {
+    let existed = applier.change_views(&format!("view {name} dropped"), name, |cx| {
         cx.state.views.remove(&mut *cx.sink, name)
     })?;
-    if found {
-        applier.context().state.tables.names().release(name)
-    } else {
+    if !existed {
         return Err(not_found(applier, name));
     }
+    applier.context().state.tables.names().release(name);
     Ok(())
 }
 
 fn not_found(applier: &Applier, name: &str) -> Error {
-    let known: Vec<String> = applier
+    let names: Vec<String> = applier
         .materialized_views()
         .into_iter()
         .map(|view| view.name)
         .collect();
-    let known = if known.is_empty() {
+    let names = if names.is_empty() {
         "none".to_string()
     } else {
-        known.join(", ")
+        names.join(", ")
     };
     let schema = applier.connection().target.display_name();
     Error::not_found(format!(
-        "{schema} has no view {name} made by maniac_view (there are: {known})"
+        "{schema} has no view {name} made by maniac_view (there are: {names})"
     ))
 }

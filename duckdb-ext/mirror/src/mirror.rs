@@ -76,12 +76,13 @@ pub struct Mirror {
     pub(crate) listing: Arc<Listing>,
     /// Each guard of [`Mirror::watch_for_stalls`] holds a reference.
     working: Arc<()>,
-    inner: Mutex<Inner>,
+    inner: Mutex<SharedState>,
     changed: Condvar,
 }
 
+/// The state that the worker and its callers exchange under the mirror's mutex.
 #[derive(Default)]
-struct Inner {
+struct SharedState {
     desired_state: DesiredState,
     /// A caller is waiting for this version, so commits up to it skip the batch interval.
     urgent: Version,
@@ -92,7 +93,7 @@ struct Inner {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Inner {
+impl SharedState {
     fn is_urgent(&self) -> bool {
         self.urgent > self.report.complete
     }
@@ -141,9 +142,11 @@ impl Mirror {
 
     /// Returns this mirror if it is in a lake, or else its lake tier.
     pub fn in_lake(&self) -> Option<&Mirror> {
-        self.tiers()
-            .map(|(_, lake)| &**lake)
-            .or(self.target.lake.then_some(self))
+        match self.tiers() {
+            Some((_, lake)) => Some(lake),
+            None if self.target.lake => Some(self),
+            None => None,
+        }
     }
 
     /// Returns the batch options.
@@ -154,10 +157,10 @@ impl Mirror {
     /// Returns a copy of the current status.
     pub fn report(&self) -> Report {
         let mut report = self.inner.lock().report.clone();
-        for iceberg in self.listing.status() {
+        if let Some(iceberg) = self.listing.status() {
             report.include_iceberg(iceberg);
         }
-        for message in self.stall() {
+        if let Some(message) = self.stall() {
             report.include_stall(message);
         }
         report
@@ -165,15 +168,16 @@ impl Mirror {
 
     /// Describes the worker's statement if it is overdue, and may be waiting for PostgreSQL.
     pub(crate) fn stall(&self) -> Option<String> {
-        let lake = self
-            .in_lake()
-            .map(|lake| &lake.target)
-            .filter(|lake| lake.is_in_postgres())?;
-        let time = self
-            .activity
-            .get()
-            .filter(|_| Arc::strong_count(&self.working) > 1)?
-            .overdue()?;
+        let lake = &self.in_lake()?.target;
+        if !lake.is_in_postgres() {
+            return None;
+        }
+        let activity = self.activity.get()?;
+        let is_watched = Arc::strong_count(&self.working) > 1;
+        if !is_watched {
+            return None;
+        }
+        let time = activity.overdue()?;
         Some(format!(
             "a statement on {} has not finished after {} s: check the catalog's locks in pg_stat_activity, any \
              proxy on the way, and the lake's storage",
@@ -190,9 +194,9 @@ impl Mirror {
 
     /// Declares that the worker runs statements until the result is dropped.
     pub(crate) fn watch_for_stalls(&self) -> Arc<()> {
-        self.activity
-            .get()
-            .inspect(|activity| activity.record_progress());
+        if let Some(activity) = self.activity.get() {
+            activity.record_progress();
+        }
         self.working.clone()
     }
 
@@ -292,11 +296,13 @@ impl Mirror {
     /// branches count only while a caller waits, who may have named one of their versions.
     pub(crate) fn has_commits_after(&self, seen: Version) -> bool {
         let timeline = self.inner.lock().report.timeline;
-        self.source.timeline() != timeline
-            || self
-                .source
-                .known_heads()
-                .is_none_or(|heads| heads.branch > seen || (heads.store > seen && self.is_urgent()))
+        if self.source.timeline() != timeline {
+            return true;
+        }
+        let Some(heads) = self.source.known_heads() else {
+            return true;
+        };
+        heads.branch > seen || (heads.store > seen && self.is_urgent())
     }
 
     /// Returns the state for a worker that starts or resumes at the version `complete`.
@@ -338,6 +344,8 @@ impl Mirror {
             }
         }
         self.wake();
+
+        // Wait until the worker has paused, unless another caller changes the request meanwhile.
         let mut inner = self.inner.lock();
         let reached = |report: &Report| match desired_state {
             DesiredState::Paused => report.is_suspended() || report.state == MirrorState::Detached,
@@ -376,16 +384,17 @@ impl Mirror {
     /// Returns `Busy` after the deadline. The request remains, and [`Mirror::stop`] completes it.
     pub fn stop_before(&self, deadline: Instant) -> Result<()> {
         self.request_stop();
-        let is_running = |inner: &mut Inner| inner.report.state != MirrorState::Detached;
-        if !self
+        let is_running = |inner: &mut SharedState| inner.report.state != MirrorState::Detached;
+        let wait = self
             .changed
-            .wait_while_until(&mut self.inner.lock(), is_running, deadline)
-            .timed_out()
-        {
-            return self
-                .tiers()
-                .map_or(Ok(()), |(_, lake)| lake.stop_before(deadline));
+            .wait_while_until(&mut self.inner.lock(), is_running, deadline);
+        if !wait.timed_out() {
+            return match self.tiers() {
+                Some((_, lake)) => lake.stop_before(deadline),
+                None => Ok(()),
+            };
         }
+
         let reason = self
             .stall()
             .unwrap_or_else(|| "its current statement has not finished".into());
@@ -411,7 +420,7 @@ impl Mirror {
                 }
             }
         }
-        for (_, lake) in self.tiers() {
+        if let Some((_, lake)) = self.tiers() {
             lake.stop();
         }
     }
@@ -442,16 +451,21 @@ impl Mirror {
         if !self.target.is_in_postgres() || !is_attached {
             return Ok(());
         }
+
+        // The worker checks the catalog before each command, so this one only fetches the outcome.
         let (sender, answer) = mpsc::channel();
         self.submit(Box::new(move |pipeline| {
             drop(sender.send(pipeline.lake_error.take()))
         }))?;
         let mut inner = self.inner.lock();
-        // Even a call that does not want to wait for commits needs the catalog's answer.
+        // Even a call that does not want to wait for commits needs the catalog's answer, so allow
+        // at least a second for it.
         let deadline = deadline.max(Instant::now() + Duration::from_secs(1));
         while inner.report.state != MirrorState::Detached {
-            if let Ok(error) = answer.try_recv() {
-                return error.map_or(Ok(()), Err);
+            match answer.try_recv() {
+                Ok(Some(error)) => return Err(error),
+                Ok(None) => return Ok(()),
+                Err(_) => {}
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() {
                 let name = &self.name;
@@ -474,14 +488,14 @@ impl Mirror {
     /// Fails if the timeout passes, or if the mirror is paused, detached or failing persistently.
     pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
         let deadline = Instant::now() + timeout;
-        let retry = |error| {
-            if Instant::now() < deadline {
-                self.confirm_report(deadline)
-            } else {
-                Err(error)
+        if let Err(error) = self.confirm_report(deadline) {
+            // Try once more if there is time left.
+            if Instant::now() >= deadline {
+                return Err(error);
             }
-        };
-        self.confirm_report(deadline).or_else(retry)?;
+            self.confirm_report(deadline)?;
+        }
+
         let since = self.expedite(version);
         let timeline = self.source.timeline();
         let is_reached =
@@ -552,7 +566,7 @@ impl Mirror {
         let loaded_rows_of =
             |mirror: &Mirror| mirror.activity.get().map(|activity| activity.loaded_rows());
         let progress = || {
-            // A hot tier may be waiting for a load in its lake.
+            // A hot tier may be waiting for a load in its lake, so the lake's rows count too.
             (
                 self.applied(),
                 loaded_rows_of(self),
@@ -633,6 +647,7 @@ impl Mirror {
             return request();
         };
         std::thread::scope(|scope| {
+            // The channel closes when `request` returns, which ends the interrupting thread.
             let (_pending, done) = mpsc::channel::<()>();
             scope.spawn(move || {
                 while done.recv_timeout(GRACE / 5) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -668,20 +683,22 @@ impl Mirror {
     /// Sleeps until `deadline`, a request, or a call of `expedite`.
     pub(crate) fn sleep_until(&self, deadline: Instant) {
         let mut inner = self.inner.lock();
-        while !inner.has_request()
-            && !inner.retry_now
-            && !self.changed.wait_until(&mut inner, deadline).timed_out()
-        {}
+        while !inner.has_request() && !inner.retry_now {
+            if self.changed.wait_until(&mut inner, deadline).timed_out() {
+                break;
+            }
+        }
         inner.retry_now = false;
     }
 
     /// Sleeps until `deadline` or a request, but not while a caller is waiting for a version.
     pub(crate) fn sleep_unless_urgent(&self, deadline: Instant) {
         let mut inner = self.inner.lock();
-        while !inner.has_request()
-            && !inner.is_urgent()
-            && !self.changed.wait_until(&mut inner, deadline).timed_out()
-        {}
+        while !inner.has_request() && !inner.is_urgent() {
+            if self.changed.wait_until(&mut inner, deadline).timed_out() {
+                break;
+            }
+        }
     }
 
     /// Reports the pause, and sleeps until it ends or a command arrives. A worker in a pool does
@@ -718,6 +735,8 @@ impl Mirror {
     fn wake(&self) {
         self.changed.notify_all();
         self.source.interrupt();
-        self.waker.get().inspect(|wake| wake());
+        if let Some(wake) = self.waker.get() {
+            wake();
+        }
     }
 }

@@ -56,6 +56,6 @@ impl BatchOptions {
     /// Returns true if the user wants less lag than the default, which justifies a slower load.
     pub(crate) fn wants_low_lag(&self) -> bool {
         self.batch_interval
-            .is_some_and(|timeout| timeout < MAX_BATCH_INTERVAL)
+            .is_some_and(|interval| interval < MAX_BATCH_INTERVAL)
     }
 }

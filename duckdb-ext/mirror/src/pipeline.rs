@@ -32,23 +32,34 @@ impl Pipeline {
     /// # Errors
     /// The error names the first step that failed. The other steps still run.
     pub fn maintain(&mut self, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
-        let done = maintenance::run(&mut self.applier, request);
-        let Some(iceberg) = self.iceberg.as_mut().filter(|_| !request.dry_run) else {
-            return done;
+        let outcome = maintenance::run(&mut self.applier, request);
+        let Some(iceberg) = &mut self.iceberg else {
+            return outcome;
         };
+        if request.dry_run {
+            return outcome;
+        }
+
+        // Publish even if the maintenance has failed. The status shows a failure to publish.
         let has = |step| request.steps.contains(&step);
-        let retention = request.older_than.filter(|_| has(MaintenanceStep::Expire));
+        let retention = if has(MaintenanceStep::Expire) {
+            request.older_than
+        } else {
+            None
+        };
         drop(iceberg.publish(&mut self.applier, retention));
-        let mut done = done?;
+
+        let mut reports = outcome?;
         if retention.is_some() && has(MaintenanceStep::Clean) {
-            // The snapshots that have just expired may have released files that are old enough.
+            // The snapshots that have just expired may have released files that are old enough, so
+            // clean once more.
             let clean = MaintenanceRequest {
                 steps: vec![MaintenanceStep::Clean],
                 ..*request
             };
-            done.extend(maintenance::run(&mut self.applier, &clean)?);
+            reports.extend(maintenance::run(&mut self.applier, &clean)?);
         }
-        Ok(done)
+        Ok(reports)
     }
 
     /// Publishes the lake to Iceberg, if the mirror does that.
@@ -74,10 +85,8 @@ impl Pipeline {
             return tiers::make_move(&mut self.applier);
         };
         let synced = lake_tier.sync(&mut self.applier);
-        if let Some(iceberg) = self
-            .iceberg
-            .as_mut()
-            .filter(|iceberg| iceberg.is_due(&self.applier))
+        if let Some(iceberg) = &mut self.iceberg
+            && iceberg.is_due(&self.applier)
         {
             // The status shows a failure, and the next flush or maintenance retries.
             drop(iceberg.publish(&mut self.applier, None));
@@ -102,9 +111,10 @@ impl Pipeline {
     /// # Errors
     /// Fails if the transaction fails. The next flush tries again.
     pub fn back_up_hot_tier(&mut self) -> Result<()> {
-        self.lake_tier.as_ref().map_or(Ok(()), |lake_tier| {
-            backup::update(&mut self.applier, lake_tier.hot_target())
-        })
+        match &self.lake_tier {
+            Some(lake_tier) => backup::update(&mut self.applier, lake_tier.hot_target()),
+            None => Ok(()),
+        }
     }
 
     /// Releases the mirror, so that another process can attach it.
@@ -117,22 +127,22 @@ impl Pipeline {
             state::release(cx.sink.connection(), cx.state.version)?;
             cx.set_commit_message("detached")
         };
-        let released = self
-            .applier
-            .reconcile()
-            .and_then(|()| self.applier.transaction(release));
-        // The next attach in this process must not find the schemas of lost commits cached.
-        let connection = self.applier.connection();
-        let restart = |continuity: &mut Continuity| {
-            continuity
-                .discontinuity()
-                .map(|_| continuity.restart(&connection.session))
+        let mut released = match self.applier.reconcile() {
+            Ok(()) => self.applier.transaction(release),
+            Err(error) => Err(error),
         };
-        let released = connection
-            .with_continuity(restart)
-            .flatten()
-            .unwrap_or(Ok(()))
-            .and(released);
+
+        // The next attach in this process must not find the schemas of lost commits cached. So
+        // restart after a discontinuity, even if the release has failed.
+        let connection = self.applier.connection();
+        let restart = |continuity: &mut Continuity| match continuity.discontinuity() {
+            Some(_) => continuity.restart(&connection.session),
+            None => Ok(()),
+        };
+        if let Some(Err(error)) = connection.with_continuity(restart) {
+            released = Err(error);
+        }
+
         match &released {
             Ok(()) => tracing::info!(version = self.applier.version().0, "mirror detached"),
             Err(error) => tracing::warn!(kind = ?error.kind(), "could not release the mirror"),

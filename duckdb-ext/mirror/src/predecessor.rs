@@ -5,7 +5,7 @@
 
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::Lease;
-use maniac_duckdb_host::{Session, columns};
+use maniac_duckdb_host::{Row, Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE};
 use maniac_model::source::Identity;
@@ -66,6 +66,7 @@ impl Definition {
     }
 }
 
+/// A mirror of the same branch in another database, from which a new mirror inherits.
 pub(crate) struct Predecessor {
     pub target: Target,
     pub state: StateRow,
@@ -80,28 +81,28 @@ impl Predecessor {
         target: &Target,
         of: &Identity,
     ) -> Result<Option<Predecessor>> {
-        // Listing the tables of a thousand mirrors takes a tenth of a second.
+        // Listing the tables of a thousand mirrors takes a tenth of a second, so first check
+        // cheaply whether any other database may have this mirror.
         let others = sql!(
             "SELECT database_name, readonly::VARCHAR FROM duckdb_databases() \
              WHERE NOT internal AND type IN ('duckdb', 'ducklake') AND database_name <> {}",
             literal(&target.catalog)
         );
-        // `columns` does not find the tables of a read-only database.
+        // `columns` does not find the tables of a read-only database, so such a one always counts.
         let may_have_mirror = |row: &Vec<Option<String>>| match row.as_slice() {
             [Some(name), Some(readonly)] => {
                 readonly == "true" || columns(session, name, &target.schema, STATE_TABLE).is_some()
             }
             _ => true,
         };
-        if session.with_lakes_paused(|session| {
-            session
-                .catalog_query(&others)
-                .map(|rows| rows.iter().any(may_have_mirror))
-        })? {
-            session.with_writers_paused(|session| Predecessor::search(session, target, of))
-        } else {
-            Ok(None)
+        let has_candidate = session.with_lakes_paused(|session| {
+            let databases = session.catalog_query(&others)?;
+            Ok(databases.iter().any(may_have_mirror))
+        })?;
+        if !has_candidate {
+            return Ok(None);
         }
+        session.with_writers_paused(|session| Predecessor::search(session, target, of))
     }
 
     fn search(session: &Session, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
@@ -112,25 +113,24 @@ impl Predecessor {
             literal(&target.schema),
             literal(&target.catalog)
         ))?;
-        let mut found = Vec::new();
-        for row in rows {
-            let Ok([Some(catalog), Some(kind)]) = <[_; 2]>::try_from(row) else {
-                continue;
-            };
+        let mut candidates = Vec::new();
+        for mut row in rows.into_iter().map(Row::from) {
+            let catalog: String = row.get()?;
+            let kind: String = row.get()?;
             let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
-            if (&state.store, state.branch_id) == (&of.store, of.branch_id) {
+            if state.store == of.store && state.branch_id == of.branch_id {
                 let version =
                     applied_version(session, &target, of, &state)?.unwrap_or(state.version);
-                found.push(Predecessor {
+                candidates.push(Predecessor {
                     definition: Definition::read(session, &target, version)?,
                     target,
                     state,
                 });
             }
         }
-        Ok(found
+        Ok(candidates
             .into_iter()
-            .max_by_key(|found| found.definition.version))
+            .max_by_key(|candidate| candidate.definition.version))
     }
 }

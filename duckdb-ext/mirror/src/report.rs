@@ -132,6 +132,7 @@ pub struct Report {
     recent: VecDeque<(Instant, u64)>,
 }
 
+/// The period over which the rate of transactions is averaged.
 const RATE_WINDOW: Duration = Duration::from_secs(10);
 
 impl Report {
@@ -196,8 +197,11 @@ impl Report {
     pub(crate) fn include_iceberg(&mut self, iceberg: maniac_iceberg::Status) {
         self.errors += iceberg.errors;
         self.is_iceberg_failing = iceberg.error.is_some();
-        if iceberg.error.is_some() && self.state != MirrorState::Error {
-            (self.last_error_kind, self.last_error) = iceberg.error.unzip();
+        if let Some((kind, message)) = iceberg.error
+            && self.state != MirrorState::Error
+        {
+            self.last_error_kind = Some(kind);
+            self.last_error = Some(message);
         }
     }
 
@@ -270,7 +274,10 @@ impl Report {
             .values()
             .map(|table| table.reason.as_str())
             .collect();
-        (!reasons.is_empty()).then(|| reasons.join("; "))
+        if reasons.is_empty() {
+            return None;
+        }
+        Some(reasons.join("; "))
     }
 
     /// Records a successful maintenance run.
@@ -298,11 +305,10 @@ impl Report {
         self.batches += 1;
         self.record_mismatches(applied);
         self.repaired += applied.repaired;
+
         self.recent.push_back((now, transactions));
-        while self
-            .recent
-            .front()
-            .is_some_and(|(at, _)| now.duration_since(*at) > RATE_WINDOW)
+        while let Some((at, _)) = self.recent.front()
+            && now.duration_since(*at) > RATE_WINDOW
         {
             self.recent.pop_front();
         }
@@ -315,8 +321,8 @@ impl Report {
             .recent
             .iter()
             .filter(|(at, _)| now.duration_since(*at) <= RATE_WINDOW);
-        recent.map(|(_, transactions)| *transactions).sum::<u64>() as f64
-            / RATE_WINDOW.as_secs_f64()
+        let transactions: u64 = recent.map(|(_, transactions)| *transactions).sum();
+        transactions as f64 / RATE_WINDOW.as_secs_f64()
     }
 }
 
@@ -325,7 +331,8 @@ pub(crate) static TABLE_CHANGES: AtomicU64 = AtomicU64::new(0);
 
 /// Collects the status of an applier's tables, and returns a function that stores it in a report.
 pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
-    let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
+    let altered_columns = applier.state().altered_columns();
+    let mapper = &applier.state().mapper;
     let stopped = mapper.stopped().clone();
     let mappings = mapper.mappings().clone();
     let lineage = Arc::new(mapper.lineage().clone());
@@ -334,12 +341,10 @@ pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
         report.warnings = warnings;
         report.table_changes += 1;
         TABLE_CHANGES.fetch_add(1, Ordering::SeqCst);
-        (
-            report.altered_columns,
-            report.stopped,
-            report.mappings,
-            report.lineage,
-        ) = (altered, stopped, mappings, lineage)
+        report.altered_columns = altered_columns;
+        report.stopped = stopped;
+        report.mappings = mappings;
+        report.lineage = lineage;
     }
 }
 

@@ -5,7 +5,7 @@ use maniac_model::error::Result;
 use maniac_views::MaterializedView;
 
 use crate::apply::applier::Applier;
-use crate::audit::compare::{Comparison, Subject};
+use crate::audit::compare::Subject;
 use crate::mirror::Mirror;
 use crate::report::report_tables;
 use crate::tiers::lake_tier::InventoryTrigger;
@@ -29,7 +29,8 @@ pub struct Verified {
 /// Fails if the source or the mirror cannot be read, or a reload fails. Earlier reloads remain.
 pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     let (sources, mut results) = mirror.with_applier(|applier| {
-        let (state, version) = (applier.state(), applier.version());
+        let state = applier.state();
+        let version = applier.version();
         let stopped = |name: &String| Verified {
             name: name.clone(),
             version,
@@ -37,13 +38,13 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
             result: "stopped",
         };
         let sources = Vec::from_iter(state.tables.iter().map(|table| table.source.clone()));
-        Ok((
-            sources,
-            Vec::from_iter(state.mapper.stopped().keys().map(stopped)),
-        ))
+        let results = Vec::from_iter(state.mapper.stopped().keys().map(stopped));
+        Ok((sources, results))
     })?;
+
+    // Each comparison is a command of its own, so that batches can run in between.
     for source in sources {
-        let (verified, tables) = mirror.with_pipeline(move |pipeline| {
+        let (verified, update_tables) = mirror.with_pipeline(move |pipeline| {
             let verified = verify_subject(&mut pipeline.applier, &Subject::Table(source))?;
             let is_reloaded = verified
                 .as_ref()
@@ -56,10 +57,10 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
                 is_reloaded.then(|| report_tables(&pipeline.applier)),
             ))
         })?;
-        if let Some(tables) = tables {
+        if let Some(update_tables) = update_tables {
             mirror.update(|report| {
                 report.repaired += 1;
-                tables(report);
+                update_tables(report);
             });
         }
         results.extend(verified);
@@ -67,17 +68,16 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     for MaterializedView { name, .. } in mirror.report().materialized_views {
         results.extend(mirror.with_applier(move |applier| verify_view(applier, name))?);
     }
-    // `maniac verify` may attach first, and must report what that has repaired.
+
+    // `maniac verify` may attach first, and must report what that attach has repaired.
     let repairs =
         mirror.with_pipeline(|pipeline| Ok(std::mem::take(&mut pipeline.audit.repairs)))?;
-    for verified in results
-        .iter_mut()
-        .filter(|verified| verified.result == "equal")
-    {
-        verified.result = repairs
-            .get(&verified.name)
-            .copied()
-            .unwrap_or(verified.result);
+    for verified in &mut results {
+        if verified.result == "equal"
+            && let Some(repair) = repairs.get(&verified.name)
+        {
+            verified.result = repair;
+        }
     }
     Ok(results)
 }
@@ -90,21 +90,21 @@ pub fn check_tables(mirror: &Mirror) -> Result<()> {
     if mirror.report().stopped.is_empty() {
         return Ok(());
     }
-    mirror.update(mirror.with_applier(|applier| {
-        applier
-            .restart_tables_now()
-            .map(|()| report_tables(applier))
-    })?);
+    let update_tables = mirror.with_applier(|applier| {
+        applier.restart_tables_now()?;
+        Ok(report_tables(applier))
+    })?;
+    mirror.update(update_tables);
     mirror.report().check_tables()
 }
 
 fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> {
     applier.reconcile()?;
-    if applier
+    let has_stopped = applier
         .materialized_views()
         .iter()
-        .any(|view| view.name == name && !view.is_live)
-    {
+        .any(|view| view.name == name && !view.is_live);
+    if has_stopped {
         return Ok(Some(Verified {
             name,
             version: applier.version(),
@@ -117,23 +117,18 @@ fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> 
 
 fn verify_subject(applier: &mut Applier, subject: &Subject) -> Result<Option<Verified>> {
     applier.reconcile()?;
-    let Some(Comparison {
-        name,
-        rows,
-        is_equal,
-    }) = subject.compare(applier)?
-    else {
+    let Some(comparison) = subject.compare(applier)? else {
         return Ok(None);
     };
-    let result = if is_equal {
+    let result = if comparison.is_equal {
         "equal"
     } else {
         subject.repair(applier)?
     };
     Ok(Some(Verified {
-        name,
+        name: comparison.name,
         version: applier.version(),
-        rows,
+        rows: comparison.rows,
         result,
     }))
 }

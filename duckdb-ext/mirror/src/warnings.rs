@@ -25,65 +25,69 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
             message,
         };
         for column in &table.columns {
-            let facts = facts(
-                table,
-                column,
-                applier.rejects().has(&table.name, &column.name),
-            );
-            warnings.extend(facts.map(|fact| {
-                warning(
-                    &table.name,
-                    format!("{}.{} {fact}", table.name, column.name),
-                )
-            }));
+            let has_rejects = applier.rejects().has(&table.name, &column.name);
+            for fact in facts(table, column, has_rejects) {
+                let message = format!("{}.{} {fact}", table.name, column.name);
+                warnings.push(warning(&table.name, message));
+            }
         }
+
         let Some(name) = table.history().map(|history| &history.name) else {
             continue;
         };
-        let gaps = applier
-            .state()
-            .mapper
-            .gaps()
-            .iter()
-            .filter(|gap| gap.history == *name);
-        let ranges = gaps.filter_map(|HistoryGap { after, until, .. }| {
-            Some(format!("{after} and {}", (*until)?))
-        });
-        warnings.extend(ranges.reduce(|all, range| format!("{all}, {range}")).map(|ranges| {
-            warning(name, format!("the history {name} lacks the rows that came and went between the versions {ranges}"))
-        }));
+        let mut ranges = Vec::new();
+        for HistoryGap {
+            history,
+            after,
+            until,
+        } in applier.state().mapper.gaps()
+        {
+            if history == name
+                && let Some(until) = until
+            {
+                ranges.push(format!("{after} and {until}"));
+            }
+        }
+        if !ranges.is_empty() {
+            let ranges = ranges.join(", ");
+            let message = format!(
+                "the history {name} lacks the rows that came and went between the versions {ranges}"
+            );
+            warnings.push(warning(name, message));
+        }
     }
     warnings.sort_by(|one, other| one.table.cmp(&other.table));
     warnings
 }
 
-fn facts(
-    table: &MirrorTable,
-    column: &MirrorColumn,
-    has_rejects: bool,
-) -> impl Iterator<Item = String> {
+/// Returns what a reader must know about a column. Each text continues a sentence that names it.
+fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<String> {
     let is_output = || {
         table
             .output_columns()
             .iter()
             .any(|(name, kind)| *name == column.name && *kind == "VARCHAR")
     };
-    let is_text =
-        column.column_type == ColumnType::Varchar && !column.narrower.is_empty() && is_output();
-    let text = is_text.then(|| {
-        "has become VARCHAR to hold all its values, so it compares and sorts as text".into()
-    });
-    let rejects = has_rejects.then(|| {
-        format!(
+
+    let mut facts = Vec::new();
+    if column.column_type == ColumnType::Varchar && !column.narrower.is_empty() && is_output() {
+        facts.push(
+            "has become VARCHAR to hold all its values, so it compares and sorts as text".into(),
+        );
+    }
+    if has_rejects {
+        facts.push(format!(
             "has NULL in place of values that are no {}, which {REJECTS_TABLE} lists",
             column.column_type
-        )
-    });
-    let times = column.has_numeric_times.then(|| match column.column_type {
-        ColumnType::CoreDataTime => {
-            "has times that are read from numbers, as Core Data's seconds since 2001".into()
-        }
-        _ => "has times that are read from numbers, as seconds since 1970 or as Julian days".into(),
-    });
-    [text, rejects, times].into_iter().flatten()
+        ));
+    }
+    if column.has_numeric_times {
+        let fact = if column.column_type == ColumnType::CoreDataTime {
+            "has times that are read from numbers, as Core Data's seconds since 2001"
+        } else {
+            "has times that are read from numbers, as seconds since 1970 or as Julian days"
+        };
+        facts.push(fact.into());
+    }
+    facts
 }

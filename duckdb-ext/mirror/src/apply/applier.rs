@@ -12,10 +12,10 @@ use maniac_sink::state::StoredOptions;
 use maniac_sink::{
     Connection, Continuity, Drift, MaintenanceSettings, Sink, repeat_aborted, state, upgrade,
 };
-use maniac_views::{MaterializedView, Refreshes};
+use maniac_views::{MaterializedView, Refresh, Refreshes};
 
 use crate::apply::context::Context;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::mapper::Mapper;
 use crate::apply::recovery::{Decision, FailedMappings, Recovery};
 use crate::apply::source_views::{SourceView, SourceViews};
@@ -78,7 +78,10 @@ impl Applier {
 
     /// Discards everything that was read from the sink or written to it.
     pub(crate) fn reset(&mut self) -> Result<()> {
-        (self.state, self.rejects, self.source_views, self.refreshes) = Default::default();
+        self.state = MirrorState::default();
+        self.rejects = Rejects::default();
+        self.source_views = SourceViews::default();
+        self.refreshes = Refreshes::default();
         self.in_doubt = InDoubt::Nothing;
         self.connection().locators.clear();
         self.connection().session.forget_plans();
@@ -106,7 +109,8 @@ impl Applier {
 
     /// Returns the maintenance settings, or `None` if the sink needs no maintenance.
     pub(crate) fn maintenance_settings(&self) -> Option<MaintenanceSettings> {
-        self.sink.maintenance().map(|_| self.options.maintenance)
+        self.sink.maintenance()?;
+        Some(self.options.maintenance)
     }
 
     pub(crate) fn options_mut(&mut self) -> &mut StoredOptions {
@@ -197,9 +201,11 @@ impl Applier {
             })
         });
         let mut draft = draft.expect("the transaction has been attempted");
+
         if outcome.is_ok() {
             std::mem::swap(state, &mut draft);
         }
+        // DuckDB may have committed although it reports an error, so mark the outcome as unknown.
         if matches!(outcome, Err(Error::Database { .. })) {
             self.connection().with_continuity(Continuity::mark_in_doubt);
         }
@@ -220,8 +226,11 @@ impl Applier {
         work: impl FnMut(&mut Context) -> Result<T>,
     ) -> Result<T> {
         let (outcome, discarded) = self.try_commit(work);
-        // The commit may have succeeded, so the views that it made stale must remain stale.
-        outcome.inspect_err(|_| self.state.views = discarded.views)
+        if outcome.is_err() {
+            // The commit may have succeeded, so the views that it made stale must remain stale.
+            self.state.views = discarded.views;
+        }
+        outcome
     }
 
     /// Runs `work` in a transaction. If a mapping or a view fails, stops it and retries.
@@ -232,20 +241,22 @@ impl Applier {
         is_required: &dyn Fn(&str, &Mappings) -> bool,
         work: impl Fn(&mut Context, &FailedMappings) -> Result<T>,
     ) -> Result<T> {
-        let mut failed = FailedMappings::default();
+        let mut failed_mappings = FailedMappings::default();
         loop {
-            let (outcome, draft) = self.try_commit(|cx| work(cx, &failed));
+            let (outcome, draft) = self.try_commit(|cx| work(cx, &failed_mappings));
             let Err(error) = outcome else { return outcome };
             let has_view_failed = self.blame_view(draft, &error);
             let table = error
                 .stopped_table()
                 .filter(|table| !is_required(table, self.mappings()));
-            let is_new = table.is_some_and(|table| {
-                failed
+            // Retry only once for each mapping, so that the loop ends.
+            let is_new_failure = match table {
+                Some(table) => failed_mappings
                     .insert(table.to_ascii_lowercase(), error.to_string())
-                    .is_none()
-            });
-            if !has_view_failed && !is_new {
+                    .is_none(),
+                None => false,
+            };
+            if !has_view_failed && !is_new_failure {
                 return Err(error);
             }
             tracing::debug!(kind = ?error.kind(), table, "retrying a transaction after a mapping or view failed");
@@ -259,7 +270,10 @@ impl Applier {
         work: impl Fn(&mut Context, &FailedMappings) -> Result<T>,
     ) -> Result<T> {
         let outcome = self.transaction_isolating_failures(is_required, work);
-        let value = outcome.inspect_err(|_| self.in_doubt = InDoubt::Configuration)?;
+        if outcome.is_err() {
+            self.in_doubt = InDoubt::Configuration;
+        }
+        let value = outcome?;
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
         self.source_views.invalidate();
@@ -277,15 +291,17 @@ impl Applier {
             let (outcome, draft) = self.try_commit(|cx| {
                 cx.sink.check_owner()?;
                 let value = change(cx)?;
-                cx.set_commit_message(message).map(|()| value)
+                cx.set_commit_message(message)?;
+                Ok(value)
             });
             let Err(error) = outcome else {
                 self.committed_schema_change();
                 return outcome;
             };
+
             self.mark_in_doubt();
-            let is_own = draft.views.has_failed(view);
-            let has_other_failed = self.blame_view(draft, &error) && !is_own;
+            let has_named_view_failed = draft.views.has_failed(view);
+            let has_other_failed = self.blame_view(draft, &error) && !has_named_view_failed;
             self.reconcile()?;
             if !has_other_failed {
                 self.state.read_views(self.sink.connection())?;
@@ -337,6 +353,7 @@ impl Applier {
                 target.display_name()
             ))
         })?;
+
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.
@@ -363,30 +380,31 @@ impl Applier {
             Err(error) if self.in_doubt != InDoubt::Nothing => return Err(error),
             Err(error) => error,
         };
+
         let has_mismatch = |commit: &Commit| {
             commit.tables.iter().any(|changes| {
                 rejects::has_mismatch(&self.state.tables, changes, |column| !column.is_inferred())
             })
         };
-        let mut count = 0;
+        let mut prefix_length = 0;
         let mut total = WriteStats::default();
         for part in recovery::split(commits, &error, has_mismatch) {
             let (applied, stats) = match self.apply(part) {
                 Ok(applied) => applied,
-                Err(error) if count == 0 => return Err(error),
+                Err(error) if prefix_length == 0 => return Err(error),
                 Err(error) => {
-                    tracing::debug!(kind = ?error.kind(), count, "applied only a prefix of the batch");
+                    tracing::debug!(kind = ?error.kind(), count = prefix_length, "applied only a prefix of the batch");
                     break;
                 }
             };
-            count += applied;
+            prefix_length += applied;
             total += stats;
             if applied < part.len() {
                 break;
             }
         }
-        if count > 0 {
-            Ok((count, total))
+        if prefix_length > 0 {
+            Ok((prefix_length, total))
         } else {
             Err(error)
         }
@@ -396,42 +414,37 @@ impl Applier {
         let Some(&Commit { version, .. }) = commits.last() else {
             return Ok(WriteStats::default());
         };
-        if commits
+        let changes_stopped_table = commits
             .iter()
             .flat_map(Commit::changed_tables)
-            .any(|table| self.state.mapper.is_stopped(table))
-        {
+            .any(|table| self.state.mapper.is_stopped(table));
+        if changes_stopped_table {
             self.restart.schedule();
         }
+
         // The first attempt consumes these net changes. A retry computes them again.
-        let mut rows = commits
-            .iter()
-            .all(|commit| commit.schema.is_none())
-            .then(|| net(commits));
+        let keeps_schema = commits.iter().all(|commit| commit.schema.is_none());
+        let mut rows = keeps_schema.then(|| net(commits));
         let netted = rows.as_deref().unwrap_or_default();
         batch::prepare(&mut *self.sink, &mut self.state, commits, netted)?;
+
         let mut recovery = Recovery::new(commits);
         loop {
-            let (error, draft) =
-                match self.try_commit(|cx| batch::write(cx, commits, rows.take(), &recovery)) {
-                    (
-                        Ok(
-                            stats @ WriteStats {
-                                altered, repaired, ..
-                            },
-                        ),
-                        _,
-                    ) => {
-                        if altered {
-                            self.committed_schema_change();
-                        }
-                        return Ok(WriteStats {
-                            repaired: repaired + recovery.repaired_views(),
-                            ..stats
-                        });
+            let (outcome, draft) =
+                self.try_commit(|cx| batch::write(cx, commits, rows.take(), &recovery));
+            let error = match outcome {
+                Ok(mut stats) => {
+                    if stats.altered {
+                        self.committed_schema_change();
                     }
-                    (Err(error), draft) => (error, draft),
-                };
+                    stats.repaired += recovery.repaired_views();
+                    return Ok(stats);
+                }
+                Err(error) => error,
+            };
+
+            // After these errors the transaction is known to have been rolled back, and the caller
+            // decides when to try again.
             if matches!(error, Error::Starved(_) | Error::LakeBehind(_)) {
                 return Err(error);
             }
@@ -444,6 +457,7 @@ impl Applier {
                     ..WriteStats::default()
                 });
             }
+
             let find_drifted = || batch::drifted_tables(&*self.sink, &self.state.tables, commits);
             match recovery.decide(&error, has_view_failed, find_drifted) {
                 Decision::Retry => {
@@ -470,13 +484,13 @@ impl Applier {
     pub fn configure(
         &mut self,
         mappings: Mappings,
-        progress: Progress,
+        progress: LoadObserver,
     ) -> Result<Vec<LoadedTable>> {
         self.reconcile()?;
         let is_changed =
             |source: &str, before: &Mappings| mappings.get(source) != before.get(source);
-        self.reconfigure(&is_changed, |cx, failed| {
-            remap::apply_mappings(cx, mappings.clone(), failed, progress)
+        self.reconfigure(&is_changed, |cx, failed_mappings| {
+            remap::apply_mappings(cx, mappings.clone(), failed_mappings, progress)
         })
     }
 
@@ -524,27 +538,17 @@ impl Applier {
             self.restart_tables()?;
         }
         while let Some(refresh) = self.refreshes.take_finished(&self.state.views) {
-            let applied = refresh.outcome().and_then(|()| {
-                self.change_views(
-                    &format!("view {} refreshed", refresh.view()),
-                    refresh.view(),
-                    |cx| {
-                        refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
-                        cx.finish_views(false)?;
-                        cx.state.views.write(&mut *cx.sink)
-                    },
-                )
-            });
-            applied.unwrap_or_else(|error| {
+            if let Err(error) = self.apply_refresh(&refresh) {
                 refresh.fail(
                     &mut self.state.views,
                     self.sink.connection(),
                     &self.state.tables,
                     &error,
-                )
-            });
+                );
+            }
             self.reconcile()?;
         }
+
         self.state.views.restart_due();
         self.recompute_stale_views(false)?;
         self.state.views.maintain_tables(&mut *self.sink);
@@ -554,6 +558,17 @@ impl Applier {
             self.state.version,
         );
         Ok(())
+    }
+
+    /// Writes the result of a finished background refresh to its view, in one transaction.
+    fn apply_refresh(&mut self, refresh: &Refresh) -> Result<()> {
+        refresh.outcome()?;
+        let message = format!("view {} refreshed", refresh.view());
+        self.change_views(&message, refresh.view(), |cx| {
+            refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
+            cx.finish_views(false)?;
+            cx.state.views.write(&mut *cx.sink)
+        })
     }
 
     /// Restarts the stopped tables without waiting for their timer, if their rows have changed.
@@ -599,9 +614,11 @@ impl Applier {
     }
 
     pub(crate) fn repair(&mut self, drift: &Drift) -> Result<u64> {
-        let repaired = self
-            .transaction(|cx| repair::while_running(cx, drift))
-            .inspect_err(|_| self.mark_in_doubt())?;
+        let outcome = self.transaction(|cx| repair::while_running(cx, drift));
+        if outcome.is_err() {
+            self.mark_in_doubt();
+        }
+        let repaired = outcome?;
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
         self.recompute_stale_views(true)?;

@@ -60,10 +60,13 @@ pub(crate) fn prepare(
     rows: &[(String, NetTable)],
 ) -> Result<()> {
     state.views.maintain_tables(sink);
+    // Counts the changes of other tables for which a view looks up a row of `table` by its key.
     let view_lookups = |table: &MirrorTable| {
         let others = rows.iter().filter(|(source, _)| *source != table.source);
-        let others = others
-            .filter_map(|(source, net)| Some((&state.tables[state.tables.position(source)?], net)));
+        let others = others.filter_map(|(source, net)| {
+            let index = state.tables.position(source)?;
+            Some((&state.tables[index], net))
+        });
         others
             .filter(|(other, _)| state.views.joins_by_key(&other.name, table))
             .map(|(_, net)| net.changes.len())
@@ -88,21 +91,21 @@ pub(crate) fn write(
         return Ok(WriteStats::default());
     };
     let at = last.version;
-    let before = cx.state.tables.clone();
-    let mapper = cx.state.mapper.clone();
+    let tables_before = cx.state.tables.clone();
+    let mapper_before = cx.state.mapper.clone();
     let mut stats = WriteStats::default();
-    let previous = [cx.state.version]
-        .into_iter()
-        .chain(commits.iter().map(|commit| commit.version));
-    for (commit, after) in commits
-        .iter()
-        .zip(previous)
-        .filter(|(commit, _)| commit.spans_gap)
-    {
-        cx.state.mapper.add_gaps(after, commit.version);
+
+    let mut previous_version = cx.state.version;
+    for commit in commits {
+        if commit.spans_gap {
+            cx.state.mapper.add_gaps(previous_version, commit.version);
+        }
+        previous_version = commit.version;
     }
     let batches_histories =
         cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
+
+    // Apply the schema changes.
     let changes = commits
         .iter()
         .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
@@ -124,6 +127,8 @@ pub(crate) fn write(
             cx.state.stop(source, source, reason);
         }
     }
+
+    // Load the tables that the schema changes have created or could not alter.
     let mut indexes: Vec<usize> = copies
         .iter()
         .filter_map(|source| cx.state.tables.position(source))
@@ -140,6 +145,8 @@ pub(crate) fn write(
         )?;
         stats += loader::load(cx, index, at, &|_| {})?;
     }
+
+    // Write the net changes of each table, or reload the table if that is impossible.
     let mut copied = copies;
     let keeps_schema = commits.iter().all(|commit| commit.schema.is_none());
     for name in &unfollowed {
@@ -170,6 +177,7 @@ pub(crate) fn write(
         } else {
             None
         };
+
         // A table is `unfollowed` if its changes have a NULL key or cost more to apply than a
         // reload.
         let is_unfollowed = unfollowed.contains(name.as_str()) && pieces.is_none();
@@ -178,17 +186,19 @@ pub(crate) fn write(
         let table = &cx.state.tables[index];
         let has_drifted =
             recovery.has_drifted(&table.source) || (!is_unfollowed && !cx.sink.is_intact(table));
-        let needs_reload = narrow_columns(
+        let has_narrowed = narrow_columns(
             cx.sink.connection(),
             cx.state,
             cx.options.on_mismatch,
             index,
             commits,
             at,
-        )? || is_unfollowed
-            || (!has_drifted
-                && cx.sink.is_bloated(&cx.state.tables[index], &changes)?
-                && !records::copy_in_background(cx.sink, cx.state, index)?);
+        )?;
+        let mut needs_reload = has_narrowed || is_unfollowed;
+        if !needs_reload && !has_drifted && cx.sink.is_bloated(&cx.state.tables[index], &changes)? {
+            // Replace a bloated table between batches if possible, and reload it now otherwise.
+            needs_reload = !records::copy_in_background(cx.sink, cx.state, index)?;
+        }
 
         let row_changes = RowChanges {
             index,
@@ -215,20 +225,30 @@ pub(crate) fn write(
             history::record(cx.sink, cx.state, index, at, Some(&changes.keys(|_| true)))?;
         }
     }
+
+    // Update the histories of dropped tables, and the materialized views.
     cx.sink.drop_retired()?;
-    history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
-    let reshaped = cx.state.tables.unlike(&before).next().is_some()
-        || before.unlike(&cx.state.tables).next().is_some();
-    let remade = cx
-        .state
-        .views
-        .finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
+    history::close_dropped(
+        cx.sink.connection(),
+        cx.state,
+        &tables_before,
+        &mapper_before,
+        at,
+    )?;
+    let reshaped = cx.state.tables.unlike(&tables_before).next().is_some()
+        || tables_before.unlike(&cx.state.tables).next().is_some();
+    let has_recreated_view =
+        cx.state
+            .views
+            .finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
+
+    // Record the new version, and the metadata that has changed.
     stats.altered = cx.rejects.take_created()
         || altered
         || reshaped
-        || remade
+        || has_recreated_view
         || !copied.is_empty()
-        || !cx.state.mapper.is_unchanged_since(&mapper);
+        || !cx.state.mapper.is_unchanged_since(&mapper_before);
     cx.sink.advance(
         VersionChange {
             from: cx.state.version,
@@ -237,8 +257,8 @@ pub(crate) fn write(
         },
         stats.altered,
     )?;
-    cx.write_tables(&before)?;
-    if !cx.state.mapper.is_unchanged_since(&mapper) {
+    cx.write_tables(&tables_before)?;
+    if !cx.state.mapper.is_unchanged_since(&mapper_before) {
         cx.state.mapper.write(cx.sink)?;
     }
     cx.sink.set_commit_message(&versions(commits), Some(at))?;
@@ -298,10 +318,8 @@ fn narrow_columns(
     // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
     let of_any_type = state.views.has_stopped() && state.tables[index].history().is_none();
     for column in narrow::candidates(&state.tables[index], commits, of_any_type) {
-        if !matches!(
-            on_mismatch.of(&state.tables[index].columns[column]),
-            OnMismatch::Widen | OnMismatch::Round
-        ) {
+        let policy = on_mismatch.of(&state.tables[index].columns[column]);
+        if !matches!(policy, OnMismatch::Widen | OnMismatch::Round) {
             continue;
         }
         let Some(narrow) = narrow::narrowed(&**source, at, &state.tables[index], column)? else {
@@ -332,10 +350,8 @@ fn apply_schema_changes<'c>(
         );
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         let successors = remap::follow_migration(cx, &mut changes, commit.version)?;
-        let before = successors
-            .iter()
-            .any(|(old, new)| old != new)
-            .then(|| cx.state.tables.clone());
+        let has_renames = successors.iter().any(|(old, new)| old != new);
+        let tables_before_renames = has_renames.then(|| cx.state.tables.clone());
         let mapped = remap::map_changes(
             cx.sink,
             cx.state,
@@ -344,10 +360,11 @@ fn apply_schema_changes<'c>(
             recovery.failed_mappings(),
         )?;
         reserve_existing_names(cx.sink, &mut cx.state.tables, &changes);
+
         // The rejects table contains table and column names, which a reload brings up to date.
         let rejects = &cx.rejects;
         let sink = &cx.sink;
-        let to_copy = |table: &MirrorTable| {
+        let must_reload = |table: &MirrorTable| {
             recovery.is_alter_refused()
                 || rejects.may_have(&table.name)
                 || !sink.can_alter(&table.name)
@@ -358,9 +375,10 @@ fn apply_schema_changes<'c>(
             &mut copies,
             &changes,
             &mapped,
-            &to_copy,
+            &must_reload,
             &reserved,
         );
+
         // A table with earlier row changes in this batch is now dropped or reloaded.
         for before in changes.iter().filter_map(|change| change.before.as_deref()) {
             nets.discard(before);
@@ -370,16 +388,16 @@ fn apply_schema_changes<'c>(
         for step in steps.iter() {
             apply_step(cx.sink, cx.state, cx.rejects, step)?;
         }
-        before.map_or(Ok(()), |before| {
-            remap::record_renames(cx.sink, cx.state, &before, successors)
-        })?;
+        if let Some(before) = tables_before_renames {
+            remap::record_renames(cx.sink, cx.state, &before, successors)?;
+        }
+
+        // A table that will be loaded needs no row changes, so leave them out.
         let is_copied = |name: &str| copies.contains(&name.to_ascii_lowercase());
-        for changes in commit
-            .tables
-            .iter()
-            .filter(|changes| !is_copied(&changes.table))
-        {
-            nets.add(changes);
+        for changes in &commit.tables {
+            if !is_copied(&changes.table) {
+                nets.add(changes);
+            }
         }
         unfollowed.extend(
             commit
@@ -436,7 +454,7 @@ fn apply_step(
     rejects: &Rejects,
     step: &Step,
 ) -> Result<()> {
-    for table in step.changed() {
+    if let Some(table) = step.changed() {
         state.views.table_reloaded(table);
     }
     if let Step::Drop { table } = step {

@@ -15,32 +15,23 @@ use crate::load::rejects::Rejects;
 
 /// Returns a new record whose shadow names are not in use.
 pub(crate) fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Evolution {
-    let mut number = state
-        .mapper
-        .evolutions()
-        .iter()
-        .map(|other| other.number)
-        .max()
-        .unwrap_or(0)
-        + 1;
+    let numbers_in_use = state.mapper.evolutions().iter().map(|other| other.number);
+    let mut number = numbers_in_use.max().unwrap_or(0) + 1;
     while [SHADOW, OLD]
         .iter()
         .any(|name| !state.tables.names().is_free(&format!("{name}{number}")))
     {
         number += 1;
     }
-    let table = table.to_string();
-    let keep_ms = keep.as_millis().try_into().unwrap_or(i64::MAX);
-    let stage = Stage::Building;
-    let mapping = Mapping::default();
+
     Evolution {
         number,
-        table,
+        table: table.to_string(),
         is_view: false,
         is_copy: false,
-        stage,
-        mapping,
-        keep_ms,
+        stage: Stage::Building,
+        mapping: Mapping::default(),
+        keep_ms: keep.as_millis().try_into().unwrap_or(i64::MAX),
         exchanged: None,
     }
 }
@@ -54,8 +45,10 @@ pub(crate) fn copy_in_background(
     index: usize,
 ) -> Result<bool> {
     let table = state.tables[index].source.clone();
+    if !is_overlay(sink, &state.tables, &table) {
+        return Ok(false);
+    }
     match state.mapper.evolution_of(&table) {
-        _ if !is_overlay(sink, &state.tables, &table) => Ok(false),
         Some(Evolution {
             stage: Stage::Building,
             ..
@@ -71,10 +64,8 @@ pub(crate) fn copy_in_background(
                 mapping,
                 ..new_evolution(state, &table, Duration::ZERO)
             };
-            state
-                .mapper
-                .write_evolution(sink.connection(), &copy)
-                .map(|()| true)
+            state.mapper.write_evolution(sink.connection(), &copy)?;
+            Ok(true)
         }
     }
 }
@@ -98,11 +89,12 @@ pub(crate) fn end_for_renamed_tables(
         let (Some(before), Some(after)) = (&change.before, &change.after) else {
             continue;
         };
-        let is_renamed =
-            |one: &Evolution| !one.is_view && !before.eq_ignore_ascii_case(&after.name);
-        let Some(evolution) = state.mapper.evolution_of(before).filter(is_renamed) else {
+        let Some(evolution) = state.mapper.evolution_of(before) else {
             continue;
         };
+        if evolution.is_view || before.eq_ignore_ascii_case(&after.name) {
+            continue;
+        }
         let stage = match evolution.stage {
             Stage::Building => {
                 Stage::Failed(format!("the source has renamed {before} to {}", after.name))
@@ -125,9 +117,13 @@ pub(crate) fn drop_shadow(
     rejects: &Rejects,
     table: &str,
 ) -> Result<()> {
-    match state.mapper.evolution_of(table) {
-        Some(one) if one.is_view => state.views.remove(sink, &one.shadow_name()).map(drop),
-        Some(one) => loader::drop_table(sink, state, rejects, &one.shadow_name()),
-        None => Ok(()),
+    let Some(evolution) = state.mapper.evolution_of(table) else {
+        return Ok(());
+    };
+    if evolution.is_view {
+        state.views.remove(sink, &evolution.shadow_name())?;
+        Ok(())
+    } else {
+        loader::drop_table(sink, state, rejects, &evolution.shadow_name())
     }
 }

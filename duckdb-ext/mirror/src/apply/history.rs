@@ -14,6 +14,7 @@
 //! several commits.
 
 use maniac_base::Version;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, MirrorColumn, MirrorTable, Step, Tables};
 use maniac_model::source::{Value, now_ms};
@@ -56,17 +57,26 @@ pub(crate) fn has_same_key(table: &MirrorTable) -> Sql {
 /// key. SQLite reuses rowids, so a row with such a key must repeat all non-NULL values of the
 /// deleted row.
 pub(crate) fn repeats_values(table: &MirrorTable) -> Sql {
-    let columns = table
-        .output_columns()
-        .into_iter()
-        .filter(|_| table.key_is_rowid);
-    let same = columns.map(|(name, _)| {
+    let columns = if table.key_is_rowid {
+        table.output_columns()
+    } else {
+        Vec::new()
+    };
+    let same = columns.into_iter().map(|(name, _)| {
         sql!(
             " AND (t.{0} IS NULL OR t.{0}::VARCHAR = k.{0}::VARCHAR)",
             ident(name)
         )
     });
     sql!("(true{})", same.collect::<Sql>())
+}
+
+/// Runs the statements in order, and stops at the first error.
+pub(crate) fn run_all(session: &Session, statements: &[Sql]) -> Result<()> {
+    for statement in statements {
+        session.run(statement)?;
+    }
+    Ok(())
 }
 
 /// Brings a table's history, if it has one, to the version `at`. `changed` lists the keys whose
@@ -79,26 +89,28 @@ pub(crate) fn record(
     changed: Option<&[&[Value]]>,
 ) -> Result<()> {
     let table = state.tables[index].clone();
-    let Some(kept @ History { name, has_versions }) = table.history() else {
+    let Some(definition @ History { name, has_versions }) = table.history() else {
         return Ok(());
     };
-    let (ended, _) = end_of(kept);
+    let (ended, _) = end_of(definition);
     let Connection {
         session, target, ..
     } = sink.connection();
-    // Another client may have dropped the history.
+    // Another client may have dropped the history. It is then recreated from all rows.
     let exists = target.columns(session, name).is_some();
     if exists && at.0 < state.mapper.histories_at() {
         return Ok(());
     }
-    let changed = changed.filter(|_| exists);
+    let changed = if exists { changed } else { None };
     if changed.is_none() {
         if state.mapper.close_gap(name, at, !exists) {
             state.mapper.write(sink)?;
         }
         rename_keys(sink, &table, name)?;
-        create_or_alter(sink.connection(), &state.tables, &table, kept)?;
+        create_or_alter(sink.connection(), &state.tables, &table, definition)?;
     }
+
+    // Collect in `CHANGED` the keys whose rows differ from the history's current rows.
     let Connection {
         session, target, ..
     } = sink.connection();
@@ -127,6 +139,8 @@ pub(crate) fn record(
             })
         })?,
     };
+
+    // End the current versions of those keys, and insert their new ones.
     let same = has_same_key(&table);
     let repeats = repeats_values(&table);
     let time = time_of(sink.connection(), &state.mapper, at)?;
@@ -154,20 +168,21 @@ pub(crate) fn record(
             sql!("INSERT INTO {history} ({projected}) SELECT t.* {new}"),
         ]
     };
-    let write = || {
-        statements
-            .iter()
-            .try_for_each(|statement| session.run(statement).map(drop))
-    };
+    let write = || run_all(session, &statements);
     match changed {
         Some(keys) => state
             .views
             .around_history(sink.connection(), &table, keys, write)?,
-        None => write().map(|()| state.views.history_reloaded(name))?,
+        None => {
+            write()?;
+            state.views.history_reloaded(name);
+        }
     }
-    // The value that kept a column VARCHAR may have been overwritten just now.
+
+    // The value that kept a column VARCHAR may have been overwritten just now, so try the cast
+    // again.
     if changed.is_none() && !has_versions {
-        create_or_alter(sink.connection(), &state.tables, &table, kept)?;
+        create_or_alter(sink.connection(), &state.tables, &table, definition)?;
     }
     Ok(())
 }
@@ -187,23 +202,30 @@ pub(crate) fn close_dropped(
             .values()
             .any(|stopped| stopped.table.as_ref() == Some(name))
     };
-    let gone = before
+    let history_of = |source: &str| mapper.mappings().get(source)?.history().ok()?;
+    let of_dropped_tables = before
         .unlike(&state.tables)
-        .filter(|table| state.tables.position(&table.source).is_none());
-    let gone = gone
+        .filter(|table| state.tables.position(&table.source).is_none())
         .filter(|table| !has_stopped(&table.name))
-        .filter_map(|table| mapper.mappings().get(&table.source)?.history().ok()?);
-    let stopped = mapper
+        .filter_map(|table| history_of(&table.source));
+    let of_dropped_stopped_tables = mapper
         .stopped()
         .iter()
-        .filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
-    let stopped =
-        stopped.filter_map(|(source, _)| mapper.mappings().get(source)?.history().ok()?);
-    // The history continues if its table was only renamed.
-    let mut ended = gone
-        .chain(stopped)
-        .filter(|history| !state.history_names().contains(&history.name));
-    ended.try_for_each(|history| close_rows(connection, &state.mapper, &history, at))
+        .filter(|(_, stopped)| {
+            stopped
+                .table
+                .as_ref()
+                .is_some_and(|name| !has_stopped(name))
+        })
+        .filter_map(|(source, _)| history_of(source));
+
+    for history in of_dropped_tables.chain(of_dropped_stopped_tables) {
+        // The history continues if its table was only renamed.
+        if !state.history_names().contains(&history.name) {
+            close_rows(connection, &state.mapper, &history, at)?;
+        }
+    }
+    Ok(())
 }
 
 /// Moves the changes after `common`, which a restored store no longer has, to the version `at`.
@@ -228,10 +250,10 @@ pub(crate) fn abandon_versions(
         } else {
             &["deleted_version"]
         };
-        for column in versions
-            .iter()
-            .filter(|_| target.columns(session, &name).is_some())
-        {
+        for column in versions {
+            if target.columns(session, &name).is_none() {
+                continue;
+            }
             session.run(&sql!(
                 "UPDATE {} SET {column} = {at} WHERE {column} > {common}",
                 target.table(&name)
@@ -266,12 +288,11 @@ fn close_rows(
 /// Returns the commit time of a version. It is the current time for the version that a branch
 /// starts from, and for a head that is older than the retention.
 fn time_of(connection: &Connection, mapper: &Mapper, at: Version) -> Result<Sql> {
-    let time = match connection
-        .source
-        .pending(Version(at.0.saturating_sub(1)), 1)
-    {
+    let previous = Version(at.0.saturating_sub(1));
+    let time = match connection.source.pending(previous, 1) {
+        Ok((_, time_ms)) => time_ms,
         Err(Error::HistoryPruned(_)) => None,
-        pending => pending?.1,
+        Err(error) => return Err(error),
     };
     Ok(sql!(
         "make_timestamp({})",
@@ -286,11 +307,11 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
     let Connection {
         session, target, ..
     } = sink.connection();
-    let Some(found) = target.columns(session, history) else {
+    let Some(history_columns) = target.columns(session, history) else {
         return Ok(());
     };
-    let has = |name: &str| {
-        found
+    let history_has = |name: &str| {
+        history_columns
             .iter()
             .any(|(column, _)| column.eq_ignore_ascii_case(name))
     };
@@ -300,9 +321,10 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
             .map(|column| column.name.clone())
             .collect::<Vec<_>>()
     };
-    if keys(table).iter().all(|key| has(key)) {
+    if keys(table).iter().all(|key| history_has(key)) {
         return Ok(());
     }
+
     // The stored metadata still has the names from before this transaction.
     let stored = state::read_tables(session, target)?;
     let former = stored
@@ -318,7 +340,7 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
     let renamed = former
         .into_iter()
         .zip(keys(table))
-        .filter(|(from, to)| has(from) && is_gone(from) && !has(to));
+        .filter(|(from, to)| history_has(from) && is_gone(from) && !history_has(to));
     for (from, to) in renamed {
         sink.alter(&Step::RenameColumn {
             table: history.to_string(),
@@ -337,7 +359,7 @@ fn create_or_alter(
     history: &History,
 ) -> Result<()> {
     let name = &history.name;
-    let own_columns: &[_] = if history.has_versions {
+    let metadata_columns: &[_] = if history.has_versions {
         &VERSION_COLUMNS
     } else {
         &SOFT_DELETE_COLUMNS
@@ -355,7 +377,7 @@ fn create_or_alter(
             || (other.source != table.source
                 && other
                     .history()
-                    .is_some_and(|its| its.name.eq_ignore_ascii_case(name)))
+                    .is_some_and(|taken| taken.name.eq_ignore_ascii_case(name)))
     };
     let qualified = target.table(name);
     let projected = table.output_columns();
@@ -364,52 +386,56 @@ fn create_or_alter(
             "the mirror has a table {name} already: choose another name"
         )));
     }
-    let own = |column: &str| {
-        own_columns
+    let is_metadata = |column: &str| {
+        metadata_columns
             .iter()
-            .any(|(own, _)| own.eq_ignore_ascii_case(column))
+            .any(|(reserved, _)| reserved.eq_ignore_ascii_case(column))
     };
-    if let Some((column, _)) = projected.iter().find(|(column, _)| own(column)) {
+    if let Some((column, _)) = projected.iter().find(|(column, _)| is_metadata(column)) {
         return Err(mapping_error(format!(
             "{name} has a column {column} of its own: rename the table's"
         )));
     }
+
     if target.columns(session, name).is_none() {
-        let own = own_columns
+        let metadata_definitions = metadata_columns
             .iter()
             .map(|(name, data_type)| sql!("{name} {data_type}"));
         let columns = projected
             .iter()
             .map(|(name, data_type)| sql!("{} {data_type}", ident(name)))
-            .chain(own);
-        return session
-            .run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", ")))
-            .map(drop);
+            .chain(metadata_definitions);
+        session.run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", ")))?;
+        return Ok(());
     }
-    let found = session.query(&sql!(
-        "SELECT column_name, column_type FROM (DESCRIBE {qualified})"
-    ))?;
+
+    // The table exists. Check that it is a history of the same kind.
+    let describe = sql!("SELECT column_name, column_type FROM (DESCRIBE {qualified})");
+    let mut existing_columns: Vec<(String, String)> = Vec::new();
+    for mut row in session.query(&describe)?.into_iter().map(Row::from) {
+        existing_columns.push((row.get()?, row.get()?));
+    }
     let type_of = |name: &str| {
-        let same = |row: &&Vec<Option<String>>| {
-            row[0]
-                .as_deref()
-                .is_some_and(|known| known.eq_ignore_ascii_case(name))
-        };
-        found.iter().find(same).and_then(|row| row[1].as_deref())
+        existing_columns
+            .iter()
+            .find(|(column, _)| column.eq_ignore_ascii_case(name))
+            .map(|(_, data_type)| data_type.as_str())
     };
-    if own_columns
+    if metadata_columns
         .iter()
         .any(|(name, data_type)| type_of(name) != Some(data_type))
     {
-        let wanted = if history.has_versions {
+        let problem = if history.has_versions {
             "is not a history table"
         } else {
             "has no soft deletes"
         };
         return Err(mapping_error(format!(
-            "there is a table {name} that {wanted}: choose another name, or drop it"
+            "there is a table {name} that {problem}: choose another name, or drop it"
         )));
     }
+
+    // Find the columns whose types must change.
     let mut casts = Vec::new();
     for (column, data_type) in &projected {
         let Some(before) = type_of(column).filter(|before| data_type != before) else {
@@ -422,18 +448,12 @@ fn create_or_alter(
                 && !table.in_key(index)
         };
         let may_stay = before == "VARCHAR" && table.columns.iter().enumerate().any(is_plain);
-        let (column, cast) = (
-            ident(column),
-            sql!("CAST({} AS {data_type})", ident(column)),
-        );
+        let column = ident(column);
+        let cast = sql!("CAST({column} AS {data_type})");
         let before = Sql::unchecked(before);
         let changed = sql!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
-        if session
-            .value(&sql!(
-                "SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1"
-            ))?
-            .is_some()
-        {
+        let lossy_row = sql!("SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1");
+        if session.value(&lossy_row)?.is_some() {
             if may_stay {
                 continue;
             }
@@ -443,23 +463,23 @@ fn create_or_alter(
         }
         casts.push(sql!("{cast} AS {column}"));
     }
-    let mut added = projected
+
+    let added = projected
         .iter()
         .filter(|(column, _)| type_of(column).is_none());
-    let run = |sql: Sql| {
-        session
-            .run(&sql)
-            .map(drop)
-            .map_err(|error| mapping_error(format!("{name}: {error}")))
-    };
     if casts.is_empty() {
-        return added.try_for_each(|(column, data_type)| {
-            run(sql!(
+        for (column, data_type) in added {
+            let add_column = sql!(
                 "ALTER TABLE {qualified} ADD COLUMN {} {data_type}",
                 ident(column)
-            ))
-        });
+            );
+            session
+                .run(&add_column)
+                .map_err(|error| mapping_error(format!("{name}: {error}")))?;
+        }
+        return Ok(());
     }
+
     // DuckLake supports few type changes in ALTER TABLE, so the table is rewritten.
     let added: Sql = added
         .map(|(column, data_type)| sql!(", NULL::{data_type} AS {}", ident(column)))
@@ -488,11 +508,8 @@ pub(crate) fn copy_from(
     let original = from.table(&history.name);
     let copy = target.table(&history.name);
     let shape = |of: &Target| of.columns(session, &history.name);
-    let statements = match earlier.filter(|_| shape(from) == shape(target)) {
-        None => {
-            return reuse::replace_rows(sink.connection(), &history.name, &sql!("FROM {original}"));
-        }
-        Some((keys, since)) => {
+    let statements = match earlier {
+        Some((keys, since)) if shape(from) == shape(target) => {
             let recent = if history.has_versions {
                 sql!("from_version >= {since} OR to_version >= {since}")
             } else {
@@ -508,8 +525,9 @@ pub(crate) fn copy_from(
                 sql!("INSERT INTO {copy} FROM {original} WHERE {changed}"),
             ]
         }
+        _ => {
+            return reuse::replace_rows(sink.connection(), &history.name, &sql!("FROM {original}"));
+        }
     };
-    statements
-        .iter()
-        .try_for_each(|statement| session.run(statement).map(drop))
+    run_all(session, &statements)
 }

@@ -23,7 +23,7 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
 use maniac_sink::{Connection, RowsJob, Sink, delta, upsert};
 
-use crate::apply::history::{end_of, has_same_key, repeats_values};
+use crate::apply::history::{end_of, has_same_key, repeats_values, run_all};
 use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
 use crate::load::narrow;
@@ -48,13 +48,14 @@ pub(crate) fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
                 changes.table == table.source && has_mismatch(&state.tables, changes, |_| true)
             })
     };
-    state.mapper.has_histories()
-        && (commit.schema.is_some()
-            || state
-                .tables
-                .iter()
-                .filter(|table| table.history().is_some())
-                .any(is_irregular))
+    if !state.mapper.has_histories() {
+        return false;
+    }
+    let mut with_history = state
+        .tables
+        .iter()
+        .filter(|table| table.history().is_some());
+    commit.schema.is_some() || with_history.any(is_irregular)
 }
 
 /// Returns true if `record` can write the histories for these commits. `state` must precede them.
@@ -62,8 +63,8 @@ pub(crate) fn is_regular(state: &MirrorState, commits: &[Commit]) -> bool {
     commits.len() > 1 && !commits.iter().any(|commit| needs_own_batch(state, commit))
 }
 
-/// Records the versions of a regular batch in a table's history. Returns false if there is no history
-/// table.
+/// Records the versions of a regular batch in a table's history. Returns false if there is no
+/// history table.
 pub(crate) fn record(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
@@ -84,12 +85,13 @@ pub(crate) fn record(
     if versions.keys.is_empty() {
         return Ok(true);
     }
-    let mut known = HashSet::new();
+
+    let mut seen_keys = HashSet::new();
     let keys = versions
         .keys
         .iter()
         .map(|row| row[..table.key.len()].to_vec());
-    let keys: Vec<Row> = keys.filter(|key| known.insert(Key::of(key))).collect();
+    let keys: Vec<Row> = keys.filter(|key| seen_keys.insert(Key::of(key))).collect();
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
     versions.write(
         sink.connection(),
@@ -99,15 +101,12 @@ pub(crate) fn record(
         &commits[commits.len() - 1],
     )?;
     find_changes(sink.connection(), &table, history, &keys)?;
+
     let connection @ Connection {
         session, target, ..
     } = sink.connection();
     let statements = statements(&table, history, &target.table(&history.name));
-    let write = || {
-        statements
-            .iter()
-            .try_for_each(|statement| session.run(statement).map(drop))
-    };
+    let write = || run_all(session, &statements);
     state
         .views
         .around_history(connection, &table, &keys, write)?;
@@ -117,7 +116,8 @@ pub(crate) fn record(
 /// The changes of one table, commit by commit.
 #[derive(Default)]
 struct RowVersions {
-    /// Each changed key, followed by its ordinal, version, commit time in ms, and whether it is new.
+    /// Each changed key, followed by its ordinal, version, commit time in ms, and whether it is
+    /// new.
     keys: Vec<Row>,
     /// Each new source row, followed by the ordinal of its key.
     rows: NetTable,
@@ -143,13 +143,15 @@ impl RowVersions {
                 .pop()
                 .map_or(Vec::new(), |(_, net)| net.changes)
         };
-        let commits =
-            &commits[commits.partition_point(|commit| commit.version.0 < mapper.histories_at())..];
+        let already_recorded =
+            commits.partition_point(|commit| commit.version.0 < mapper.histories_at());
+        let commits = &commits[already_recorded..];
         let Some(first) = commits.first() else {
             return Ok(RowVersions::default());
         };
         let changes: Vec<Vec<(Row, Net)>> = commits.iter().map(net_of).collect();
         let mut rows = initial_rows(source, table, changes.iter().flatten(), first.version)?;
+
         let mut versions = RowVersions::default();
         for (commit, changes) in commits.iter().zip(changes) {
             let time_ms = commit.time_ms.max(mapper.resynced_ms());
@@ -178,12 +180,10 @@ impl RowVersions {
                             ))
                         };
                         let mut row = rows.remove(&Key::of(&key)).ok_or_else(missing)?;
-                        for (old, new) in row
-                            .iter_mut()
-                            .zip(values)
-                            .filter_map(|(old, new)| Some((old, new?)))
-                        {
-                            *old = new;
+                        for (old, new) in row.iter_mut().zip(values) {
+                            if let Some(new) = new {
+                                *old = new;
+                            }
                         }
                         row
                     }
@@ -223,6 +223,7 @@ impl RowVersions {
                 &|| Ok(rows.register(session)),
             )?;
         }
+
         // Declared types keep a computed value's collation out of the comparisons.
         let typed = table
             .output_columns()
@@ -233,18 +234,16 @@ impl RowVersions {
              _maniac_is_new BOOLEAN, _maniac_exists BOOLEAN)",
             typed.joined(", ")
         ))?;
+
         let (_keys, keys) = register_keys(session, table, self.keys);
         let (_rows, rows) = rows.register(session);
-        let rows = numbered
-            .projection
-            .as_ref()
-            .map_or_else(|| rows.clone(), |projection| projection.table_of(&rows));
+        let rows = match &numbered.projection {
+            Some(projection) => projection.table_of(&rows),
+            None => rows,
+        };
         let value = |(name, _): (&str, Sql)| {
-            sql!(
-                "{}.{}",
-                if is_key(table, name) { "k" } else { "r" },
-                ident(name)
-            )
+            let alias = if is_key(table, name) { "k" } else { "r" };
+            sql!("{alias}.{}", ident(name))
         };
         session.run(&sql!(
             "INSERT INTO {VERSIONS} SELECT {}, k._maniac_version, epoch_ms(k._maniac_time), k._maniac_is_new = 1, \
@@ -263,9 +262,9 @@ fn initial_rows<'c>(
     changes: impl Iterator<Item = &'c (Row, Net)>,
     at: Version,
 ) -> Result<HashMap<Key, Row>> {
-    let mut known = HashSet::new();
+    let mut seen_keys = HashSet::new();
     let first =
-        changes.filter(|(key, net)| known.insert(Key::of(key)) && matches!(net, Net::Patch(_)));
+        changes.filter(|(key, net)| seen_keys.insert(Key::of(key)) && matches!(net, Net::Patch(_)));
     let mut patches = NetTable {
         changes: first.cloned().collect(),
         ..NetTable::default()
@@ -304,14 +303,11 @@ fn with_ordinal(table: &MirrorTable) -> MirrorTable {
     table.columns.push(integer_column(ORDINAL));
     if let Some(projection) = table.projection.as_mut().map(Arc::make_mut) {
         projection.inputs.push(ORDINAL.to_string());
-        let name = ORDINAL.to_string();
-        let expression = Sql::new(ORDINAL);
-        let data_type = Sql::new("BIGINT");
         projection.outputs.push(OutputColumn {
-            name,
-            expression,
+            name: ORDINAL.to_string(),
+            expression: Sql::new(ORDINAL),
             is_computed: false,
-            data_type,
+            data_type: Sql::new("BIGINT"),
         });
     }
     table
@@ -344,6 +340,7 @@ fn find_changes(
             ))
         },
     )?;
+
     let window = sql!("WINDOW w AS (PARTITION BY {key} ORDER BY _maniac_version)");
     if table.keys_may_clash() {
         let is_duplicate = "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
@@ -361,6 +358,7 @@ fn find_changes(
             });
         }
     }
+
     let values = table
         .output_columns()
         .into_iter()

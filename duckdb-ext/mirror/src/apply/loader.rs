@@ -12,14 +12,13 @@ use maniac_sink::Sink;
 use crate::apply::context::Context;
 use crate::apply::history;
 use crate::apply::lake_load::load_from_lake;
-
 use crate::apply::state::MirrorState;
 use crate::load::copy::{CopyProgress, copy_table};
 use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
 
 /// Is called when the load of a table starts, with the table's name and its row counter.
-pub(crate) type Progress<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
+pub(crate) type LoadObserver<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
 
 /// Creates and fills a table that does not exist in the sink or is retired, and updates its
 /// history.
@@ -90,10 +89,10 @@ pub(crate) fn drop_stopped(
     rejects: &Rejects,
     source: &str,
 ) -> Result<()> {
-    state
-        .mapper
-        .take_stopped(source)
-        .map_or(Ok(()), |table| drop_table(sink, state, rejects, &table))
+    match state.mapper.take_stopped(source) {
+        Some(table) => drop_table(sink, state, rejects, &table),
+        None => Ok(()),
+    }
 }
 
 /// Drops the tables, stopped or not, that are not among `sources`.
@@ -107,19 +106,17 @@ pub(crate) fn drop_all_but(
         .iter()
         .map(|source| source.name.to_ascii_lowercase())
         .collect();
-    let known = state
+    let mirrored = state
         .tables
         .iter()
         .map(|table| table.source.to_ascii_lowercase())
         .chain(state.mapper.stopped().keys().cloned());
-    for source in known
-        .filter(|source| !kept.contains(source))
-        .collect::<Vec<_>>()
-    {
+    let obsolete: Vec<String> = mirrored.filter(|source| !kept.contains(source)).collect();
+    for source in obsolete {
         drop_stopped(sink, state, rejects, &source)?;
-        state.tables.take(&source).map_or(Ok(()), |table| {
-            drop_table(sink, state, rejects, &table.name)
-        })?;
+        if let Some(table) = state.tables.take(&source) {
+            drop_table(sink, state, rejects, &table.name)?;
+        }
     }
     Ok(())
 }

@@ -68,16 +68,14 @@ impl Mapper {
 
     /// Reads the stored state. Returns `None` if the mirror has never been configured.
     pub(crate) fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
-        let Some((config, stopped)) = state::read_config(session, target)? else {
+        let Some((config, stored_json)) = state::read_config(session, target)? else {
             return Ok(None);
         };
-        let stored: StoredMapper = serde_json::from_str(&stopped).map_err(Error::source)?;
-        let evolutions =
-            state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
-        let evolutions = evolutions
-            .transpose()
-            .map_err(Error::source)?
-            .unwrap_or_default();
+        let stored: StoredMapper = serde_json::from_str(&stored_json).map_err(Error::source)?;
+        let evolutions = match state::read_evolutions(session, target)? {
+            Some(text) => serde_json::from_str(&text).map_err(Error::source)?,
+            None => Vec::new(),
+        };
         Ok(Some(Mapper(Arc::new(StoredMapper {
             mappings: mappings_from_text(&config)?,
             evolutions,
@@ -87,12 +85,12 @@ impl Mapper {
 
     /// Writes everything except the evolutions, in the current transaction.
     pub(crate) fn write(&self, sink: &mut dyn Sink) -> Result<()> {
-        let stopped = serde_json::to_string(&*self.0).map_err(Error::source)?;
+        let stored_json = serde_json::to_string(&*self.0).map_err(Error::source)?;
         state::write_config(
             sink.session(),
             sink.target(),
             &mappings_to_text(&self.0.mappings),
-            &stopped,
+            &stored_json,
         )?;
         Ok(())
     }
@@ -130,13 +128,13 @@ impl Mapper {
         let Connection {
             session, target, ..
         } = connection;
-        let form = form(session, target, self.mappings(), source, former)?;
+        let mapped_table = form(session, target, self.mappings(), source, former)?;
         match self.0.lineage.leak(self.mappings(), source) {
             Some(reason) => Err(Error::HeldBack {
                 table: source.name.clone(),
                 reason,
             }),
-            None => Ok(form),
+            None => Ok(mapped_table),
         }
     }
 
@@ -161,8 +159,8 @@ impl Mapper {
         if self.mappings().is_empty() {
             return Vec::new();
         }
-        let mapped = self.edit();
-        mapped.lineage.follow(&mut mapped.mappings, changes)
+        let stored = self.edit();
+        stored.lineage.follow(&mut stored.mappings, changes)
     }
 
     /// Returns the stopped tables by their lower-case source names.
@@ -200,13 +198,10 @@ impl Mapper {
     }
 
     pub(crate) fn reserve_stopped_names(&self, tables: &mut Tables) {
-        for table in self
-            .0
-            .stopped
-            .values()
-            .filter_map(|stopped| stopped.table.as_ref())
-        {
-            tables.names().keep(table);
+        for stopped in self.0.stopped.values() {
+            if let Some(name) = &stopped.table {
+                tables.names().keep(name);
+            }
         }
     }
 
@@ -226,14 +221,15 @@ impl Mapper {
 
     /// Records that all histories skip the versions between two others, if there are any.
     pub(crate) fn add_gaps(&mut self, after: Version, until: Version) {
-        let histories = self
+        let histories: Vec<_> = self
             .mappings()
             .iter()
-            .filter_map(|(_, mapping)| mapping.history().ok()?);
-        for history in histories
-            .filter(|_| until > after.next())
-            .collect::<Vec<_>>()
-        {
+            .filter_map(|(_, mapping)| mapping.history().ok()?)
+            .collect();
+        if histories.is_empty() || until <= after.next() {
+            return;
+        }
+        for history in histories {
             self.gaps_mut().push(HistoryGap {
                 history: history.name,
                 after: after.0,
@@ -262,13 +258,22 @@ impl Mapper {
     pub(crate) fn close_gap(&mut self, history: &str, at: Version, is_new: bool) -> bool {
         let is_affected =
             |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
-        let has_any = self.gaps().iter().any(is_affected);
-        if has_any {
-            self.gaps_mut().retain_mut(|gap| {
-                !is_affected(gap) || (!is_new && *gap.until.insert(at.0) > gap.after + 1)
-            });
+        if !self.gaps().iter().any(is_affected) {
+            return false;
         }
-        has_any
+        self.gaps_mut().retain_mut(|gap| {
+            if !is_affected(gap) {
+                return true;
+            }
+            // The gaps of an earlier history with this name do not apply to a new one.
+            if is_new {
+                return false;
+            }
+            gap.until = Some(at.0);
+            // Keep the gap only if it contains a version.
+            at.0 > gap.after + 1
+        });
+        true
     }
 
     /// Returns the version up to which inherited histories already contain the changes.
@@ -360,15 +365,12 @@ pub enum Stage {
 impl Evolution {
     /// Returns the name of the new table before the swap, and of the old table after it.
     pub(crate) fn shadow_name(&self) -> String {
-        format!(
-            "{}{}",
-            if self.exchanged.is_some() {
-                OLD
-            } else {
-                SHADOW
-            },
-            self.number
-        )
+        let prefix = if self.exchanged.is_some() {
+            OLD
+        } else {
+            SHADOW
+        };
+        format!("{prefix}{}", self.number)
     }
 
     /// Returns the record after a swap. A second swap is a rollback.
@@ -387,8 +389,10 @@ impl Evolution {
 
     /// Returns the time until which a rollback is possible, in ms since 1970.
     pub fn kept_until_ms(&self) -> Option<i64> {
-        self.exchanged
-            .filter(|_| self.stage == Stage::Kept)
-            .map(|(_, time_ms)| time_ms.saturating_add(self.keep_ms))
+        if self.stage != Stage::Kept {
+            return None;
+        }
+        let (_, swapped_at_ms) = self.exchanged?;
+        Some(swapped_at_ms.saturating_add(self.keep_ms))
     }
 }

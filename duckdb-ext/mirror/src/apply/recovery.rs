@@ -102,7 +102,7 @@ pub(crate) fn split<'c>(
     error: &Error,
     has_mismatch: impl Fn(&Commit) -> bool,
 ) -> Vec<&'c [Commit]> {
-    let mut split: Vec<&[Commit]> = match error {
+    let mut parts: Vec<&[Commit]> = match error {
         Error::Fenced(_) | Error::Expired(_) | Error::Starved(_) | Error::LakeBehind(_) => {
             Vec::new()
         }
@@ -110,12 +110,13 @@ pub(crate) fn split<'c>(
         _ if commits.iter().any(|commit| commit.schema.is_some()) => {
             split_at_schema_changes(commits).collect()
         }
+        // Apply only the commits before the first one with a mismatch.
         Error::TypeMismatch { .. } => commits.split(has_mismatch).take(1).collect(),
         Error::Transform { .. } => commits.chunks(1).collect(),
         _ => Vec::new(),
     };
-    split.retain(|part| !part.is_empty() && part.len() < commits.len());
-    split
+    parts.retain(|part| !part.is_empty() && part.len() < commits.len());
+    parts
 }
 
 #[cfg(test)]

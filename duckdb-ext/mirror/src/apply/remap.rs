@@ -12,14 +12,13 @@ use std::collections::HashMap;
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::Mappings;
-use maniac_model::schema::{Lineage, MirrorTable, Tables};
+use maniac_model::schema::{Lineage, Mappings, MirrorTable, Tables};
 use maniac_model::source::{SourceTable, TableChange};
 use maniac_sink::{Sink, state};
 
 use crate::apply::context::Context;
 use crate::apply::loader;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::mapper::{HistoryGap, Successors};
 use crate::apply::recovery::FailedMappings;
 use crate::apply::state::MirrorState;
@@ -30,26 +29,29 @@ use crate::load::stats::LoadedTable;
 pub(crate) fn apply_mappings(
     cx: &mut Context,
     mappings: Mappings,
-    failed: &FailedMappings,
-    progress: Progress,
+    failed_mappings: &FailedMappings,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
     cx.sink.check_owner()?;
     let stored = cx.state.tables.clone();
-    let former = std::mem::replace(cx.state.mapper.mappings_mut(), mappings);
+    let former_mappings = std::mem::replace(cx.state.mapper.mappings_mut(), mappings);
     let mut to_load = Vec::new();
     let sources = cx.selected_tables(cx.state.version)?;
     start_lineage(cx, cx.state.version)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &sources)?;
+
+    // Find the tables to load, and stop those whose unchanged mappings fail.
     for source in sources {
-        let differs = cx.state.mapper.mappings().get(&source.name) != former.get(&source.name);
+        let differs =
+            cx.state.mapper.mappings().get(&source.name) != former_mappings.get(&source.name);
         let key = source.name.to_ascii_lowercase();
-        if let Some(reason) = failed.get(&key) {
+        if let Some(reason) = failed_mappings.get(&key) {
             cx.state.stop(&source.name, &source.name, reason);
             continue;
         }
         if differs {
-            // The history may be mapped again later.
-            let ended = former
+            // End the old mapping's history with an open gap, because it may be mapped again later.
+            let ended = former_mappings
                 .get(&source.name)
                 .and_then(|mapping| mapping.history().ok()?);
             let after = cx.state.version.0;
@@ -66,7 +68,7 @@ pub(crate) fn apply_mappings(
             continue;
         }
         match cx.state.mapper.map(cx.sink.connection(), &source, None) {
-            Ok(form) => to_load.push((source, form)),
+            Ok(mapped_table) => to_load.push((source, mapped_table)),
             Err(error) if !differs && error.stopped_table().is_some() => {
                 if !cx.state.mapper.stopped().contains_key(&key) {
                     cx.state.stop(&key, &key, &error.to_string());
@@ -75,6 +77,7 @@ pub(crate) fn apply_mappings(
             Err(error) => return Err(error),
         }
     }
+
     // Drop all tables before creating any, because tables may swap names.
     for (source, _) in &to_load {
         cx.state.mapper.accept(source);
@@ -83,12 +86,14 @@ pub(crate) fn apply_mappings(
             loader::drop_table(cx.sink, cx.state, cx.rejects, &table.name)?;
         }
     }
-    to_load.sort_by_key(|(_, form)| form.is_none());
+
+    // Mapped tables come first, because their names are fixed. The others take what is left.
+    to_load.sort_by_key(|(_, mapped_table)| mapped_table.is_none());
     let reserved = cx.sink.target().reserved_names();
-    let mut attached = Vec::new();
-    for (source, form) in to_load {
-        let table = match form {
-            Some(form) => cx.state.claim(form)?,
+    let mut loaded = Vec::new();
+    for (source, mapped_table) in to_load {
+        let table = match mapped_table {
+            Some(mapped_table) => cx.state.claim(mapped_table)?,
             None => MirrorTable::of_source(&source, cx.state.tables.names(), &reserved),
         };
         let name = table.name.clone();
@@ -99,11 +104,12 @@ pub(crate) fn apply_mappings(
         let copied = loader::load(cx, index, cx.state.version, &|counter| {
             progress(&name, counter)
         })?;
-        attached.push(LoadedTable {
+        loaded.push(LoadedTable {
             table: name,
             copied,
         });
     }
+
     record_renames(
         cx.sink,
         cx.state,
@@ -120,53 +126,48 @@ pub(crate) fn apply_mappings(
     cx.state.mapper.write(cx.sink)?;
     cx.finish_views(true)?;
     cx.set_commit_message(&format!("mapped at version {}", cx.state.version))?;
-    Ok(attached)
+    Ok(loaded)
 }
 
 /// Returns true if the mapping of a stopped table binds. The rows that stopped it may be gone.
 pub(crate) fn can_restart(cx: &Context) -> Result<bool> {
     let may_restart = |source: &SourceTable| {
-        cx.state.tables.position(&source.name).is_none()
+        let is_missing = cx.state.tables.position(&source.name).is_none();
+        is_missing
             && cx
                 .state
                 .mapper
                 .map(cx.sink.connection(), source, None)
                 .is_ok()
     };
-    Ok(cx
-        .selected_tables(cx.state.version)?
-        .iter()
-        .any(may_restart))
+    let sources = cx.selected_tables(cx.state.version)?;
+    Ok(sources.iter().any(may_restart))
 }
 
 /// Returns the mirror tables for the mapped tables that a commit changes, by their new lower-case
-/// source names. Tables in `failed` stop, and are removed from `changes`.
+/// source names. Tables in `failed_mappings` stop, and are removed from `changes`.
 pub(crate) fn map_changes(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,
     changes: &mut Vec<TableChange>,
-    failed: &FailedMappings,
+    failed_mappings: &FailedMappings,
 ) -> Result<HashMap<String, MirrorTable>> {
-    let mut forms = HashMap::new();
+    let mut mapped_tables = HashMap::new();
     if state.mapper.mappings().is_empty() {
-        return Ok(forms);
+        return Ok(mapped_tables);
     }
+
     // A table that one commit drops and recreates has two changes. The drop must come first.
     changes.sort_by_key(|change| change.after.is_some());
     for change in std::mem::take(changes) {
-        let reason = change
-            .after
-            .as_ref()
-            .and_then(|after| failed.get(&after.name.to_ascii_lowercase()));
-        if let (Some(reason), Some(after)) = (reason, &change.after) {
-            match change.before.as_deref().or(state
-                .mapper
-                .mappings()
-                .get(&after.name)
-                .map(|_| after.name.as_str()))
-            {
+        if let Some(after) = &change.after
+            && let Some(reason) = failed_mappings.get(&after.name.to_ascii_lowercase())
+        {
+            let is_mapped = state.mapper.mappings().get(&after.name).is_some();
+            match change.before.as_deref() {
                 Some(before) => state.stop(before, &after.name, reason),
+                None if is_mapped => state.stop(&after.name, &after.name, reason),
                 // A new table that might reveal a concealed column does not inherit the rows of an
                 // earlier table with the same name.
                 None => state.mapper.set_stopped(&after.name, None, reason),
@@ -178,36 +179,32 @@ pub(crate) fn map_changes(
         }
         changes.push(change);
     }
+
     for change in changes {
         let Some(after) = &change.after else { continue };
         let former = change
             .before
             .as_ref()
             .and_then(|before| state.tables.position(before));
-        if let Some(form) = state.mapper.map(
-            sink.connection(),
-            after,
-            former.map(|index| &*state.tables[index]),
-        )? {
-            forms.insert(after.name.to_ascii_lowercase(), form);
+        let former = former.map(|index| &*state.tables[index]);
+        if let Some(table) = state.mapper.map(sink.connection(), after, former)? {
+            mapped_tables.insert(after.name.to_ascii_lowercase(), table);
         }
         state.mapper.accept(after);
     }
-    Ok(forms)
+    Ok(mapped_tables)
 }
 
 /// Starts the lineage when a mirror gets its first mapping, and clears it after the last one.
 pub(crate) fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
-    match (
-        cx.state.mapper.mappings().is_empty(),
-        cx.state.mapper.lineage().is_empty(),
-    ) {
-        (false, true) => cx
-            .selected_tables(at)?
-            .iter()
-            .for_each(|table| cx.state.mapper.accept(table)),
-        (true, false) => cx.state.mapper.set_lineage(Lineage::default()),
-        _ => {}
+    let has_mappings = !cx.state.mapper.mappings().is_empty();
+    let has_lineage = !cx.state.mapper.lineage().is_empty();
+    if has_mappings && !has_lineage {
+        for table in cx.selected_tables(at)? {
+            cx.state.mapper.accept(&table);
+        }
+    } else if has_lineage && !has_mappings {
+        cx.state.mapper.set_lineage(Lineage::default());
     }
     Ok(())
 }
@@ -219,20 +216,21 @@ pub(crate) fn follow_migration(
     changes: &mut Vec<TableChange>,
     at: Version,
 ) -> Result<Successors> {
-    let kept = changes
+    let surviving_tables = changes
         .iter()
         .filter_map(|change| Some((change.before.clone()?, change.after.as_ref()?.name.clone())));
-    let mut successors: Successors = kept.collect();
+    let mut successors: Successors = surviving_tables.collect();
     if changes.is_empty() || cx.state.mapper.mappings().is_empty() {
         return Ok(successors);
     }
+
     start_lineage(cx, cx.state.version)?;
     for (old, new) in cx.state.mapper.move_mappings(changes) {
-        if let Some(table) = cx
-            .selected_tables(at)?
+        let tables = cx.selected_tables(at)?;
+        let unmapped_table = tables
             .into_iter()
-            .find(|table| table.name.eq_ignore_ascii_case(&old))
-        {
+            .find(|table| table.name.eq_ignore_ascii_case(&old));
+        if let Some(table) = unmapped_table {
             match changes
                 .iter_mut()
                 .find(|change| change.after.as_ref() == Some(&table))
@@ -256,12 +254,9 @@ pub(crate) fn follow_migration(
 /// Moves mappings to the tables of a version that the mirror reaches without reading its commits.
 pub(crate) fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Successors> {
     start_lineage(cx, at)?;
-    Ok(cx.state.mapper.move_mappings(
-        &cx.state
-            .mapper
-            .lineage()
-            .changes_to(&cx.selected_tables(at)?),
-    ))
+    let tables = cx.selected_tables(at)?;
+    let changes = cx.state.mapper.lineage().changes_to(&tables);
+    Ok(cx.state.mapper.move_mappings(&changes))
 }
 
 /// Notifies the materialized views of the tables whose names in the mirror differ from `before`.

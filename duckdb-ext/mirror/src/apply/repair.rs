@@ -11,7 +11,7 @@ use maniac_sink::{Connection, Drift, state};
 
 use crate::apply::context::Context;
 use crate::apply::loader;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::recovery::FailedMappings;
 
 /// Repairs drift between two batches. Returns the number of recreated tables.
@@ -28,11 +28,11 @@ pub(crate) fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
 pub(crate) fn on_attach(
     cx: &mut Context,
     drifted: &HashSet<String>,
-    failed: &FailedMappings,
+    failed_mappings: &FailedMappings,
     stored: &Tables,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<()> {
-    for (source, reason) in failed {
+    for (source, reason) in failed_mappings {
         cx.state.stop(source, source, reason);
     }
     state::write_version(cx.sink.connection(), cx.state.version)?;
@@ -45,7 +45,11 @@ pub(crate) fn on_attach(
 }
 
 /// Reloads tables by their source names, and returns their number.
-fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress) -> Result<u64> {
+fn reload_tables(
+    cx: &mut Context,
+    drifted: &HashSet<String>,
+    progress: LoadObserver,
+) -> Result<u64> {
     let has_drifted = |index: &usize| drifted.contains(&cx.state.tables[*index].source);
     let indexes: Vec<usize> = (0..cx.state.tables.len()).filter(has_drifted).collect();
     for index in &indexes {

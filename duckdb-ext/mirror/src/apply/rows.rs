@@ -98,6 +98,8 @@ impl RowChanges {
         find_numeric_times(cx, index, changes);
         let table = &cx.state.tables[index];
         let on_mismatch = cx.options.on_mismatch;
+
+        // Complete the rows, and make their values fit the columns.
         complete(
             cx.source,
             table,
@@ -106,25 +108,30 @@ impl RowChanges {
             at,
         )?;
         let connection @ Connection { session, .. } = cx.sink.connection();
-        let (rounded, rejected) =
-            match cx
-                .rejects
-                .resolve_mismatches(connection, table, changes, on_mismatch, at)?
-            {
-                Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
-                Resolution::Fitting { rounded, rejected } => (rounded, rejected),
-            };
-        // In these cases, a value that is unchanged in the source may still change in the mirror.
+        let resolution =
+            cx.rejects
+                .resolve_mismatches(connection, table, changes, on_mismatch, at)?;
+        let (rounded, rejected) = match resolution {
+            Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
+            Resolution::Fitting { rounded, rejected } => (rounded, rejected),
+        };
+        // After a schema change or a reject, a value that is unchanged in the source may still
+        // change in the mirror, so write all columns.
         if !keeps_schema || cx.rejects.may_have(&table.name) {
             changes.unchanged.clear();
         }
-        let for_views = keeps_schema && cx.state.views.needs_delta(table, changes);
-        let known = for_views
-            .then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version))
-            .flatten();
-        if known.is_none() {
+
+        // The views need the old rows. Take them from the source if possible, and otherwise let
+        // the views read them from the table before it changes.
+        let old_and_new_rows = if keeps_schema && cx.state.views.needs_delta(table, changes) {
+            changed_rows::register(session, cx.source, table, changes, cx.state.version)
+        } else {
+            None
+        };
+        if old_and_new_rows.is_none() {
             cx.state.views.before_write(connection, table, changes)?;
         }
+
         let mapped = transform(connection, table, cx.rejects, changes, on_mismatch, at)?;
         stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
         let written = match share {
@@ -133,7 +140,7 @@ impl RowChanges {
         };
         let outcome = written.map_err(|error| error.of_rows(&table.source))?;
         if outcome == Outcome::Applied {
-            match &known {
+            match &old_and_new_rows {
                 Some([(_, old), (_, new)]) => cx.state.views.rows_replaced(
                     cx.sink.connection(),
                     table,

@@ -4,16 +4,17 @@
 //! Each view is created in its own transaction, so a failure is reported but never stops a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use maniac_base::{Version, checksum};
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mapping, Selection};
+use maniac_model::schema::{Mapping, MirrorTable, Selection};
 use maniac_model::source::Commit;
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::{Connection, Sink, Target, repeat_aborted};
 use maniac_sqlite_format::Table;
-use maniac_translate::{PLACEHOLDER_COLUMN, Untranslatable, placeholder};
+use maniac_translate::{Outcome, PLACEHOLDER_COLUMN, Untranslatable, placeholder};
 
 use crate::apply::state::MirrorState;
 use crate::apply::transaction::in_transaction;
@@ -58,16 +59,16 @@ impl SourceViews {
         ))?;
         let mut views = SourceViews::default();
         for row in rows.iter() {
-            let [Some(schema), Some(name), Some(comment)] = row.as_slice() else {
-                continue;
-            };
+            let mut row = Row::from(row.clone());
+            let schema: String = row.get()?;
+            let name: String = row.get()?;
+            let comment: String = row.get()?;
             if comment.strip_prefix(ALIAS_MARK) == Some(target.schema.as_str()) {
                 views
                     .aliases
                     .insert((schema.to_ascii_lowercase(), name.clone()));
-            } else if let Some(sql) = comment
-                .strip_prefix(MARK)
-                .filter(|_| schema.eq_ignore_ascii_case(&target.schema))
+            } else if let Some(sql) = comment.strip_prefix(MARK)
+                && schema.eq_ignore_ascii_case(&target.schema)
             {
                 views
                     .created
@@ -88,9 +89,10 @@ impl SourceViews {
 
     /// Reads the values of applied commits. Returns true if they change how views are translated.
     pub(crate) fn observe(&mut self, commits: &[Commit]) -> bool {
-        let has_changed = commits
-            .iter()
-            .fold(false, |any, commit| self.profiles.apply(commit) | any);
+        let mut has_changed = false;
+        for commit in commits {
+            has_changed |= self.profiles.apply(commit);
+        }
         self.is_stale |= has_changed;
         has_changed
     }
@@ -126,11 +128,11 @@ impl SourceViews {
         name: &str,
     ) {
         self.release_replaced(sink.connection());
-        if self
+        let is_untranslated = self
             .statuses
             .iter()
-            .any(|view| view.name.eq_ignore_ascii_case(name) && view.reason.is_some())
-        {
+            .any(|view| view.name.eq_ignore_ascii_case(name) && view.reason.is_some());
+        if is_untranslated {
             self.drop_view(sink, state, &name.to_ascii_lowercase());
         }
     }
@@ -143,10 +145,10 @@ impl SourceViews {
         }: &Connection,
         table: &str,
     ) -> Result<()> {
-        match self.created.get(&table.to_ascii_lowercase()) {
-            Some((name, _)) => session.run(&drop_statement(target, name)).map(drop),
-            None => Ok(()),
+        if let Some((name, _)) = self.created.get(&table.to_ascii_lowercase()) {
+            session.run(&drop_statement(target, name))?;
         }
+        Ok(())
     }
 
     /// Drops all translated views in the current transaction.
@@ -174,18 +176,21 @@ impl SourceViews {
             session, target, ..
         } = connection;
         let name = mapping.target.as_deref().unwrap_or(source);
-        match alias_of(target, mapping, name).filter(|alias| !self.aliases.contains(alias)) {
-            Some((schema, _))
-                if session
-                    .bind(&sql!("FROM {}", target.with_schema(&schema).table(name)))
-                    .is_ok() =>
-            {
-                Err(Error::input(format!(
-                    "{schema}.{name} already exists: drop it, or choose another schema or target"
-                )))
-            }
-            _ => Ok(()),
+        let Some(alias) = alias_of(target, mapping, name) else {
+            return Ok(());
+        };
+        if self.aliases.contains(&alias) {
+            return Ok(());
         }
+
+        let (schema, _) = alias;
+        let existing = target.with_schema(&schema).table(name);
+        if session.bind(&sql!("FROM {existing}")).is_ok() {
+            return Err(Error::input(format!(
+                "{schema}.{name} already exists: drop it, or choose another schema or target"
+            )));
+        }
+        Ok(())
     }
 
     /// Updates the views if they are stale. One that fails is retried after the next schema change.
@@ -200,12 +205,14 @@ impl SourceViews {
             return None;
         }
         self.release_replaced(sink.connection());
-        let schema = sink.connection().source.schema(state.version);
-        let schema = schema
-            .inspect_err(
-                |error| tracing::warn!(kind = ?error.kind(), "cannot read the source's views"),
-            )
-            .ok()?;
+
+        let schema = match sink.connection().source.schema(state.version) {
+            Ok(schema) => schema,
+            Err(error) => {
+                tracing::warn!(kind = ?error.kind(), "cannot read the source's views");
+                return None;
+            }
+        };
         let rows = schema.rows.iter().filter(|row| row.kind == "view");
         let views = rows.filter_map(|row| {
             Some(SourceView {
@@ -215,26 +222,10 @@ impl SourceViews {
             })
         });
         let mut views = views.collect::<Vec<_>>();
+
+        // Create the translation of each view, or else a placeholder that explains its absence.
         let mut current = BTreeSet::new();
-        let find = |definition: &Table| {
-            let name = &definition.name;
-            Err(Untranslatable(
-                match state
-                    .tables
-                    .position(name)
-                    .map(|index| &state.tables[index])
-                {
-                    None => format!("it reads {name}, which the mirror does not have"),
-                    Some(_) if definition.columns.is_empty() => {
-                        format!("it reads the virtual table {name}")
-                    }
-                    Some(table) if table.projection.is_none() => return Ok(table.clone()),
-                    Some(_) => {
-                        format!("it reads {name}, which the mirror shows as its mapping says")
-                    }
-                },
-            ))
-        };
+        let find = |definition: &Table| unmapped_mirror_of(state, definition);
         let source = &*sink.connection().source.clone();
         let is_in_lake = sink.target().lake;
         let inputs = ViewInputs {
@@ -249,35 +240,36 @@ impl SourceViews {
             if !selection.has(&view.name) {
                 view.reason = Some("the choice of tables leaves it out".into());
                 continue;
-            } else if state
+            }
+            let is_name_taken = state
                 .tables
                 .iter()
-                .any(|table| table.name.eq_ignore_ascii_case(&view.name))
-            {
+                .any(|table| table.name.eq_ignore_ascii_case(&view.name));
+            if is_name_taken {
                 view.reason = Some("a mapped table has its name".into());
                 continue;
             }
-            let query = self
-                .profiles
-                .translate(&view.sql, &inputs)
-                .map_err(|reason| reason.0);
-            view.reason = query
-                .and_then(|query| {
-                    self.create(sink, state, view, &query)
-                        .map_err(|error| error.summary())
-                })
-                .err();
-            let placeholder = view.reason.as_ref().map(|reason| {
+            view.reason = match self.profiles.translate(&view.sql, &inputs) {
+                Ok(query) => match self.create(sink, state, view, &query) {
+                    Ok(()) => None,
+                    Err(error) => Some(error.summary()),
+                },
+                Err(Untranslatable(reason)) => Some(reason),
+            };
+            if let Some(reason) = &view.reason {
                 let message = format!(
                     "the view {} of SQLite was not translated, because {reason}",
                     view.name
                 );
-                placeholder(&view.sql, &schema, &message)
-            });
-            if placeholder.is_none_or(|query| self.create(sink, state, view, &query).is_ok()) {
-                current.insert(view.name.to_ascii_lowercase());
+                let query = placeholder(&view.sql, &schema, &message);
+                if self.create(sink, state, view, &query).is_err() {
+                    continue;
+                }
             }
+            current.insert(view.name.to_ascii_lowercase());
         }
+
+        // Drop the views that were not created or confirmed above.
         let stale: Vec<String> = self
             .created
             .keys()
@@ -307,13 +299,17 @@ impl SourceViews {
         let key = name.to_ascii_lowercase();
         let qualified = target.table(name);
         let existing = self.created.get(&key);
-        if existing.is_some_and(|(_, known)| *known == comment)
+        if existing.is_some_and(|(_, existing_comment)| *existing_comment == comment)
             && session.bind(&sql!("FROM {qualified} LIMIT 0")).is_ok()
         {
             return Ok(());
         }
-        // A view that a user has created is not replaced.
-        let mut statements = Vec::from_iter(existing.map(|_| drop_statement(target, name)));
+
+        // Drop only a view of our own. If a user has created one with this name, CREATE fails.
+        let mut statements = Vec::new();
+        if existing.is_some() {
+            statements.push(drop_statement(target, name));
+        }
         statements.push(sql!("CREATE VIEW {qualified} AS {query}"));
         statements.push(sql!(
             "COMMENT ON VIEW {qualified} IS {}",
@@ -329,20 +325,17 @@ impl SourceViews {
             return;
         };
         // If a table has taken the view's name, the view has already been dropped.
-        if !state
+        let is_name_taken = state
             .tables
             .iter()
-            .any(|table| table.name.to_ascii_lowercase() == *key)
-        {
-            // If this fails, the next attach drops the view.
-            let statement = drop_statement(sink.target(), &name);
-            drop(commit_ddl(
-                sink,
-                state.version,
-                &format!("drop view {name}"),
-                &[statement],
-            ));
+            .any(|table| table.name.to_ascii_lowercase() == *key);
+        if is_name_taken {
+            return;
         }
+        // Ignore a failure, because the next attach drops the view.
+        let statement = drop_statement(sink.target(), &name);
+        let message = format!("drop view {name}");
+        let _ = commit_ddl(sink, state.version, &message, &[statement]);
     }
 
     /// Creates missing aliases and drops obsolete ones. Returns those that cannot be created.
@@ -356,27 +349,23 @@ impl SourceViews {
             .stopped()
             .iter()
             .filter_map(|(source, stopped)| Some((source, stopped.table.as_ref()?)));
-        let wanted = live.chain(stopped).filter_map(|(source, name)| {
+        let required = live.chain(stopped).filter_map(|(source, name)| {
             alias_of(sink.target(), state.mapper.mappings().get(source)?, name)
         });
-        let wanted = wanted.collect::<BTreeSet<_>>();
+        let required = required.collect::<BTreeSet<_>>();
         let created = self.aliases.clone();
         let target = sink.target().clone();
         let mut refused = Vec::new();
-        for alias @ (schema, name) in created.difference(&wanted) {
+
+        for alias @ (schema, name) in created.difference(&required) {
             let statement = drop_statement(&target.with_schema(schema), name);
-            if commit_ddl(
-                sink,
-                state.version,
-                &format!("drop view {schema}.{name}"),
-                &[statement],
-            )
-            .is_ok()
-            {
+            let message = format!("drop view {schema}.{name}");
+            if commit_ddl(sink, state.version, &message, &[statement]).is_ok() {
                 self.aliases.remove(alias);
             }
         }
-        for alias @ (schema, name) in wanted.difference(&created) {
+
+        for alias @ (schema, name) in required.difference(&created) {
             let other = target.with_schema(schema);
             let sql = sql!("SELECT * FROM {}", target.table_in_view(name));
             let statements = [
@@ -390,7 +379,9 @@ impl SourceViews {
             ];
             let name = format!("{schema}.{name}");
             match commit_ddl(sink, state.version, &format!("view {name}"), &statements) {
-                Ok(()) => _ = self.aliases.insert(alias.clone()),
+                Ok(()) => {
+                    self.aliases.insert(alias.clone());
+                }
                 Err(error) => refused.push(SourceView {
                     name,
                     sql: sql.into(),
@@ -400,6 +391,26 @@ impl SourceViews {
         }
         refused
     }
+}
+
+/// Returns the mirror of a source table that a view reads, if it shows the table unchanged.
+fn unmapped_mirror_of(state: &MirrorState, definition: &Table) -> Outcome<Arc<MirrorTable>> {
+    let name = &definition.name;
+    let Some(index) = state.tables.position(name) else {
+        return Err(Untranslatable(format!(
+            "it reads {name}, which the mirror does not have"
+        )));
+    };
+    if definition.columns.is_empty() {
+        return Err(Untranslatable(format!("it reads the virtual table {name}")));
+    }
+    let table = &state.tables[index];
+    if table.projection.is_some() {
+        return Err(Untranslatable(format!(
+            "it reads {name}, which the mirror shows as its mapping says"
+        )));
+    }
+    Ok(table.clone())
 }
 
 /// Returns the lower-case schema and the name of the alias that a mapping asks for.
@@ -430,8 +441,8 @@ fn commit_ddl(
     let outcome = repeat_aborted(|| {
         in_transaction(sink, |sink| {
             sink.check_owner()?;
-            for statement in statements.iter() {
-                sink.session().run(statement).map(drop)?;
+            for statement in statements {
+                sink.session().run(statement)?;
             }
             sink.set_commit_message(change, Some(version))
         })

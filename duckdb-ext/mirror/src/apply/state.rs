@@ -51,24 +51,23 @@ impl MirrorState {
             session, target, ..
         }: &Connection,
     ) -> Result<()> {
-        for source in self
+        let sources: Vec<String> = self
             .tables
             .iter()
             .map(|table| table.source.clone())
-            .collect::<Vec<_>>()
-        {
-            let (Some(mapping), Some(index)) = (
-                self.mapper.mappings().get(&source),
-                self.tables.position(&source),
-            ) else {
+            .collect();
+        for source in sources {
+            let Some(mapping) = self.mapper.mappings().get(&source) else {
                 continue;
             };
-
+            let Some(index) = self.tables.position(&source) else {
+                continue;
+            };
             match project(session, target, mapping, self.tables.table(index)) {
                 Err(error @ Error::Mapping { .. }) => {
                     self.stop(&source, &source, &error.to_string())
                 }
-                done => done?,
+                outcome => outcome?,
             }
         }
         Ok(())
@@ -82,40 +81,34 @@ impl MirrorState {
     /// Stops a table: it keeps its rows and receives no more changes. `before` and `after` are its
     /// source names before and after the commit that stops it.
     pub(crate) fn stop(&mut self, before: &str, after: &str, reason: &str) {
-        let known = self.mapper.take_stopped(before);
-        if known.is_none() {
+        let stopped_name = self.mapper.take_stopped(before);
+        if stopped_name.is_none() {
             self.mapper.open_gap(after, self.version);
         }
         let table = self
             .tables
             .take(before)
             .map(|table| table.name.clone())
-            .or(known);
+            .or(stopped_name);
         self.mapper.set_stopped(after, table, reason);
     }
 
     /// Reserves the name that a mapping gives to its table, or fails if the name is in use.
-    pub(crate) fn claim(&mut self, form: MirrorTable) -> Result<MirrorTable> {
-        if self.tables.names().claim(&form.name) == form.name {
-            Ok(form)
+    pub(crate) fn claim(&mut self, table: MirrorTable) -> Result<MirrorTable> {
+        if self.tables.names().claim(&table.name) == table.name {
+            Ok(table)
         } else {
-            Err(name_taken(form))
+            Err(name_taken(table))
         }
     }
 
     /// Returns the name in the mirror of a source table, which may have stopped.
     pub(crate) fn name_of(&self, table: &str) -> Option<String> {
-        let stopped = || {
-            self.mapper
-                .stopped()
-                .get(&table.to_ascii_lowercase())?
-                .table
-                .clone()
-        };
-        self.tables
-            .position(table)
-            .map(|index| self.tables[index].name.clone())
-            .or_else(stopped)
+        if let Some(index) = self.tables.position(table) {
+            return Some(self.tables[index].name.clone());
+        }
+        let stopped = self.mapper.stopped().get(&table.to_ascii_lowercase())?;
+        stopped.table.clone()
     }
 
     pub(crate) fn history_names(&self) -> Vec<String> {
@@ -127,34 +120,31 @@ impl MirrorState {
     }
 
     pub(crate) fn altered_columns(&self) -> Vec<AlteredColumn> {
-        let columns = self.tables.iter().flat_map(|table| {
-            table
-                .columns
-                .iter()
-                .enumerate()
-                .map(move |(index, column)| (table, table.key.contains(&index), column))
-        });
-        let altered = columns.map(|(table, in_key, column)| {
-            // A column that the mapping excludes has no name in the mirror.
-            let is_shown = table.projection.is_none()
-                || table
-                    .output_columns()
-                    .iter()
-                    .any(|(name, _)| *name == column.name);
-            let same = |one: &str, other: &str| one.eq_ignore_ascii_case(other);
-            let other_name = is_shown
-                && !(same(&table.source, &table.name) && same(&column.source, &column.name));
-            AlteredColumn {
-                table: table.source.clone(),
-                column: column.source.clone(),
-                in_key,
-                steps: (!column.narrower.is_empty()).then(|| column.steps()),
-                name: other_name.then(|| format!("{}.{}", table.name, column.name)),
+        let mut altered = Vec::new();
+        for table in self.tables.iter() {
+            for (index, column) in table.columns.iter().enumerate() {
+                // A column that the mapping excludes has no name in the mirror.
+                let is_visible = table.projection.is_none()
+                    || table
+                        .output_columns()
+                        .iter()
+                        .any(|(name, _)| *name == column.name);
+                let keeps_names = table.source.eq_ignore_ascii_case(&table.name)
+                    && column.source.eq_ignore_ascii_case(&column.name);
+                let is_renamed = is_visible && !keeps_names;
+                let is_widened = !column.narrower.is_empty();
+                if is_widened || is_renamed {
+                    altered.push(AlteredColumn {
+                        table: table.source.clone(),
+                        column: column.source.clone(),
+                        in_key: table.key.contains(&index),
+                        steps: is_widened.then(|| column.steps()),
+                        name: is_renamed.then(|| format!("{}.{}", table.name, column.name)),
+                    });
+                }
             }
-        });
+        }
         altered
-            .filter(|altered| altered.steps.is_some() || altered.name.is_some())
-            .collect()
     }
 }
 

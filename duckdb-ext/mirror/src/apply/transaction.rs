@@ -10,5 +10,6 @@ pub(crate) fn in_transaction<T>(
 ) -> Result<T> {
     sink.begin()?;
     let outcome = work(sink);
-    sink.end(outcome.is_ok()).and(outcome)
+    sink.end(outcome.is_ok())?;
+    outcome
 }

@@ -41,60 +41,60 @@ impl ViewProfiles {
     /// Translates a view. If the types do not suffice, scans the ambiguous columns that views name.
     pub(crate) fn translate(&mut self, statement: &str, inputs: &ViewInputs<'_>) -> Outcome<Sql> {
         let profiles = RefCell::new(self);
+        // An attempt may scan only the columns whose names occur in the text `scanned`.
         let attempt = |scanned: &str| {
             let describe = |definition: &Table| {
                 let table = (inputs.find)(definition)?;
-                relation_of(
-                    &ident(&table.name),
-                    &table,
-                    definition,
-                    |index, is_ambiguous| {
-                        let column = &table.columns[index];
-                        if inputs.rejects.has(&table.name, &column.name) {
-                            return Ok(ColumnFacts::HasRejects);
-                        } else if !is_ambiguous
-                            || !scanned.contains(&column.source.to_ascii_lowercase())
-                        {
-                            return Ok(ColumnFacts::Declared);
-                        }
-                        let found =
-                            profiles
-                                .borrow_mut()
-                                .of(inputs.source, inputs.version, &table, index);
-                        let found = found.map_err(|error| Untranslatable(error.summary()))?;
-                        Ok(found.map_or(ColumnFacts::Declared, ColumnFacts::Stored))
-                    },
-                )
+                let column_facts = |index: usize, is_ambiguous: bool| {
+                    let column = &table.columns[index];
+                    if inputs.rejects.has(&table.name, &column.name) {
+                        return Ok(ColumnFacts::HasRejects);
+                    }
+                    if !is_ambiguous || !scanned.contains(&column.source.to_ascii_lowercase()) {
+                        return Ok(ColumnFacts::Declared);
+                    }
+                    let representation = profiles
+                        .borrow_mut()
+                        .representation_of(inputs.source, inputs.version, &table, index)
+                        .map_err(|error| Untranslatable(error.summary()))?;
+                    Ok(representation.map_or(ColumnFacts::Declared, ColumnFacts::Stored))
+                };
+                relation_of(&ident(&table.name), &table, definition, column_facts)
             };
             translate(statement, inputs.schema, &describe, inputs.is_in_lake)
         };
+        if let Ok(query) = attempt("") {
+            return Ok(query);
+        }
+
         let views = inputs
             .schema
             .rows
             .iter()
             .filter(|row| row.kind == "view")
             .filter_map(|row| row.sql.as_deref());
-        attempt("").or_else(|_| attempt(&views.collect::<String>().to_ascii_lowercase()))
+        attempt(&views.collect::<String>().to_ascii_lowercase())
     }
 
     /// Returns the representation of all values that a column has at a version.
-    fn of(
+    fn representation_of(
         &mut self,
         source: &dyn Source,
         at: Version,
         table: &MirrorTable,
         index: usize,
     ) -> Result<Option<Representation>> {
-        if std::mem::replace(&mut self.version, at) != at {
+        if self.version != at {
+            self.version = at;
             self.columns.clear();
         }
         let key = (table.source.clone(), index);
         let column_type = table.columns[index].column_type;
-        if self
+        let is_current = self
             .columns
             .get(&key)
-            .is_none_or(|profile| profile.column_type() != column_type)
-        {
+            .is_some_and(|profile| profile.column_type() == column_type);
+        if !is_current {
             let mut profile = ColumnProfile::new(column_type);
             let mut reader = source.scan(at, &table.source)?.reader(&[index]);
             ColumnProfile::add_all(std::slice::from_mut(&mut profile), &mut *reader)?;
@@ -107,6 +107,8 @@ impl ViewProfiles {
     pub(crate) fn apply(&mut self, commit: &Commit) -> bool {
         let count = self.columns.len();
         self.version = commit.version;
+        // Discard each profile that the commit invalidates or changes. The next translation that
+        // needs it scans the column again.
         self.columns.retain(|(table, index), profile| {
             let mut altered = commit
                 .schema
@@ -118,7 +120,7 @@ impl ViewProfiles {
             }
             let before = profile.representation();
             for row in commit.rows_of(table) {
-                for value in row.new_value(*index) {
+                if let Some(value) = row.new_value(*index) {
                     profile.add(value);
                 }
                 if !profile.is_lossless() && row.removes(*index) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, sql};
@@ -31,33 +32,37 @@ impl Subject {
     /// Returns `None` if the subject has been dropped, or is a view that cannot be compared.
     pub(crate) fn compare(&self, applier: &Applier) -> Result<Option<Comparison>> {
         match self {
-            Subject::Table(source) => {
-                find_table(applier, source).map(|table| compare_table(applier, table))
-            }
-            Subject::View(name) => {
-                comparable_view(applier, name).map(|view| compare_view(applier, view))
-            }
+            Subject::Table(source) => match find_table(applier, source) {
+                Some(table) => Ok(Some(compare_table(applier, table)?)),
+                None => Ok(None),
+            },
+            Subject::View(name) => match comparable_view(applier, name) {
+                Some(view) => Ok(Some(compare_view(applier, view)?)),
+                None => Ok(None),
+            },
         }
-        .transpose()
     }
 
     /// Reloads the table, or recomputes the view. Returns the word for what it has done.
     pub(crate) fn repair(&self, applier: &mut Applier) -> Result<&'static str> {
         match self {
-            Subject::Table(source) => applier
-                .repair(&Drift::from([source.clone()]))
-                .map(|_| "reloaded"),
+            Subject::Table(source) => {
+                applier.repair(&Drift::from([source.clone()]))?;
+                Ok("reloaded")
+            }
             Subject::View(name) => {
                 applier.context().state.views.request_rebuild(name);
-                applier.recompute_stale_views(false).map(|()| "recomputed")
+                applier.recompute_stale_views(false)?;
+                Ok("recomputed")
             }
         }
     }
 }
 
 pub(crate) fn find_table<'a>(applier: &'a Applier, source: &str) -> Option<&'a MirrorTable> {
-    let table: &MirrorTable = &applier.state().tables[applier.state().tables.position(source)?];
-    Some(table)
+    let tables = &applier.state().tables;
+    let index = tables.position(source)?;
+    Some(&tables[index])
 }
 
 /// Returns `None` for a view that has stopped, that its refreshes recompute anyway, or that reads a
@@ -67,10 +72,11 @@ pub(crate) fn comparable_view(applier: &Applier, name: &str) -> Option<Materiali
         .materialized_views()
         .into_iter()
         .find(|view| view.name == name)?;
-    (view.is_live
-        && !matches!(view.class, Some(Class::Whole | Class::Query))
-        && view.version.is_none())
-    .then_some(view)
+    let is_recomputed = matches!(view.class, Some(Class::Whole | Class::Query));
+    if !view.is_live || is_recomputed || view.version.is_some() {
+        return None;
+    }
+    Some(view)
 }
 
 fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
@@ -81,12 +87,17 @@ fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
     let job = Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch));
     let (_handle, from) = job.clone().register(session);
     let expected = session.query(&digest(table, &table.rows_of(&from)));
-    let expected = job.take_failure().and(expected)?;
+    // A failure of the scan explains more than the error that DuckDB makes of it, so it comes
+    // first.
+    job.take_failure()?;
+    let expected = expected?;
+
     let is_equal = applier.sink().is_intact(table)
         && session.query(&digest(table, &target.table(&table.name)))? == expected;
-    let rows = expected
-        .first()
-        .and_then(|row| row.first()?.as_ref()?.parse().ok());
+    let rows = match expected.into_iter().next() {
+        Some(row) => Row::from(row).optional()?,
+        None => None,
+    };
     Ok(Comparison {
         name: table.name.clone(),
         rows,
@@ -114,11 +125,11 @@ fn compare_view(applier: &Applier, view: MaterializedView) -> Result<Comparison>
     let Connection {
         session, target, ..
     } = applier.connection();
-    let counts = target
-        .describe(session, &view.name)
-        .ok()
-        .map(|_| view.compare(session, target))
-        .transpose()?;
+    // A view whose table is missing has no counts, and so is reported as different.
+    let counts = match target.describe(session, &view.name) {
+        Ok(_) => Some(view.compare(session, target)?),
+        Err(_) => None,
+    };
     let rows = counts.map(|[stored, missing, extra]| stored + missing - extra);
     Ok(Comparison {
         name: view.name,

@@ -39,10 +39,15 @@ pub(crate) struct Audit {
     /// The last one is next, or is being probed.
     pending: Vec<Subject>,
     probe: Option<Probe>,
-    /// The start of the present wait, and the time of the next poll.
-    wait: Option<(Instant, Instant)>,
+    /// The present wait for a probe's end or a free slot.
+    wait: Option<Wait>,
     /// The repairs that no verification has reported yet.
     pub repairs: Repairs,
+}
+
+struct Wait {
+    started: Instant,
+    next_poll: Instant,
 }
 
 impl Audit {
@@ -58,15 +63,18 @@ impl Audit {
             ..
         } = applier.connection();
         let is_in_bucket = branch.kind() == maniac_base::SourceKind::Bucket;
-        let written = target
-            .lake
-            .then(|| lake_writes::by_clients(connection))
-            .transpose()?;
+        let written = if target.lake {
+            Some(lake_writes::by_clients(connection)?)
+        } else {
+            None
+        };
         let is_suspect = |name: &String| match &written {
             Some(written) => written.contains(name),
             // A client cannot write to a view, such as an overlay or the union of two tiers.
             None => target.columns(session, name).is_some() && !applier.sink().is_composite(name),
         };
+
+        // Estimate the cost of each comparison in values. The cheapest come first, and views last.
         let sizes: HashMap<&str, u64> = sizes
             .iter()
             .map(|size| (&*size.table, size.copied.rows))
@@ -89,26 +97,27 @@ impl Audit {
             costs.push((TABLE_VALUES + values, Subject::Table(table.source.clone())));
         }
         costs.sort_by_key(|(cost, _)| *cost);
-        // The query of a view in a hot tier would read the whole lake.
-        let views = applier
-            .materialized_views()
-            .into_iter()
-            .filter(|_| target.lake || !target.has_lake);
-        costs.extend(
-            views
-                .filter(|view| is_suspect(&view.name))
-                .map(|view| (u64::MAX, Subject::View(view.name))),
-        );
+        // Skip the views of a hot tier, because their queries would read the whole lake.
+        let is_hot_tier = target.has_lake && !target.lake;
+        for view in applier.materialized_views() {
+            if !is_hot_tier && is_suspect(&view.name) {
+                costs.push((u64::MAX, Subject::View(view.name)));
+            }
+        }
+
         let mut audit = Audit::default();
         let mut total = 0_u64;
         for (cost, subject) in costs {
             total = total.saturating_add(cost);
-            match written.is_some() || total <= ATTACH_VALUES {
-                true => _ = check(applier, &subject, &mut audit.repairs)?,
-                // Every attach would download the whole database.
-                false if is_in_bucket && matches!(subject, Subject::Table(_)) => {}
-                false => audit.pending.push(subject),
+            if written.is_some() || total <= ATTACH_VALUES {
+                check(applier, &subject, &mut audit.repairs)?;
+                continue;
             }
+            // Skip the large tables of a bucket, or every attach would download the whole database.
+            if is_in_bucket && matches!(subject, Subject::Table(_)) {
+                continue;
+            }
+            audit.pending.push(subject);
         }
         audit.pending.reverse();
         Ok(audit)
@@ -116,10 +125,13 @@ impl Audit {
 
     /// Returns the time until [`Audit::step`] is due, or `None` if the audit has ended.
     pub(crate) fn next_due(&self) -> Option<Duration> {
-        let left = self.wait.map_or(Duration::ZERO, |(_, next)| {
-            next.saturating_duration_since(Instant::now())
-        });
-        self.pending.last().map(|_| left)
+        if self.pending.is_empty() {
+            return None;
+        }
+        match &self.wait {
+            Some(wait) => Some(wait.next_poll.saturating_duration_since(Instant::now())),
+            None => Some(Duration::ZERO),
+        }
     }
 
     /// Starts or ends one probe, between two batches. Returns true after a repair.
@@ -127,27 +139,34 @@ impl Audit {
         let Some(subject) = self.pending.last() else {
             return Ok(false);
         };
-        let mut is_suspect = self
-            .probe
-            .take_if(|probe| probe.is_finished())
-            .map(Probe::has_failed);
+
+        // This stays `None` until the subject's probe has ended or has turned out to be impossible.
+        let mut is_suspect = None;
+        if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
+            is_suspect = Some(probe.has_failed());
+        }
         if is_suspect.is_none()
             && let Some(slot) = Slot::take(&applier.connection().session)
         {
             self.wait = None;
             match Probe::start(slot, applier, subject) {
                 Ok(Some(probe)) => self.probe = Some(probe),
-                not_started => is_suspect = Some(not_started.is_err()),
+                Ok(None) => is_suspect = Some(false),
+                Err(_) => is_suspect = Some(true),
             }
         }
         let Some(is_suspect) = is_suspect else {
-            let since = self.wait.map_or_else(Instant::now, |(since, _)| since);
-            self.wait = Some((
-                since,
-                Instant::now() + (since.elapsed() / 4).clamp(MIN_POLL, MAX_POLL),
-            ));
+            // The longer the wait has lasted, the less often the worker polls.
+            let started = self
+                .wait
+                .as_ref()
+                .map_or_else(Instant::now, |wait| wait.started);
+            let next_poll = Instant::now() + (started.elapsed() / 4).clamp(MIN_POLL, MAX_POLL);
+            self.wait = Some(Wait { started, next_poll });
             return Ok(false);
         };
+
+        // A probe also fails for other reasons than a difference, so compare again before a repair.
         let is_repaired = is_suspect && check(applier, subject, &mut self.repairs)?;
         self.pending.pop();
         self.wait = None;

@@ -27,7 +27,10 @@ impl Slot {
         if IS_PROBING.swap(true, Ordering::AcqRel) {
             return None;
         }
-        Some(Slot(())).zip(session.another())
+        // If no connection is free, dropping the slot releases it again.
+        let slot = Slot(());
+        let other_session = session.another()?;
+        Some((slot, other_session))
     }
 }
 
@@ -72,7 +75,8 @@ impl Probe {
                         "CREATE OR REPLACE TEMP TABLE {DIGEST} AS {}",
                         digest(table, &target.table(&table.name))
                     ),
-                    // The slower scan of the source must not hold back the database's checkpoints.
+                    // End the transaction, so that the slower scan of the source does not hold back
+                    // the database's checkpoints.
                     sql!("COMMIT"),
                     sql!("BEGIN"),
                     fail_if_any(sql!("({expected} EXCEPT FROM {DIGEST})")),
@@ -87,18 +91,18 @@ impl Probe {
                     "({}) AS counts(stored, missing, extra)",
                     view.comparison(target)
                 );
-                (
-                    vec![fail_if_any(sql!(
-                        "{counts} WHERE missing <> '0' OR extra <> '0'"
-                    ))],
-                    None,
-                )
+                let statement = fail_if_any(sql!("{counts} WHERE missing <> '0' OR extra <> '0'"));
+                (vec![statement], None)
             }
         };
+
         session.run("BEGIN")?;
-        // The first read of a database fixes the snapshot.
+        // The first read of a database fixes the snapshot, so read now, before the next batch.
         let first_read = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)));
-        first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
+        if let Err(error) = first_read {
+            let _ = session.run("ROLLBACK");
+            return Err(error);
+        }
         let statement =
             BackgroundStatement::start(session, statements, sql!("DROP TABLE IF EXISTS {DIGEST}"))?;
         Ok(Some(Probe {
@@ -114,12 +118,11 @@ impl Probe {
 
     /// Returns true if the rows differ or could not be compared.
     pub(crate) fn has_failed(self) -> bool {
-        let error = self.statement.take_error();
-        error
-            .inspect(
-                |error| tracing::warn!(kind = ?error.kind(), "a background comparison has failed"),
-            )
-            .is_some()
+        let Some(error) = self.statement.take_error() else {
+            return false;
+        };
+        tracing::warn!(kind = ?error.kind(), "a background comparison has failed");
+        true
     }
 }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::mapper::Mapper;
 use crate::apply::recovery::FailedMappings;
 use crate::apply::remap;
@@ -30,7 +30,6 @@ use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::salvage::Inspection;
 use crate::bootstrap::{inherit, reload, resume};
 use crate::iceberg::IcebergExport;
-
 use crate::load::stats::LoadedTable;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
@@ -48,29 +47,38 @@ pub fn attach(
     session: Lease,
     mirror: &Mirror,
     mut options: MirrorOptions,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
     let source = mirror.source.clone();
     let target = mirror.target.clone();
     let _span =
         tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
+
+    // Find out what the target already contains.
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
     prepare_catalog(&session, &target)?;
-    let mut continuity = target
-        .lake
-        .then(|| Continuity::open(&session, &target, &source.identity()))
-        .transpose()?;
-    let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
+    let mut continuity = if target.lake {
+        Some(Continuity::open(&session, &target, &source.identity())?)
+    } else {
+        None
+    };
+    let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
-    for link in options.link.iter().filter(|_| !found.missing.is_empty()) {
+    if let Some(link) = &options.link
+        && !inspection.missing.is_empty()
+    {
         link.record_loss(true);
     }
-    let schema_exists = found.schema_exists;
-    let state = &found.state;
-    let predecessor = (!found.has_mirror() && options.over.is_none())
-        .then(|| Predecessor::find(&session, &target, &source.identity()));
-    let predecessor = predecessor.transpose()?.flatten();
-    // A hot tier gets its selection from the lake tier, which has checked it.
+    let schema_exists = inspection.schema_exists;
+    let state = &inspection.state;
+    let predecessor = if !inspection.has_mirror() && options.over.is_none() {
+        Predecessor::find(&session, &target, &source.identity())?
+    } else {
+        None
+    };
+
+    // Check the options, and fill in the omitted ones from the mirror or its predecessor. A hot
+    // tier skips the check of its selection, because the lake tier has made it.
     if options.link.as_ref().is_none_or(|link| link.lake == target) {
         let former = state
             .as_ref()
@@ -94,6 +102,8 @@ pub fn attach(
     {
         check_flushed(&session, &link.hot, state)?;
     }
+
+    // Open the sink and its applier.
     let lake_tier = options
         .link
         .clone()
@@ -125,24 +135,29 @@ pub fn attach(
             attachment: options.attachment.clone(),
         },
     );
+
+    // Resume the existing mirror, or load a new one.
     let bootstrap = Bootstrap {
         lake_lock: mirror.lake_lock.as_deref(),
         is_lake_tier: lake_tier.is_some(),
         progress,
     };
     let wants_iceberg = options.iceberg;
-    // A new policy would make the values that the former one has replaced look like a client's.
+    // Do not audit under a new policy: the values that the former policy has replaced would look
+    // like a client's writes.
     let needs_audit = !options.resync
         && state
             .as_ref()
             .is_some_and(|state| state.on_mismatch == on_mismatch);
-    let loaded = if found.has_mirror() {
-        bootstrap.reopen(&mut applier, &found, options)?
+    let loaded = if inspection.has_mirror() {
+        bootstrap.reopen(&mut applier, &inspection, options)?
     } else {
         bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?
     };
     let cx = applier.context();
     cx.sink.reload(&cx.state.tables)?;
+
+    // Bring the views up to date, and look for rows that clients have changed.
     let _lake = bootstrap.lake_lock.map(Mutex::lock);
     reload::refresh_all_views(&mut applier)?;
     let audit = if needs_audit {
@@ -156,6 +171,7 @@ pub fn attach(
     } else {
         resume::row_counts(&applier)?
     };
+
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
     let iceberg = IcebergExport::open(
         applier.connection(),
@@ -163,17 +179,15 @@ pub fn attach(
         hot,
         mirror.listing.clone(),
     )?;
-    Ok((
-        Pipeline {
-            applier,
-            migration: Default::default(),
-            audit,
-            lake_tier,
-            iceberg,
-            lake_error: None,
-        },
-        loaded,
-    ))
+    let pipeline = Pipeline {
+        applier,
+        migration: Default::default(),
+        audit,
+        lake_tier,
+        iceberg,
+        lake_error: None,
+    };
+    Ok((pipeline, loaded))
 }
 
 /// Fails if the lake tier would apply versions under another `on_mismatch` than the hot tier did.
@@ -216,13 +230,14 @@ pub(crate) fn reattach(
             thin_after: Some(maintenance.thin_after),
         },
         iceberg: Some(publishes),
-
         attachment: attachment.clone(),
         mappings: Some(former.mapper.mappings().clone()),
         over: None,
         link: link.cloned(),
         resync: false,
     };
+
+    // Inspect the lake again, and make sure that no other applier has taken over.
     let connection @ Connection {
         session,
         target,
@@ -231,26 +246,33 @@ pub(crate) fn reattach(
     } = applier.connection();
     let inspect = |continuity: &mut Continuity| {
         continuity.restart(session)?;
-        let found = Inspection::run(session, target, Some(continuity), &options, true);
-        link.inspect(|link| {
-            link.record_loss(found.as_ref().is_ok_and(|found| !found.missing.is_empty()))
-        });
-        let found = found?;
-        // The catalog may have gone back to a time before this applier attached.
-        let is_owner = found.has_lost_state
-            || found
+        let inspection = Inspection::run(session, target, Some(continuity), &options, true);
+        if let Some(link) = link {
+            let has_lost_files = inspection
+                .as_ref()
+                .is_ok_and(|inspection| !inspection.missing.is_empty());
+            link.record_loss(has_lost_files);
+        }
+        let inspection = inspection?;
+        // The catalog may have gone back to a time before this applier attached, so another owner
+        // in the state row fences it only if a successor really exists.
+        let is_owner = inspection.has_lost_state
+            || inspection
                 .state
                 .as_ref()
                 .is_some_and(|state| state.owner == owner.token());
         if is_owner || !continuity.has_successor(session)? {
-            Ok(found)
+            Ok(inspection)
         } else {
             Err(state::fenced(target))
         }
     };
-    let Some(found) = connection.with_continuity(inspect).transpose()? else {
+    let Some(inspection) = connection.with_continuity(inspect) else {
         return Ok(());
     };
+    let inspection = inspection?;
+
+    // Discard the in-memory state, and resume or load as an attach does.
     options.resync = reason == Discontinuity::Spliced;
     applier.reset()?;
     let bootstrap = Bootstrap {
@@ -258,11 +280,13 @@ pub(crate) fn reattach(
         is_lake_tier: link.is_some(),
         progress: &|_, _| (),
     };
-    if found.has_mirror() {
-        bootstrap.reopen(applier, &found, options)?
+    if inspection.has_mirror() {
+        bootstrap.reopen(applier, &inspection, options)?
     } else {
-        bootstrap.create(applier, found.schema_exists, None, options)?
+        bootstrap.create(applier, inspection.schema_exists, None, options)?
     };
+
+    // Restore the views that the lake has lost, and restart the rest of the pipeline.
     if !applier.state().views.has_same_definitions(&former.views) {
         applier.change_views("views restored", "", |cx| {
             cx.state.views.replace(&mut *cx.sink, &former.views)
@@ -282,16 +306,19 @@ pub(crate) fn reattach(
     )?;
     pipeline.lake_tier = link.cloned().map(LakeTier::new);
     pipeline.migration = Default::default();
-    mirror.update(|report| report.repaired += found.missing.len() as u64);
+    mirror.update(|report| report.repaired += inspection.missing.len() as u64);
     Ok(())
 }
 
+/// The parameters that resuming a mirror and creating one have in common.
 struct Bootstrap<'a> {
+    /// The lock to take around commits. It is `None` outside a lake, or if the caller holds it.
     lake_lock: Option<&'a Mutex<()>>,
     is_lake_tier: bool,
-    progress: Progress<'a>,
+    progress: LoadObserver<'a>,
 }
 
+/// The transaction that creates a mirror's metadata and loads all of its tables.
 struct InitialLoad<'a> {
     /// The version to load. `None` means the source's head.
     at: Option<Version>,
@@ -303,10 +330,11 @@ struct InitialLoad<'a> {
 }
 
 impl Bootstrap<'_> {
+    /// Resumes an existing mirror, and applies the given mappings if they differ from its own.
     fn reopen(
         &self,
         applier: &mut Applier,
-        found: &Inspection,
+        inspection: &Inspection,
         options: MirrorOptions,
     ) -> Result<Vec<LoadedTable>> {
         let _lake = self.lake_lock.map(Mutex::lock);
@@ -317,28 +345,24 @@ impl Bootstrap<'_> {
         if options.iceberg == Some(true) && target.lake {
             prepare_lake(cx.sink.connection())?;
         }
-        let given = || {
-            options
-                .mappings
-                .clone()
-                .filter(|_| found.needs_rebuild())
-                .map(Mapper::new)
+
+        cx.state.mapper = match (Mapper::read(session, target)?, &options.mappings) {
+            (Some(stored), _) => stored,
+            (None, Some(given)) if inspection.needs_rebuild() => Mapper::new(given.clone()),
+            (None, _) => Mapper::default(),
         };
-        cx.state.mapper = Mapper::read(session, target)?
-            .or_else(given)
-            .unwrap_or_default();
-        if let Some(state) = found
-            .state
-            .as_ref()
-            .filter(|_| options.mappings.is_none() && options.link.is_none())
+        if let Some(state) = &inspection.state
+            && options.mappings.is_none()
+            && options.link.is_none()
         {
             inherit::check_not_superseded(cx.sink.connection(), &cx.state.mapper, state.version)?;
         }
         *cx.source_views =
             session.with_lakes_paused(|session| SourceViews::find(session, target))?;
+
         let loaded = resume::resume(
             applier,
-            found,
+            inspection,
             options.maintenance,
             options.resync,
             self.progress,
@@ -355,6 +379,7 @@ impl Bootstrap<'_> {
         }
     }
 
+    /// Creates a mirror, as an overlay or as the successor of another mirror if that applies.
     fn create(
         &self,
         applier: &mut Applier,
@@ -368,27 +393,34 @@ impl Bootstrap<'_> {
             .is_some_and(|mappings| !mappings.is_empty());
         let has_mappings = options.mappings.is_some();
         applier.context().state.mapper = Mapper::new(options.mappings.unwrap_or_default());
-        let over = match options
-            .over
-            .map(|fork_tables| fork_tables(&applier.options().selection))
-            .transpose()?
-        {
-            Some(forked) => Overlay::begin(applier, forked, options.on_mismatch)?,
+        let over = match options.over {
+            Some(fork_tables) => {
+                let forked = fork_tables(&applier.options().selection)?;
+                Overlay::begin(applier, forked, options.on_mismatch)?
+            }
             None => None,
         };
+
         let cx = &mut applier.context();
-        let has_created_schema = !schema_exists && {
+        let has_created_schema = if schema_exists {
+            false
+        } else {
             let _lake = self.lake_lock.map(Mutex::lock);
             cx.sink.create_schema()?
         };
-        // An overlay's difference and a lake's inventory are each valid for one version only.
+
+        // An overlay's difference and a lake's inventory are each valid for one version only, so
+        // load that version instead of the source's head.
         let flushed = options
             .link
             .and_then(|link| link.inventory())
             .map(|inventory| inventory.version);
         let mut at = over.as_ref().map(Overlay::at).or(flushed);
         if let Some(Predecessor { definition, .. }) = predecessor {
-            let start = at.map_or_else(|| cx.source.head(), Ok)?;
+            let start = match at {
+                Some(at) => at,
+                None => cx.source.head()?,
+            };
             at = Some(inherit::definition(
                 cx.sink,
                 cx.state,
@@ -398,6 +430,8 @@ impl Bootstrap<'_> {
                 start,
             )?);
         }
+
+        // From here on, a failure drops the schema that was created above.
         let schema_exists = schema_exists || has_created_schema;
         let mut prepared = Ok(());
         if options.iceberg == Some(true) && applier.connection().target.lake {
@@ -411,7 +445,10 @@ impl Bootstrap<'_> {
             schema_exists,
             has_own_mappings,
         };
-        let loaded = prepared.and_then(|()| self.load(applier, &load));
+        let loaded = match prepared {
+            Ok(()) => self.load(applier, &load),
+            Err(error) => Err(error),
+        };
         if loaded.is_err() && has_created_schema {
             let _lake = self.lake_lock.map(Mutex::lock);
             drop_empty_schema(applier.connection());
@@ -423,8 +460,11 @@ impl Bootstrap<'_> {
     fn load(&self, applier: &mut Applier, load: &InitialLoad) -> Result<Vec<LoadedTable>> {
         let mut guard = None;
         let outcome = applier.transaction(|cx| {
-            load.run(cx, self.progress)
-                .inspect(|_| guard = guard.take().or_else(|| self.lake_lock.map(Mutex::lock)))
+            let loaded = load.run(cx, self.progress)?;
+            if guard.is_none() {
+                guard = self.lake_lock.map(Mutex::lock);
+            }
+            Ok(loaded)
         });
         let loaded = match outcome {
             // Only the commit has failed. A SQLite catalog rejects a transaction that began before
@@ -441,14 +481,18 @@ impl Bootstrap<'_> {
 }
 
 impl InitialLoad<'_> {
-    fn run(&self, cx: &mut Context, progress: Progress) -> Result<Vec<LoadedTable>> {
+    fn run(&self, cx: &mut Context, progress: LoadObserver) -> Result<Vec<LoadedTable>> {
         cx.sink.mark_insert_only();
-        let at = self.at.map_or_else(|| cx.source.head(), Ok)?;
+        let at = match self.at {
+            Some(at) => at,
+            None => cx.source.head()?,
+        };
         remap::follow_missed_migrations(cx, at)?;
         let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;
         if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
             reload::reject_empty_selection(cx.source, at)?;
         }
+
         let Connection {
             session, target, ..
         } = cx.sink.connection();
@@ -463,9 +507,9 @@ impl InitialLoad<'_> {
         if *cx.state.mapper.mappings() != Mappings::default() {
             cx.state.mapper.write(cx.sink)?;
         }
-        self.predecessor.map_or(Ok(()), |predecessor| {
-            inherit::histories(cx.sink, &cx.state.mapper, predecessor)
-        })?;
+        if let Some(predecessor) = self.predecessor {
+            inherit::histories(cx.sink, &cx.state.mapper, predecessor)?;
+        }
         reload::load_tables(cx, tables, at, self.over, progress)
     }
 }

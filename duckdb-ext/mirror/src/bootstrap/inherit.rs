@@ -11,7 +11,7 @@ use maniac_views::{Functions, MaterializedViews, ViewDefinitions};
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
 use crate::apply::history;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
 use crate::bootstrap::resume;
@@ -39,6 +39,7 @@ pub(crate) fn definition(
         return Ok(start);
     }
     inherit_views(sink, state, &definition.views)?;
+
     let source = &sink.connection().source;
     let version = Version(definition.version);
     if state.mapper.has_histories() {
@@ -47,26 +48,31 @@ pub(crate) fn definition(
             source.fetch_history()?;
         }
     }
-    let Some(tables) = source
-        .tables(version)
-        .ok()
-        .filter(|_| source.head().is_ok_and(|head| version <= head))
-    else {
-        state.mapper.add_gaps(version, start);
-        return Ok(start);
+    let tables = match source.tables(version) {
+        Ok(tables) if source.head().is_ok_and(|head| version <= head) => tables,
+        // The source cannot provide the predecessor's version, so the histories get a gap.
+        _ => {
+            state.mapper.add_gaps(version, start);
+            return Ok(start);
+        }
     };
+
     let has_same_schema = tables == source.tables(start)?;
     if state.mapper.has_histories() {
         state
             .mapper
             .set_history_start(definition.version, definition.resynced_ms);
     }
-    let is_needed = if version < start {
+    let needs_predecessors_version = if version < start {
         state.mapper.has_histories() && (takes_mappings || has_same_schema)
     } else {
         !has_same_schema
     };
-    let start = if is_needed { version } else { start };
+    let start = if needs_predecessors_version {
+        version
+    } else {
+        start
+    };
     state.mapper.add_gaps(version, start);
     Ok(start)
 }
@@ -83,23 +89,25 @@ pub(crate) fn check_not_superseded(
         branch,
         ..
     } = connection;
-    let other = Predecessor::find(session, target, branch)?;
-    let Some(Predecessor {
-        target: other,
-        definition,
-        ..
-    }) = other.filter(|other| other.definition.version >= version.0)
+    let Some(other) = Predecessor::find(session, target, branch)? else {
+        return Ok(());
+    };
+    let definition = &other.definition;
+    if definition.version < version.0 {
+        return Ok(());
+    }
+    let Some(column) = definition
+        .lineage
+        .revealed(&definition.mappings, mapper.mappings())
     else {
         return Ok(());
     };
-    definition.lineage.revealed(&definition.mappings, mapper.mappings()).map_or(Ok(()), |column| {
-        Err(Error::input(format!(
-            "{} excludes {column}, which {} would show: give the mappings with config := ..., or drop the schema \
-                 that is out of date",
-            other.display_name(),
-            target.display_name()
-        )))
-    })
+    Err(Error::input(format!(
+        "{} excludes {column}, which {} would show: give the mappings with config := ..., or drop the schema \
+         that is out of date",
+        other.target.display_name(),
+        target.display_name()
+    )))
 }
 
 fn inherit_views(sink: &dyn Sink, state: &mut MirrorState, views: &ViewDefinitions) -> Result<()> {
@@ -119,12 +127,14 @@ pub(crate) fn histories(
     }: &Predecessor,
 ) -> Result<()> {
     for (table, history) in definition.histories(sink.session(), target) {
-        // Under another mapping, the history might hold columns that are excluded now.
+        // Under another mapping, the history might hold columns that are excluded now, so copy it
+        // only if the same columns are chosen.
         let former = definition.mappings.get(table);
-        if mapper.mappings().iter().any(|(_, mapping)| {
+        let is_continued = mapper.mappings().iter().any(|(_, mapping)| {
             mapping.history() == Ok(Some(history.clone()))
                 && Some(mapping.chosen()) == former.map(|former| former.chosen())
-        }) {
+        });
+        if is_continued {
             history::copy_from(sink, target, &history, None)?;
         }
     }
@@ -132,7 +142,7 @@ pub(crate) fn histories(
 }
 
 /// In a lake that is no longer attached as a tier, continues the hot tier's histories and views.
-pub(crate) fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
+pub(crate) fn adopt_backup(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
     let Context { sink, state, .. } = applier.context();
     let Some(backup) = Definition::backup(sink.session(), sink.target())? else {
         return Ok(());
@@ -141,15 +151,16 @@ pub(crate) fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<
         .mapper
         .set_history_start(backup.version, state.mapper.resynced_ms());
     resume::configure_ahead(applier, backup.mappings, progress)?;
+
     let cx = &mut applier.context();
-    let own = std::mem::take(&mut cx.state.views);
+    let lake_views = std::mem::take(&mut cx.state.views);
     inherit_views(cx.sink, cx.state, &backup.views)?;
     cx.state.views.reserve_names(&mut cx.state.tables);
     applier.change_views("hot tier adopted", "", |cx| {
-        own.clone().clear(&mut *cx.sink)?;
+        lake_views.clone().clear(&mut *cx.sink)?;
         cx.sink.drop_table(BACKUP_TABLE, true)?;
         cx.state.views.create_catalog(&mut *cx.sink)?;
-        if own.tables().is_empty() {
+        if lake_views.tables().is_empty() {
             Ok(())
         } else {
             cx.state.views.write(&mut *cx.sink)

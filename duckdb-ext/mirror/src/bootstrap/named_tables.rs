@@ -27,12 +27,19 @@ pub(crate) fn check_options(
         stored.unwrap_or(&Selection::default()),
         &mappings,
     )?;
+
+    // Without a selection of its own, the mirror inherits the stored one or its base mirror's.
     let inherits = options.selection.is_all();
-    if mappings.is_empty() || (inherits && stored.is_none() && options.over.is_some()) {
+    let inherits_from_base = inherits && stored.is_none() && options.over.is_some();
+    if mappings.is_empty() || inherits_from_base {
         return Ok(());
     }
-    let selection = stored.filter(|_| inherits).unwrap_or(&options.selection);
-    // A mirror keeps the mapping of a table that it no longer selects, for the table's return.
+    let selection = match stored {
+        Some(stored) if inherits => stored,
+        _ => &options.selection,
+    };
+    // A mirror keeps the mapping of a table that it no longer selects, for the table's return. So
+    // for an existing mirror, check only the mappings whose names the selection matches.
     let mapped = mappings
         .iter()
         .map(|(name, _)| name)
@@ -58,7 +65,7 @@ fn check_names(
         .iter()
         .filter(|table| selection.has_table(&table.name, table.is_virtual))
         .collect();
-    let views = Views {
+    let views = ViewChecker {
         schema: &schema,
         tables: &selected,
         mappings,
@@ -66,6 +73,8 @@ fn check_names(
     let is_new = |name: &String| !stored.tables.contains(name) && !stored.exclude.contains(name);
     let is_name = |name: &&String| !name.is_empty() && !name.contains(['*', '?']);
     let location = source.identity().location;
+
+    // Refuse a named table or view that cannot be mirrored.
     for name in selection.tables.iter().filter(is_name) {
         let refusal = match views.statement(name) {
             _ if !selection.has(name) => {
@@ -79,10 +88,12 @@ fn check_names(
             }),
             None => source.refusal(head, name)?,
         };
-        refusal.map_or(Ok(()), |reason| {
-            Err(Error::input(format!("tables of {location}: {reason}")))
-        })?;
+        if let Some(reason) = refusal {
+            return Err(Error::input(format!("tables of {location}: {reason}")));
+        }
     }
+
+    // Refuse a new name that the source does not have.
     let mut names = selection
         .tables
         .iter()
@@ -91,14 +102,17 @@ fn check_names(
         .filter(|name| is_new(name));
     let missing =
         names.find(|name| schema.table(name).is_none() && views.statement(name).is_none());
-    let Some(name) = missing.filter(|_| !schema.tables.is_empty()) else {
+    let Some(name) = missing else {
         return Ok(());
     };
+    if schema.tables.is_empty() {
+        return Ok(());
+    }
     // The schema omits a table whose definition is damaged. It can still be excluded.
-    let wanted = name.clone();
+    let missing_name = name.clone();
     if let Err(error) = source.check_readable(
         head,
-        Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)),
+        Arc::new(move |table, _| table.eq_ignore_ascii_case(&missing_name)),
     ) {
         return if selection.has(name) {
             Err(error)
@@ -109,11 +123,11 @@ fn check_names(
     if selected.is_empty() {
         reject_empty_selection(source, head)?;
     }
-    let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+    let table_names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
     Err(Error::not_found(format!(
         "{location} has no table {name} (tables: {}): correct the name in tables or exclude_tables, or write the \
          pattern '{name}*' for an ordinary table that will be created later",
-        known.join(", ")
+        table_names.join(", ")
     )))
 }
 
@@ -144,13 +158,13 @@ pub fn check_selected(source: &dyn Source, selection: &Selection, mapped: &[&str
 }
 
 /// Translates views before the mirror has any table.
-struct Views<'a> {
+struct ViewChecker<'a> {
     schema: &'a Schema,
     tables: &'a [&'a SourceTable],
     mappings: &'a Mappings,
 }
 
-impl Views<'_> {
+impl ViewChecker<'_> {
     fn statement(&self, name: &str) -> Option<&str> {
         self.schema
             .rows
@@ -161,20 +175,22 @@ impl Views<'_> {
     }
 
     fn check(&self, statement: &str, source: &dyn Source, version: Version) -> Outcome<()> {
-        let find = |Table { name, .. }: &Table| match self
-            .tables
-            .iter()
-            .find(|table| table.name == *name)
-        {
-            Some(table) if !table.is_virtual && self.mappings.get(name).is_none() => Ok(Arc::new(
-                MirrorTable::of_source(table, &mut Names::default(), &Names::default()),
-            )),
-            Some(_) => Err(Untranslatable(format!(
-                "it reads {name}, which is virtual or mapped"
-            ))),
-            None => Err(Untranslatable(format!(
-                "it reads {name}, which the mirror does not have"
-            ))),
+        let find = |Table { name, .. }: &Table| {
+            let Some(table) = self.tables.iter().find(|table| table.name == *name) else {
+                return Err(Untranslatable(format!(
+                    "it reads {name}, which the mirror does not have"
+                )));
+            };
+            if table.is_virtual || self.mappings.get(name).is_some() {
+                return Err(Untranslatable(format!(
+                    "it reads {name}, which is virtual or mapped"
+                )));
+            }
+            Ok(Arc::new(MirrorTable::of_source(
+                table,
+                &mut Names::default(),
+                &Names::default(),
+            )))
         };
         let rejects = &Rejects::default();
         let inputs = ViewInputs {
@@ -185,8 +201,7 @@ impl Views<'_> {
             rejects,
             is_in_lake: false,
         };
-        ViewProfiles::default()
-            .translate(statement, &inputs)
-            .map(drop)
+        ViewProfiles::default().translate(statement, &inputs)?;
+        Ok(())
     }
 }

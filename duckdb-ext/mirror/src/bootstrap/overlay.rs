@@ -64,22 +64,24 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         .filter(|table| can_fork(table))
         .map(|table| (**table).clone())
         .collect();
+
     let pin = Arc::new(());
     let forked = applier.transaction(|cx| {
         state::write_version(cx.sink.connection(), cx.state.version)?;
-        let forked = tables.iter().cloned().map(|table| {
-            let fork = cx.sink.fork(&table, reader, &pin)?;
-            Ok((table, fork))
-        });
-        let forked = forked.collect::<Result<Vec<_>>>()?;
-        cx.set_commit_message(&format!("forked for {reader}"))
-            .map(|()| forked)
+        let mut forks = Vec::new();
+        for table in &tables {
+            let fork = cx.sink.fork(table, reader, &pin)?;
+            forks.push((table.clone(), fork));
+        }
+        cx.set_commit_message(&format!("forked for {reader}"))?;
+        Ok(forks)
     });
     if forked.is_err() {
         applier.mark_in_doubt();
     }
     let tables = forked?;
     applier.committed_schema_change();
+
     Ok(ForkedMirror {
         of: applier.source().identity(),
         version: applier.version(),
@@ -110,7 +112,9 @@ impl Overlay {
         forked: ForkedMirror,
         asked: Option<OnMismatch>,
     ) -> Result<Option<Overlay>> {
-        if let Some(asked) = asked.filter(|asked| *asked != forked.on_mismatch) {
+        if let Some(asked) = asked
+            && asked != forked.on_mismatch
+        {
             return Err(Error::input(format!(
                 "the mirror that base_mirror := names has on_mismatch := '{}', not '{asked}': leave one of the two out",
                 forked.on_mismatch
@@ -119,12 +123,14 @@ impl Overlay {
         let options = applier.options_mut();
         options.selection = forked.selection.clone();
         options.on_mismatch = forked.on_mismatch;
+
+        // Follow the tables that the branch has renamed since it left the base.
         let cx = applier.context();
         let head = cx.source.head()?;
         let renamed = cx.source.renamed((&forked.of, forked.version), head)?;
         if cx.state.mapper.mappings().is_empty() {
             for (table, mapping) in forked.mappings.iter() {
-                // The base mirror owns the alias in the other schema.
+                // The base mirror owns the alias in the other schema, so leave that out.
                 cx.state.mapper.mappings_mut().set(
                     table,
                     Mapping {
@@ -143,6 +149,7 @@ impl Overlay {
         {
             cx.state.views.add_rename(&from, &to.name);
         }
+
         let differing =
             cx.source
                 .differing((&forked.of, forked.version), head, MAX_DIFFERING_BYTES)?;
@@ -168,11 +175,14 @@ impl Overlay {
             .tables
             .iter()
             .find(|(base, _)| base.source == table.source && is_compatible(base, table));
-        let Some((base, fork)) =
-            base.filter(|_| !differing.unfollowed().any(|name| *name == table.source))
-        else {
+        let Some((base, fork)) = base else {
             return Ok(None);
         };
+        if differing.unfollowed().any(|name| *name == table.source) {
+            return Ok(None);
+        }
+
+        // Collect the rows that differ. They must fit the base's column types.
         let mut nets = Nets::default();
         for changes in differing
             .tables
@@ -203,13 +213,14 @@ impl Overlay {
         if !changes.changes.iter().all(fits) {
             return Ok(None);
         }
-        let mut count = fork.rows + changes.inserted() as u64;
-        let mut gone = changes.deleted() as u64;
+
+        let inserted = changes.inserted() as u64;
+        let deleted = changes.deleted() as u64;
         let table = tables.table(index);
         table.columns = base.columns.clone();
         table.projection = base.projection.clone();
         sink.create_overlay(fork, table)?;
-        let handle = transform(
+        let mapped = transform(
             sink.connection(),
             table,
             rejects,
@@ -218,19 +229,23 @@ impl Overlay {
             self.at(),
         )?;
         if sink.write(table, &changes)? != Outcome::Applied {
-            return sink.drop_table(&table.name, false).map(|()| None);
+            sink.drop_table(&table.name, false)?;
+            return Ok(None);
         }
-        if table
+
+        // A filter may omit some of the changed rows, so only a query can count such a table.
+        let has_filter = table
             .projection
             .as_ref()
-            .is_some_and(|projection| projection.condition.is_some())
-        {
-            count = sink.session().count(&sink.target().table(&table.name))?;
-            gone = 0;
-        }
+            .is_some_and(|projection| projection.condition.is_some());
+        let rows = if has_filter {
+            sink.session().count(&sink.target().table(&table.name))?
+        } else {
+            fork.rows + inserted - deleted
+        };
         Ok(Some(WriteStats {
-            rows: count - gone,
-            failed: handle.map_or(0, |(_, failed)| failed),
+            rows,
+            failed: mapped.map_or(0, |(_, failed)| failed),
             ..WriteStats::default()
         }))
     }
@@ -245,7 +260,8 @@ fn is_compatible(base: &MirrorTable, table: &MirrorTable) -> bool {
             .map(|column| (column.source.clone(), column.declared.clone()))
             .collect()
     };
-    // The overlay takes the base's types, which may be wider than the declared ones.
+    // The overlay takes the base's types, which may be wider than the declared ones, so compare the
+    // projections without their types.
     let unbound = |table: &MirrorTable| {
         let mut projection = table.projection.as_deref()?.clone();
         for column in projection.outputs.iter_mut() {

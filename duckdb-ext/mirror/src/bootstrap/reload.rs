@@ -9,7 +9,7 @@ use maniac_sink::{Connection, state};
 
 use crate::apply::applier::Applier;
 use crate::apply::context::{Context, table_filter};
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::recovery::FailedMappings;
 use crate::apply::{history, loader, remap};
 use crate::bootstrap::overlay::Overlay;
@@ -41,26 +41,26 @@ pub(crate) fn reject_empty_selection(source: &dyn Source, at: Version) -> Result
 pub(crate) fn plan_tables(
     cx: &mut Context,
     at: Version,
-    failed: &FailedMappings,
+    failed_mappings: &FailedMappings,
     is_strict: bool,
 ) -> Result<Tables> {
     cx.source.check_readable(at, table_filter(cx.options))?;
     let reserved = cx.sink.target().reserved_names();
-    let mut forms = Vec::new();
-    let mut others = Vec::new();
+    let mut mapped_tables = Vec::new();
+    let mut unmapped_sources = Vec::new();
     for source in cx.selected_tables(at)? {
-        if let Some(reason) = failed.get(&source.name.to_ascii_lowercase()) {
+        if let Some(reason) = failed_mappings.get(&source.name.to_ascii_lowercase()) {
             cx.state.stop(&source.name, &source.name, reason);
             continue;
         }
-        let form = cx.state.mapper.map(cx.sink.connection(), &source, None);
-        if form.is_ok() {
+        let mapped = cx.state.mapper.map(cx.sink.connection(), &source, None);
+        if mapped.is_ok() {
             cx.state.mapper.accept(&source);
             loader::drop_stopped(cx.sink, cx.state, cx.rejects, &source.name)?;
         }
-        match form {
-            Ok(Some(form)) => forms.push(form),
-            Ok(None) => others.push(source),
+        match mapped {
+            Ok(Some(mapped)) => mapped_tables.push(mapped),
+            Ok(None) => unmapped_sources.push(source),
             Err(error) if !is_strict && error.stopped_table().is_some() => {
                 cx.state
                     .stop(&source.name, &source.name, &error.to_string());
@@ -68,21 +68,22 @@ pub(crate) fn plan_tables(
             Err(error) => return Err(error),
         }
     }
+
     let mut tables = Tables::default();
     cx.state.views.reserve_names(&mut tables);
     cx.state.mapper.reserve_stopped_names(&mut tables);
     // Mapped tables claim their names first.
-    for form in forms {
-        let is_taken = others
+    for mapped in mapped_tables {
+        let is_taken = unmapped_sources
             .iter()
-            .any(|other| other.name.eq_ignore_ascii_case(&form.name));
-        let name = tables.names().claim(&form.name);
-        if is_strict && (is_taken || name != form.name) {
-            return Err(name_taken(form));
+            .any(|other| other.name.eq_ignore_ascii_case(&mapped.name));
+        let name = tables.names().claim(&mapped.name);
+        if is_strict && (is_taken || name != mapped.name) {
+            return Err(name_taken(mapped));
         }
-        tables.add(MirrorTable { name, ..form });
+        tables.add(MirrorTable { name, ..mapped });
     }
-    for source in others {
+    for source in unmapped_sources {
         let table = MirrorTable::of_source(&source, tables.names(), &reserved);
         tables.add(table);
     }
@@ -95,9 +96,9 @@ pub(crate) fn load_tables(
     tables: Tables,
     at: Version,
     over: Option<&Overlay>,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
-    let mut attached = Vec::new();
+    let mut loaded = Vec::new();
     cx.state.tables = tables;
     for index in 0..cx.state.tables.len() {
         let name = cx.state.tables[index].name.clone();
@@ -109,12 +110,13 @@ pub(crate) fn load_tables(
             Some(copied) => copied,
             None => loader::load(cx, index, at, &|rows| progress(&name, rows))?,
         };
-        attached.push(LoadedTable {
+        loaded.push(LoadedTable {
             table: name,
             copied,
         });
     }
-    attached.sort_by(|a, b| a.table.cmp(&b.table));
+    loaded.sort_by(|a, b| a.table.cmp(&b.table));
+
     let Connection {
         session, target, ..
     } = cx.sink.connection();
@@ -123,7 +125,7 @@ pub(crate) fn load_tables(
     cx.sink
         .set_commit_message(&format!("copied at version {at}"), Some(at))?;
     cx.state.version = at;
-    Ok(attached)
+    Ok(loaded)
 }
 
 /// Replaces all tables with those at the source's head. If the source has diverged from the mirror,
@@ -131,12 +133,12 @@ pub(crate) fn load_tables(
 pub(crate) fn replace_tables(
     cx: &mut Context,
     common: Option<Version>,
-    failed: &FailedMappings,
-    progress: Progress,
+    failed_mappings: &FailedMappings,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
     let at = cx.source.head()?;
-    let before = cx.state.tables.clone();
-    let mapper = cx.state.mapper.clone();
+    let tables_before = cx.state.tables.clone();
+    let mapper_before = cx.state.mapper.clone();
     tracing::info!(version = at.0, "reloading all tables");
     cx.source_views.clear(cx.sink.connection())?;
     // A lake keeps the tables of its views, so that their change feeds continue.
@@ -147,25 +149,33 @@ pub(crate) fn replace_tables(
         cx.state.views.clear(&mut *cx.sink)?;
     }
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
-    common.map_or(Ok(()), |common| {
-        history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)
-    })?;
+    if let Some(common) = common {
+        history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)?;
+    }
     cx.state
         .mapper
         .add_gaps(common.unwrap_or(cx.state.version), at);
+
     let successors = remap::follow_missed_migrations(cx, at)?;
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
-    let tables = plan_tables(cx, at, failed, false)?;
+    let tables = plan_tables(cx, at, failed_mappings, false)?;
     for table in std::mem::take(&mut cx.state.tables).iter() {
         cx.sink.retire_table(&table.name, true)?;
     }
     if !cx.state.mapper.mappings().is_empty() {
         cx.state.mapper.write(cx.sink)?;
     }
+
     let copied = load_tables(cx, tables, at, None, progress)?;
-    remap::record_renames(cx.sink, cx.state, &before, successors)?;
-    history::close_dropped(cx.sink.connection(), cx.state, &before, &mapper, at)?;
+    remap::record_renames(cx.sink, cx.state, &tables_before, successors)?;
+    history::close_dropped(
+        cx.sink.connection(),
+        cx.state,
+        &tables_before,
+        &mapper_before,
+        at,
+    )?;
     if keeps_views {
         cx.finish_views(true)?;
     }
@@ -176,10 +186,10 @@ pub(crate) fn replace_tables(
 pub(crate) fn start_over(
     applier: &mut Applier,
     common: Option<Version>,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
-    let copied = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
-        replace_tables(cx, common, failed, progress)
+    let copied = applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
+        replace_tables(cx, common, failed_mappings, progress)
     })?;
     applier.committed_schema_change();
     Ok(copied)
@@ -187,7 +197,10 @@ pub(crate) fn start_over(
 
 /// Reloads the tables and views of a running mirror at the source's head.
 pub(crate) fn catch_up(applier: &mut Applier) -> Result<()> {
-    start_over(applier, None, &|_, _| ()).inspect_err(|_| applier.mark_in_doubt())?;
+    if let Err(error) = start_over(applier, None, &|_, _| ()) {
+        applier.mark_in_doubt();
+        return Err(error);
+    }
     let cx = applier.context();
     cx.sink.reload(&cx.state.tables)?;
     refresh_all_views(applier)

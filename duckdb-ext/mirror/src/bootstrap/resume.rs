@@ -14,7 +14,7 @@ use maniac_views::Functions;
 
 use crate::apply::applier::Applier;
 use crate::apply::context::table_filter;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::{remap, repair};
 use crate::bootstrap::salvage::{self, Inspection};
 use crate::bootstrap::summary::count_rows;
@@ -26,18 +26,22 @@ use crate::load::stats::LoadedTable;
 /// How often a takeover is tried while batches of the previous owner commit first.
 const TAKEOVER_ATTEMPTS: u32 = 10;
 
+/// Takes over an existing mirror, and reloads those of its tables that cannot continue from the
+/// applied version. With `resync`, it reloads all of them.
 pub(crate) fn resume(
     applier: &mut Applier,
-    found: &Inspection,
+    inspection: &Inspection,
     maintenance: MaintenanceChange,
     resync: bool,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
-    let Some(state) = &found.state else {
-        return salvage::rebuild(applier, found, progress);
+    let Some(state) = &inspection.state else {
+        return salvage::rebuild(applier, inspection, progress);
     };
     let (applied, presence) = check_source(applier, state, resync)?;
     applier.context().state.version = applied;
+
+    // Merge the given options with the stored ones.
     let options = applier.options_mut();
     options.maintenance = maintenance.of(state.maintenance);
     if options.selection.is_all() {
@@ -48,26 +52,27 @@ pub(crate) fn resume(
     if has_new_selection && cx.selected_tables(cx.source.head()?)?.is_empty() {
         reload::reject_empty_selection(cx.source, cx.source.head()?)?;
     }
-    if found.needs_rebuild() {
+
+    // Take over the mirror, and reload everything if it cannot continue.
+    if inspection.needs_rebuild() {
         check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
-        return salvage::rebuild(applier, found, progress);
+        return salvage::rebuild(applier, inspection, progress);
     }
     take_ownership(applier, state)?;
-    let trusted = drop_untrusted_indexes(applier)?;
-    let inlined = if found.missing.is_empty() {
+    let trusted_indexes = drop_untrusted_indexes(applier)?;
+    let inlined = if inspection.missing.is_empty() {
         upgrade::replace_inlined_tables(applier)?
     } else {
         Default::default()
     };
     if resync {
-        let common = if let Presence::Absent { common } = presence {
-            Some(common)
-        } else {
-            None
+        let common = match presence {
+            Presence::Absent { common } => Some(common),
+            _ => None,
         };
         return reload::start_over(applier, common, progress);
     }
-    // In a lake, another process may have advanced the mirror until it was fenced.
+    // In a lake, another process may have advanced the mirror until it was fenced, so read again.
     if applier.sink().target().has_lake {
         match applier.reread_state() {
             Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
@@ -80,10 +85,13 @@ pub(crate) fn resume(
             cx.set_commit_message("state row closed")
         })?;
     }
-    salvage::drop_derived_tables(applier, &found.missing)?;
+
+    // Reload the tables that have drifted, have lost files, or have inlined rows.
+    salvage::drop_derived_tables(applier, &inspection.missing)?;
     let cx = applier.context();
     let mut drift = cx.sink.find_drift(&cx.state.tables, cx.state.version)?;
-    let needs_reload = |name: &String| found.missing.contains_key(name) || inlined.contains(name);
+    let needs_reload =
+        |name: &String| inspection.missing.contains_key(name) || inlined.contains(name);
     drift.extend(
         cx.state
             .tables
@@ -101,10 +109,12 @@ pub(crate) fn resume(
         }
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
+
+    // Create the missing indexes, and load the tables that are selected but absent.
     let tables = applier.state().tables.clone();
     for table in tables
         .iter()
-        .filter(|table| !indexes::are_present(table, &trusted))
+        .filter(|table| !indexes::are_present(table, &trusted_indexes))
     {
         applier.transaction(|cx| cx.sink.reindex(table))?;
     }
@@ -113,7 +123,7 @@ pub(crate) fn resume(
             .source()
             .check_readable(version, table_filter(applier.options()))?;
     }
-    // An older release has ignored the virtual tables that its selection names.
+    // An older release has ignored the virtual tables that its selection names, so load them now.
     let selected = applier.context().selected_tables(version)?;
     let lacks_table = selected
         .iter()
@@ -136,7 +146,7 @@ fn check_source(applier: &Applier, state: &StateRow, resync: bool) -> Result<(Ve
     } = applier.connection();
     let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
     let mut presence = Presence::Absent { common: Version(0) };
-    if (&state.store, state.branch_id) == (&branch.store, branch.branch_id) {
+    if state.store == branch.store && state.branch_id == branch.branch_id {
         if applier.state().mapper.has_histories() && !source.is_cached(applied) {
             source.fetch_history()?;
         }
@@ -171,6 +181,9 @@ fn take_ownership(applier: &mut Applier, state: &StateRow) -> Result<()> {
         cx.state.views.set_functions(Arc::new(functions));
         cx.state.read_views(cx.sink.connection())?;
     }
+
+    // In a PostgreSQL catalog, a batch of the previous owner can make the claim conflict. Try
+    // again.
     for attempt in 1.. {
         match claim(applier, state) {
             Ok(()) => break,
@@ -206,13 +219,13 @@ fn validate_tables(
     applier: &mut Applier,
     sources: &[SourceTable],
     drift: Drift,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<()> {
     let cx = applier.context();
     let stored = cx.state.tables.clone();
     let target = cx.sink.target();
     let renewed = renew(&mut cx.state.tables, sources, &target.reserved_names());
-    let known = cx.state.tables.len();
+    let tables_before = cx.state.tables.len();
     cx.state.apply_mappings(cx.sink.connection())?;
     // Plan the views again, because they may read columns that mappings compute.
     cx.state.read_views(cx.sink.connection())?;
@@ -223,9 +236,9 @@ fn validate_tables(
         .with_lakes_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
     drifted.extend(renewed);
     drifted.extend(drift);
-    if !drifted.is_empty() || cx.state.tables.len() < known {
-        applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
-            repair::on_attach(cx, &drifted, failed, &stored, progress)
+    if !drifted.is_empty() || cx.state.tables.len() < tables_before {
+        applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
+            repair::on_attach(cx, &drifted, failed_mappings, &stored, progress)
         })?;
         applier.committed_schema_change();
     }
@@ -264,17 +277,20 @@ pub(crate) fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
 pub(crate) fn configure_ahead(
     applier: &mut Applier,
     mut mappings: Mappings,
-    progress: Progress,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
     let cx = applier.context();
     let present = cx.selected_tables(cx.state.version)?;
     let newest = cx.selected_tables(cx.source.head()?)?;
+
+    // Refuse a mapping that does not even fit the newest schema.
     for source in newest.iter().filter(|source| !present.contains(source)) {
         let Connection {
             session, target, ..
         } = cx.sink.connection();
         form(session, target, &mappings, source, None)?;
     }
+
     let has = |tables: &[SourceTable], name: &str| {
         tables
             .iter()
@@ -297,19 +313,19 @@ pub(crate) fn configure_ahead(
             continue;
         };
         let mut mapping = mappings.get(&source.name).cloned().unwrap_or_default();
-        let was = former.chosen();
-        let is = mapping.chosen();
+        let chosen_before = former.chosen();
+        let chosen_after = mapping.chosen();
         let names = source.columns.iter().map(|column| &column.name);
-        mapping
-            .exclude
-            .extend(names.filter(|name| is.has(name) && !was.has(name)).cloned());
+        let revealed = names.filter(|name| chosen_after.has(name) && !chosen_before.has(name));
+        mapping.exclude.extend(revealed.cloned());
         mappings.set(&source.name, mapping);
     }
+
     let is_required = |source: &str, before: &Mappings| {
         has(&unchanged, source) && mappings.get(source) != before.get(source)
     };
-    applier.reconfigure(&is_required, |cx, failed| {
-        remap::apply_mappings(cx, mappings.clone(), failed, progress)
+    applier.reconfigure(&is_required, |cx, failed_mappings| {
+        remap::apply_mappings(cx, mappings.clone(), failed_mappings, progress)
     })
 }
 
@@ -337,33 +353,34 @@ fn divergence(
             )
         });
     }
-    let was = (&state.branch, &state.location);
-    let now = (&identity.branch, &identity.location);
-    let which = match (was == now, state.store == identity.store) {
-        (true, true) => {
-            format!(
-                "a branch {} of {} that has been dropped or renamed, not the one of that name that is there now",
-                now.0, now.1
-            )
-        }
-        (true, false) => format!(
-            "a store that was at {} before, not the one that is there now",
-            now.1
-        ),
-        (false, _) => format!(
-            "branch {} of {}, not branch {} of {}",
-            was.0, was.1, now.0, now.1
-        ),
+
+    let StateRow {
+        branch: former_branch,
+        location: former_location,
+        ..
+    } = state;
+    let branch = &identity.branch;
+    let location = &identity.location;
+    let which = if former_branch != branch || former_location != location {
+        format!("branch {former_branch} of {former_location}, not branch {branch} of {location}")
+    } else if state.store == identity.store {
+        format!(
+            "a branch {branch} of {location} that has been dropped or renamed, not the one of that name that is there now"
+        )
+    } else {
+        format!("a store that was at {location} before, not the one that is there now")
     };
     Ok(format!("mirrors {which}"))
 }
 
 /// Fails if a running local process owns the mirror.
 fn check_other_owner(target: &Target, state: &StateRow, owner: &Owner) -> Result<()> {
-    let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner && is_alive(other))
-    else {
+    let Some(other) = Owner::parse(&state.owner) else {
         return Ok(());
     };
+    if other == *owner || !is_alive(&other) {
+        return Ok(());
+    }
     Err(Error::input(format!(
         "process {} on this machine applies changes to {}: call maniac_detach there first, or end it",
         other.process,

@@ -15,7 +15,7 @@ use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Targe
 use maniac_views::Functions;
 
 use crate::apply::applier::Applier;
-use crate::apply::loader::Progress;
+use crate::apply::loader::LoadObserver;
 use crate::apply::repair;
 use crate::bootstrap::reload;
 use crate::load::stats::LoadedTable;
@@ -51,32 +51,36 @@ impl Inspection {
         options: &MirrorOptions,
         is_running: bool,
     ) -> Result<Inspection> {
-        let mut found = Inspection::default();
+        let mut inspection = Inspection::default();
         if let Some(files) = continuity.map(Continuity::files) {
             files.check_working_directory(session)?;
-            found.missing = files.restore(session, is_running)?;
-            if !found.missing.is_empty() && !options.resync {
+            inspection.missing = files.restore(session, is_running)?;
+            if !inspection.missing.is_empty() && !options.resync {
                 files.check_data_path()?;
             }
-            let give_up = |missing: &mut MissingFiles, table: &str| match missing.remove(table) {
-                None => Ok(()),
-                // Without its mappings, the mirror would show the columns that they conceal.
-                Some(_) if table == CONFIG_TABLE && options.mappings.is_none() => {
-                    Err(lost(target, table, "resync := true and config := ..."))
+
+            // Recreates a table without the rows of its missing files, if the options allow that.
+            let give_up = |missing: &mut MissingFiles, table: &str| {
+                let Some(ids) = missing.remove(table) else {
+                    return Ok(());
+                };
+                // Without its mappings, the mirror would show the columns that they conceal, so
+                // the caller must give them again.
+                if table == CONFIG_TABLE && options.mappings.is_none() {
+                    return Err(lost(target, table, "resync := true and config := ..."));
                 }
-                Some(_) if !options.resync => Err(lost(target, table, "resync := true")),
-                Some(ids) => {
-                    files.abandon(session, &ids)?;
-                    session
-                        .run(&sql!(
-                            "CREATE OR REPLACE TABLE {0} AS FROM {0}",
-                            target.table(table)
-                        ))
-                        .map(drop)
+                if !options.resync {
+                    return Err(lost(target, table, "resync := true"));
                 }
+                files.abandon(session, &ids)?;
+                session.run(&sql!(
+                    "CREATE OR REPLACE TABLE {0} AS FROM {0}",
+                    target.table(table)
+                ))?;
+                Ok(())
             };
-            if options.resync && found.missing.contains_key(VIEWS_TABLE) {
-                // A view without its definition would never change again.
+            if options.resync && inspection.missing.contains_key(VIEWS_TABLE) {
+                // A view without its definition would never change again, so drop all views.
                 for table in files.table_ids(session)?.keys() {
                     let Some(view) = VIEW_PREFIXES
                         .iter()
@@ -89,52 +93,57 @@ impl Inspection {
                 }
             }
             for table in DEFINITION_TABLES.iter() {
-                give_up(&mut found.missing, table)?;
+                give_up(&mut inspection.missing, table)?;
             }
-            if !found.missing.is_empty() {
+            if !inspection.missing.is_empty() {
                 // If the stored mappings are lost, only the given ones name the histories.
                 let stored = Definition::read(session, target, Default::default())?.mappings;
                 let mappings = stored
                     .iter()
                     .chain(options.mappings.iter().flat_map(|mappings| mappings.iter()));
                 for history in mappings.filter_map(|(_, mapping)| mapping.history().ok()?) {
-                    give_up(&mut found.missing, &history.name)?;
+                    give_up(&mut inspection.missing, &history.name)?;
                 }
             }
-            // Without its missing file, the state table can be read.
-            found
-                .missing
-                .get(STATE_TABLE)
-                .map_or(Ok(()), |ids| files.abandon(session, ids))?;
+            // Abandon the state table's missing files, so that the table can be read below.
+            if let Some(ids) = inspection.missing.get(STATE_TABLE) {
+                files.abandon(session, ids)?;
+            }
         }
+
         match session.with_lakes_paused(|session| state::find(session, target)) {
-            Ok(read) => (found.schema_exists, found.state) = read,
+            Ok((schema_exists, state)) => {
+                inspection.schema_exists = schema_exists;
+                inspection.state = state;
+            }
             Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => {
                 return Err(error);
             }
             Err(_) if options.resync || is_running => {
-                (found.schema_exists, found.has_lost_state) = (true, true)
+                inspection.schema_exists = true;
+                inspection.has_lost_state = true;
             }
-            Err(_) if found.missing.contains_key(STATE_TABLE) => {
+            Err(_) if inspection.missing.contains_key(STATE_TABLE) => {
                 return Err(lost(target, STATE_TABLE, "resync := true"));
             }
             Err(error) => return Err(error),
         }
+
+        // A resync also recreates a metadata table that has been dropped.
         if options.resync && target.lake {
             let mut absent = Vec::new();
             for table in [STATE_TABLE, COLUMNS_TABLE] {
-                absent.extend(
-                    (!state::has_table(session, target, table)?)
-                        .then(|| (table.to_string(), Vec::new())),
-                );
+                if !state::has_table(session, target, table)? {
+                    absent.push((table.to_string(), Vec::new()));
+                }
             }
             // A schema with neither of these tables is not a mirror's.
             if absent.len() < 2 {
-                found.has_lost_state = found.state.is_none();
-                found.missing.extend(absent);
+                inspection.has_lost_state = inspection.state.is_none();
+                inspection.missing.extend(absent);
             }
         }
-        Ok(found)
+        Ok(inspection)
     }
 
     pub(crate) fn has_mirror(&self) -> bool {
@@ -162,12 +171,12 @@ fn lost(target: &Target, table: &str, options: &str) -> Error {
 /// Recreates the metadata tables and reloads all tables, in one transaction.
 pub(crate) fn rebuild(
     applier: &mut Applier,
-    found: &Inspection,
-    progress: Progress,
+    inspection: &Inspection,
+    progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
     let cx = applier.context();
     let connection @ Connection { session, .. } = cx.sink.connection();
-    let knows_tables = !found.missing.contains_key(COLUMNS_TABLE);
+    let knows_tables = !inspection.missing.contains_key(COLUMNS_TABLE);
     if knows_tables {
         cx.state.read_tables(connection)?;
     }
@@ -175,16 +184,17 @@ pub(crate) fn rebuild(
         .views
         .set_functions(Arc::new(session.with_lakes_paused(Functions::read)?));
     cx.state.read_views(connection)?;
-    cx.state.version = found
-        .state
-        .as_ref()
-        .map_or_else(|| cx.source.head(), |state| Ok(state.version))?;
-    let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
+    cx.state.version = match &inspection.state {
+        Some(state) => state.version,
+        None => cx.source.head()?,
+    };
+
+    let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
         repair::recreate_internal_tables(cx)?;
         if !knows_tables {
-            cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed, false)?;
+            cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed_mappings, false)?;
         }
-        reload::replace_tables(cx, None, failed, progress)
+        reload::replace_tables(cx, None, failed_mappings, progress)
     })?;
     applier.committed_schema_change();
     Ok(loaded)
@@ -202,9 +212,11 @@ pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles)
     }
     applier.change_views("tables with missing files dropped", "", |cx| {
         cx.state.views.clear(&mut *cx.sink)?;
-        tables
-            .iter()
-            .filter(|table| !views.contains(table))
-            .try_for_each(|table| cx.sink.drop_table(table, false))
+        for table in &tables {
+            if !views.contains(table) {
+                cx.sink.drop_table(table, false)?;
+            }
+        }
+        Ok(())
     })
 }

@@ -23,14 +23,17 @@ impl MirrorSummary {
     /// Fails if the mirror's metadata or one of its tables cannot be read.
     pub fn read(session: &Session, target: &Target) -> Result<MirrorSummary> {
         session.run("BEGIN")?;
-        let summary = (|| {
-            let state = state::read(session, target)?;
-            let tables = count_rows(session, target, &state::read_tables(session, target)?)?;
-            Ok(MirrorSummary { state, tables })
-        })();
+        let summary = MirrorSummary::read_in_transaction(session, target);
         // The transaction is read-only, so a failed rollback loses nothing.
         drop(session.run("ROLLBACK"));
         summary
+    }
+
+    fn read_in_transaction(session: &Session, target: &Target) -> Result<MirrorSummary> {
+        let state = state::read(session, target)?;
+        let tables = state::read_tables(session, target)?;
+        let tables = count_rows(session, target, &tables)?;
+        Ok(MirrorSummary { state, tables })
     }
 }
 

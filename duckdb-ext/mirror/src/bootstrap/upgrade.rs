@@ -20,16 +20,20 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
         .mappings()
         .iter()
         .filter_map(|(_, mapping)| Some(mapping.history().ok()??.name));
-    let own = [
+    let derived_tables = [
         histories.collect(),
         applier.state().views.tables(),
         backup::table_names(applier.connection())?,
     ]
     .concat();
-    let is_own = |name: &String| {
-        name.starts_with("_maniac_") || own.iter().any(|own| own.eq_ignore_ascii_case(name))
+    let needs_copy = |name: &String| {
+        name.starts_with("_maniac_")
+            || derived_tables
+                .iter()
+                .any(|table| table.eq_ignore_ascii_case(name))
     };
-    let copied: Vec<String> = inlined.extract_if(.., is_own).collect();
+    let copied: Vec<String> = inlined.extract_if(.., needs_copy).collect();
+
     applier.transaction(|cx| {
         cx.sink.check_owner()?;
         let connection @ Connection {

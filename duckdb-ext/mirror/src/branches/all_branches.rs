@@ -5,13 +5,13 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use maniac_duckdb_host::sessions::Sessions;
-use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult};
+use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult, Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use maniac_views::references::{references, replace};
 
 use crate::mirror::Mirror;
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
 /// The union of a query's results on each mirrored branch, with a column that names the branch.
 pub struct AllBranchesQuery {
@@ -24,17 +24,20 @@ pub struct AllBranchesQuery {
 }
 
 impl BoundQuery for AllBranchesQuery {
-    fn execute(&self, wanted: Fetch) -> Result<QueryResult> {
+    fn execute(&self, fetch: Fetch) -> Result<QueryResult> {
         let session = self.sessions.lease()?;
-        let known = self
-            .mirrors
-            .iter()
-            .map(|mirror| Ok((&**mirror, mirror.target.relation_names(&session)?)));
-        let known: Vec<(&Mirror, Vec<String>)> = known.collect::<Result<_>>()?;
+        let mut tables_by_mirror: Vec<(&Mirror, Vec<String>)> = Vec::new();
+        for mirror in &self.mirrors {
+            tables_by_mirror.push((mirror, mirror.target.relation_names(&session)?));
+        }
+
+        // Find the query's references to mirrored tables.
         let has = |tables: &[String], name: &str| {
             tables.iter().any(|table| table.eq_ignore_ascii_case(name))
         };
-        let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
+        let is_table = tables_by_mirror
+            .iter()
+            .any(|(_, tables)| has(tables, &self.asked));
         if !is_table && !self.asked.contains(char::is_whitespace) {
             return Err(Error::not_found(format!(
                 "no mirror has a table {}: give a table's name, or a query",
@@ -50,7 +53,7 @@ impl BoundQuery for AllBranchesQuery {
         // Other references are to ordinary tables, and stay as they are.
         references.retain(|reference| {
             reference.schema.is_empty()
-                && known
+                && tables_by_mirror
                     .iter()
                     .any(|(_, tables)| has(tables, &reference.table))
         });
@@ -59,9 +62,11 @@ impl BoundQuery for AllBranchesQuery {
                 "the query reads no table that a mirror has: name one without a schema",
             ));
         }
+
+        // Rewrite the query for each branch.
         let mut branches: BTreeMap<String, Sql> = BTreeMap::new();
         let mut incomplete = BTreeMap::new();
-        for (mirror, tables) in &known {
+        for (mirror, tables) in &tables_by_mirror {
             // A branch may have several mirrors, of which the first complete one answers.
             let branch = mirror.source.identity().branch;
             if let Some(missing) = references
@@ -74,7 +79,7 @@ impl BoundQuery for AllBranchesQuery {
                     .iter()
                     .map(|named| (named.clone(), mirror.target.table(&named.table)));
                 let query = replace(sql.trim_end().trim_end_matches(';'), sources.collect())?;
-                // The query may end with a comment.
+                // The query may end with a comment, so close the parenthesis on a new line.
                 entry.insert(sql!("({query}\n)"));
             }
         }
@@ -88,35 +93,41 @@ impl BoundQuery for AllBranchesQuery {
                 )));
             }
         }
-        let mut names = Names::default();
-        let mut types = BTreeMap::new();
-        for (branch, query) in &branches {
-            for row in session.query(&sql!(
-                "SELECT column_name, column_type FROM (DESCRIBE FROM {query})"
-            ))? {
-                let Ok([Some(column), Some(own)]) = <[_; 2]>::try_from(row) else {
-                    continue;
-                };
-                let (first, known) = types
-                    .entry(column.to_ascii_lowercase())
-                    .or_insert((branch, own.clone()));
-                if (own == "VARCHAR") != (known == "VARCHAR") {
-                    return Err(Error::input(format!(
-                        "the column {column} is {known} on the branch {first}, and {own} on {branch}: cast it in the query"
-                    )));
-                }
-                names.keep(&column);
-            }
-        }
+
+        let mut names = column_names(&session, &branches)?;
         let name = ident(&names.claim("branch"));
         let rows = branches.iter().map(|(branch, query)| {
             let branch = literal(branch);
             sql!("SELECT {branch} AS {name}, * FROM {query}")
         });
         let rows = rows.joined(" UNION ALL BY NAME ");
-        match wanted {
+        match fetch {
             Fetch::Columns => session.query_result(&sql!("FROM ({rows}) LIMIT 0")),
             Fetch::Rows => session.query_result(&rows),
         }
     }
+}
+
+/// Returns the column names of the branches' queries. Fails if a column is text on one branch and
+/// has another type on another.
+fn column_names(session: &Session, branches: &BTreeMap<String, Sql>) -> Result<Names> {
+    let mut names = Names::default();
+    let mut types = BTreeMap::new();
+    for (branch, query) in branches {
+        let describe = sql!("SELECT column_name, column_type FROM (DESCRIBE FROM {query})");
+        for mut row in session.query(&describe)?.into_iter().map(Row::from) {
+            let column: String = row.get()?;
+            let column_type: String = row.get()?;
+            let (first_branch, first_type) = types
+                .entry(column.to_ascii_lowercase())
+                .or_insert((branch, column_type.clone()));
+            if (column_type == "VARCHAR") != (first_type == "VARCHAR") {
+                return Err(Error::input(format!(
+                    "the column {column} is {first_type} on the branch {first_branch}, and {column_type} on {branch}: cast it in the query"
+                )));
+            }
+            names.keep(&column);
+        }
+    }
+    Ok(names)
 }

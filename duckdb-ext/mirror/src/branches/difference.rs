@@ -32,17 +32,18 @@ pub struct BranchDifference {
 }
 
 impl BoundQuery for BranchDifference {
-    fn execute(&self, wanted: Fetch) -> Result<QueryResult> {
+    fn execute(&self, fetch: Fetch) -> Result<QueryResult> {
         let BranchDifference {
             sessions, from, to, ..
         } = self;
         let session = sessions.lease()?;
-        if wanted == Fetch::Columns {
+        if fetch == Fetch::Columns {
             // Do not take the lake's lock: the worker may hold it while it binds a view that calls
             // this.
             let ((_, old), (_, new)) = self.sides(&session)?;
             return session.query_result(&self.no_rows(&old, &new));
         }
+
         // Keep mirrors from changing the lakes' tables during the comparison.
         let _lake = from.lake_lock.as_deref().map(Mutex::lock);
         let is_another = |lake_lock: &&Arc<Mutex<()>>| {
@@ -83,24 +84,23 @@ impl BranchDifference {
                 to.target.table(&new.name)
             )));
         };
-        let changes = net(&[differing])
+        let (_, changes) = net(&[differing])
             .into_iter()
             .find(|(name, _)| *name == new.source)
-            .unwrap_or_default()
-            .1;
+            .unwrap_or_default();
         let keys: Vec<&[Value]> = changes
             .changes
             .iter()
             .map(|(key, _)| key.as_slice())
             .collect();
+
         // The key types may differ, and both sides may use the same temporary table for their keys,
         // so the first side is materialized.
         rows_of(session, from, &old, &keys, |old_rows| {
-            session
-                .run(&sql!(
-                    "CREATE TEMP TABLE {BEFORE} AS SELECT t.* FROM {old_rows}"
-                ))
-                .map(drop)
+            session.run(&sql!(
+                "CREATE TEMP TABLE {BEFORE} AS SELECT t.* FROM {old_rows}"
+            ))?;
+            Ok(())
         })?;
         rows_of(session, to, &new, &keys, |new_rows| {
             session.query_result(&statement((&old, &sql!("{BEFORE} AS t")), (&new, new_rows)))
@@ -132,13 +132,13 @@ impl BranchDifference {
         &self,
         mirror: &Mirror,
         tables: &Tables,
-        is_it: impl Fn(&MirrorTable) -> bool,
+        is_match: impl Fn(&MirrorTable) -> bool,
     ) -> Result<MirrorTable> {
-        let found = tables
+        let table = tables
             .iter()
-            .find(|table| is_it(table))
+            .find(|table| is_match(table))
             .map(|table| (**table).clone());
-        found.ok_or_else(|| {
+        table.ok_or_else(|| {
             let mut names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
             names.sort_unstable();
             Error::not_found(format!(
@@ -182,6 +182,7 @@ fn version_and_tables(session: &Session, mirror: &Mirror) -> Result<(Version, Ta
     Ok((state.version, state::read_tables(session, &mirror.target)?))
 }
 
+/// Returns the query that labels the old and the new rows with their kinds of change, by key.
 fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTable, &Sql)) -> Sql {
     let key_of = |table: &MirrorTable| -> Vec<Sql> {
         table
@@ -198,16 +199,18 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
         .iter()
         .zip(&new_key)
         .enumerate()
-        .map(|(at, (one, other))| {
-            // DuckDB would otherwise cast the text to the other type, which may fail.
+        .map(|(at, (old_column, new_column))| {
+            // If only one key is text, compare both as text. DuckDB would otherwise cast the text
+            // to the other type, which may fail.
             let cast = if is_text(old, at) == is_text(new, at) {
                 ""
             } else {
                 "::VARCHAR"
             };
-            sql!("o.{one}{cast} IS NOT DISTINCT FROM n.{other}{cast}")
+            sql!("o.{old_column}{cast} IS NOT DISTINCT FROM n.{new_column}{cast}")
         });
     let same = same.joined(" AND ");
+
     let mut names = Names::default();
     for (name, _) in old.output_columns().into_iter().chain(new.output_columns()) {
         names.keep(name);
@@ -221,23 +224,21 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
             "SELECT CASE WHEN EXISTS (FROM {other} WHERE {same}) THEN '{both}' ELSE '{alone}' END AS {change_type}, * FROM {rows}"
         )
     };
+
     // A key column that was renamed appears as two columns of the result.
     let is_old = sql!("{change_type} IN ('delete', 'update_preimage')");
-    let order =
-        old_key
-            .iter()
-            .zip(&new_key)
-            .zip(new.key_columns())
-            .map(|((one, other), column)| {
-                if one == other {
-                    one.clone()
-                } else {
-                    sql!(
-                        "if({is_old}, TRY_CAST({one} AS {0}), TRY_CAST({other} AS {0}))",
-                        column.column_type
-                    )
-                }
-            });
+    let order = old_key.iter().zip(&new_key).zip(new.key_columns()).map(
+        |((old_column, new_column), column)| {
+            if old_column == new_column {
+                old_column.clone()
+            } else {
+                sql!(
+                    "if({is_old}, TRY_CAST({old_column} AS {0}), TRY_CAST({new_column} AS {0}))",
+                    column.column_type
+                )
+            }
+        },
+    );
     sql!(
         "WITH _maniac_old AS MATERIALIZED (SELECT t.* FROM {old_rows}), \
          _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) FROM ({} UNION ALL BY NAME {}) \

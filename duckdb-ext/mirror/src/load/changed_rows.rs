@@ -23,45 +23,50 @@ pub(crate) fn register(
     changes: &NetTable,
     before: Version,
 ) -> Option<[(Handle, Sql); 2]> {
-    // A computed value would keep its collation, which the table's column does not have.
-    let mut shown = table
+    // A computed value would keep its collation, which the table's column does not have. So an
+    // expression that may have a collation rules out the source's rows.
+    let mut outputs = table
         .projection
         .iter()
         .flat_map(|projection| &projection.outputs);
-    let may_collate = shown
+    let may_collate = outputs
         .any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
-    if changes.changes.is_empty() || may_collate {
+    if changes.changes.is_empty() || may_collate || changes.has_patches() {
         return None;
     }
-    if changes.has_patches() {
-        return None;
-    }
+
     let new: Vec<Row> = changes.rows().cloned().collect();
-    let old = look_up(source, table, &changes.keys(Net::was_there), before).inspect_err(|error| {
-        tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
-    });
-    let old: Vec<Row> = old.ok()?.into_iter().collect::<Option<_>>()?;
+    let old = match look_up(source, table, &changes.keys(Net::was_there), before) {
+        Ok(rows) => rows,
+        Err(error) => {
+            tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
+            return None;
+        }
+    };
+    // Give up unless every row was found.
+    let old: Vec<Row> = old.into_iter().collect::<Option<_>>()?;
+
     // The mirror has rounded or rejected any value that does not fit its column's type, so it holds
-    // another value than the source.
+    // another value than the source. Only the mirror's table has such an old row.
     let fits = |row: &Row| {
         row.iter()
             .zip(&table.columns)
             .all(|(value, column)| fit(value, column.column_type).is_some())
     };
-    old.iter().all(fits).then(|| {
-        [old, new].map(|rows| {
-            let (handle, from) = Arc::new(RowsJob {
-                table: table.clone(),
-                rows,
-            })
-            .register(session);
-            (
-                handle,
-                table
-                    .projection
-                    .as_ref()
-                    .map_or_else(|| from.clone(), |projection| projection.table_of(&from)),
-            )
-        })
-    })
+    if !old.iter().all(fits) {
+        return None;
+    }
+
+    let register_rows = |rows: Vec<Row>| {
+        let job = Arc::new(RowsJob {
+            table: table.clone(),
+            rows,
+        });
+        let (handle, from) = job.register(session);
+        match &table.projection {
+            Some(projection) => (handle, projection.table_of(&from)),
+            None => (handle, from),
+        }
+    };
+    Some([register_rows(old), register_rows(new)])
 }

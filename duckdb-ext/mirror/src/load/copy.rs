@@ -82,19 +82,15 @@ impl CopyJob {
         table: &MirrorTable,
         on_mismatch: OnMismatch,
     ) -> CopyJob {
-        let findings = table.columns.iter().map(|_| Findings::default()).collect();
-        let (counter, rounded, failure) = Default::default();
-        let table = table.clone();
-        let output = CopyOutput::Rows;
         CopyJob {
             scan,
-            table,
-            output,
+            table: table.clone(),
+            output: CopyOutput::Rows,
             on_mismatch,
-            counter,
-            rounded,
-            findings,
-            failure,
+            counter: Arc::default(),
+            rounded: AtomicU64::new(0),
+            findings: table.columns.iter().map(|_| Findings::default()).collect(),
+            failure: Mutex::new(None),
             activity: None,
         }
     }
@@ -140,7 +136,10 @@ impl CopyJob {
 
     /// Returns the error that has aborted the copy, if any.
     pub(crate) fn take_failure(&self) -> Result<()> {
-        self.failure.lock().take().map_or(Ok(()), Err)
+        match self.failure.lock().take() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Returns the replacement for a value that does not fit its column: a rounded value, or NULL.
@@ -161,6 +160,7 @@ impl CopyJob {
             self.rounded.fetch_add(1, Ordering::Relaxed);
             return Ok(rounded);
         }
+
         if self.on_mismatch.of(&self.table.columns[column]) != OnMismatch::Error {
             let Findings {
                 has_rejects,
@@ -226,6 +226,7 @@ pub(crate) fn widen(
     };
     let mut profiles: Vec<ValueProfile> = columns.iter().map(profile).collect();
     ValueProfile::count_all(&mut profiles, &mut *reader)?;
+
     for (index, profile) in columns.iter().zip(profiles) {
         let column = &table.columns[*index];
         let wider = match column.column_type {
@@ -233,15 +234,17 @@ pub(crate) fn widen(
             ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
             _ => profile.next_type(column, target.has_hugeint()),
         };
-        // One transaction may have converted all values back, as from milliseconds to texts.
+        // One transaction may have converted all values back, as from milliseconds to texts. So
+        // try the declared type before settling for VARCHAR.
         let may_narrow =
             wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);
-        match (may_narrow && table.history().is_none())
-            .then(|| narrowed(source, at, table, *index))
-            .transpose()?
+        if may_narrow
+            && table.history().is_none()
+            && let Some(declared) = narrowed(source, at, table, *index)?
         {
-            Some(Some(declared)) => table.columns[*index] = declared,
-            _ => table.columns[*index].widen(wider),
+            table.columns[*index] = declared;
+        } else {
+            table.columns[*index].widen(wider);
         }
     }
     bind(session, target, table)
@@ -262,6 +265,8 @@ pub(crate) fn copy_table(
     if writer.is_retired(&table.name) {
         copied.widened = widen_before_reuse(writer.connection(), source, at, table, on_mismatch)?;
     }
+
+    // Each pass copies all rows, and finds the columns that need a wider type for the next pass.
     loop {
         let scan = source.scan(at, &table.source)?;
         writer.create_table(table, &scan)?;
@@ -275,11 +280,10 @@ pub(crate) fn copy_table(
         } = writer.connection();
         let (_handle, from) = job.clone().register(session);
         let rows = table.rows_of(&from);
-        let order = table
-            .projection
-            .as_ref()
-            .filter(|_| !target.has_layouts())
-            .and_then(|projection| projection.order());
+        let order = match &table.projection {
+            Some(projection) if !target.has_layouts() => projection.order(),
+            _ => None,
+        };
         // DuckDB reads the pages in parallel only if it need not preserve their order.
         prefer_order(session, order.is_some())?;
         let order = order.unwrap_or_default();
@@ -290,6 +294,7 @@ pub(crate) fn copy_table(
         let filled = writer.fill(table, &fill);
         job.take_failure()?;
         copied.rows = filled?;
+
         let rejected = job.columns_with(|findings| &findings.has_rejects);
         let widened = job.columns_to_widen();
         if widened.is_empty() {
@@ -298,6 +303,8 @@ pub(crate) fn copy_table(
             }
             copied.rounded = job.rounded.load(Ordering::Relaxed);
             writer.filled(table, copied.rows)?;
+
+            // The copy has written NULL for rejected values. Scan again to record them.
             let Connection {
                 session, target, ..
             } = writer.connection();
@@ -318,6 +325,7 @@ pub(crate) fn copy_table(
                 reject_failed_rows(writer.connection(), table, rejects, on_mismatch, at, &rows)?;
             return Ok(copied);
         }
+
         copied.widened += widened.len() as u64;
         let Connection {
             session, target, ..
@@ -344,10 +352,10 @@ fn widen_before_reuse(
         session, target, ..
     } = connection;
     let present = target.describe(session, &table.name)?;
-    let changes_type = |(name, wanted): &(&str, Sql)| {
+    let changes_type = |(name, new_type): &(&str, Sql)| {
         present
             .iter()
-            .any(|(other, data_type)| other == name && data_type != wanted.as_str())
+            .any(|(other, data_type)| other == name && data_type != new_type.as_str())
     };
     let mut widened = 0;
     while table.output_columns().iter().any(changes_type) {
@@ -374,11 +382,9 @@ fn widen_before_reuse(
 
 /// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.
 pub(crate) fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
-    match session
-        .value("SELECT current_setting('lock_configuration')::VARCHAR")?
-        .as_deref()
-    {
-        Some("true") => Ok(()),
-        _ => session.set("preserve_insertion_order", is_ordered),
+    let is_locked = session.value("SELECT current_setting('lock_configuration')::VARCHAR")?;
+    if is_locked.as_deref() == Some("true") {
+        return Ok(());
     }
+    session.set("preserve_insertion_order", is_ordered)
 }

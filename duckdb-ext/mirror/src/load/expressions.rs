@@ -57,6 +57,7 @@ pub fn check_deterministic(session: &Lease, source: &SourceTable, mapping: &Mapp
         let mapping_error =
             |message| table_error(&source.name, MappingError::new(key.clone(), message));
         let mut uses = read(session, expression)?.map_err(mapping_error)?;
+        // A name that is not a column may be a function that is written without parentheses.
         let is_column = |name: &String| {
             source
                 .columns
@@ -68,11 +69,11 @@ pub fn check_deterministic(session: &Lease, source: &SourceTable, mapping: &Mapp
                 .into_iter()
                 .filter(|name| !is_column(name)),
         );
-        let nondeterministic = match uses
+        let session_dependent = uses
             .functions
             .iter()
-            .find(|name| SESSION_DEPENDENT.contains(&name.as_str()))
-        {
+            .find(|name| SESSION_DEPENDENT.contains(&name.as_str()));
+        let nondeterministic = match session_dependent {
             Some(name) => Some(name.clone()),
             None => nondeterministic(session, &uses)?,
         };
@@ -99,10 +100,14 @@ fn nondeterministic(session: &Lease, uses: &Uses) -> Result<Option<String>> {
         "SELECT type_name FROM duckdb_types() WHERE lower(type_name) IN ({}) AND NOT internal",
         literals(&uses.types)
     );
-    let queries = [(&uses.functions, functions), (&uses.types, types)]
-        .into_iter()
-        .filter(|(names, _)| !names.is_empty());
-    let queries: Vec<Sql> = queries.map(|(_, query)| query).collect();
+
+    let mut queries = Vec::new();
+    if !uses.functions.is_empty() {
+        queries.push(functions);
+    }
+    if !uses.types.is_empty() {
+        queries.push(types);
+    }
     if queries.is_empty() {
         return Ok(None);
     }
@@ -123,22 +128,23 @@ pub(crate) fn form(
     let Some(mapping) = mappings.get(&source.name) else {
         return Ok(None);
     };
-    let mut form = MirrorTable::of_source(source, &mut Names::default(), &Names::default());
+    let mut table = MirrorTable::of_source(source, &mut Names::default(), &Names::default());
     if let Some(former) = former {
-        keep_widened(former, &mut form);
+        keep_widened(former, &mut table);
     }
-    // A column that the former mapping did not use was VARCHAR without having been widened.
-    for column in &mut form.columns {
+    // A column that the former mapping did not use was VARCHAR without having been widened, so give
+    // it its declared type again.
+    for column in &mut table.columns {
         if column.column_type == ColumnType::Varchar && column.narrower.is_empty() {
             column.column_type = ColumnType::of_declared(&column.declared);
         }
     }
-    form.name = mapping
+    table.name = mapping
         .target
         .clone()
         .unwrap_or_else(|| source.name.clone());
-    project(session, target, mapping, &mut form)?;
-    Ok(Some(form))
+    project(session, target, mapping, &mut table)?;
+    Ok(Some(table))
 }
 
 /// Sets a table's projection from its mapping.
@@ -150,14 +156,16 @@ pub(crate) fn project(
 ) -> Result<()> {
     let mut names = BTreeSet::new();
     for (key, expression) in mapping.expressions() {
-        let uses = read(session, expression)?;
-        names.extend(
-            uses.map_err(|message| table_error(&table.source, MappingError::new(key, message)))?
-                .names,
-        );
+        match read(session, expression)? {
+            Ok(uses) => names.extend(uses.names),
+            Err(message) => {
+                return Err(table_error(&table.source, MappingError::new(key, message)));
+            }
+        }
     }
     if let Some(reserved) = target.downstream_reserved_names() {
-        // The lake tier adopts the mapping later, when an error can no longer reach the caller.
+        // The lake tier adopts the mapping later, when an error can no longer reach the caller. So
+        // check the mapping against the lake's reserved names now.
         map_table(mapping, &mut table.clone(), &names, &reserved)
             .map_err(|problem| table_error(&table.source, problem))?;
     }
@@ -171,6 +179,8 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
     let Some(projection) = &table.projection else {
         return Ok(());
     };
+
+    // Let DuckDB describe the mapping of a row of NULLs that has the table's types.
     let columns = projection.inputs.iter().zip(&table.columns);
     let columns =
         columns.map(|(name, column)| sql!("NULL::{} AS {}", column.column_type, ident(name)));
@@ -183,17 +193,23 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
     let types = match describe(&projection.rows_of(&row)) {
         Ok(types) => types.into_iter().flatten().flatten(),
         Err(error) => {
-            let failing = expressions(projection).find_map(|(key, expression)| {
-                let alone = describe(&sql!("(SELECT {} FROM {row})", null_on_error(&expression)));
-                Some(MappingError::new(key, reason(&alone.err()?, table)))
-            });
-            return Err(failing.map_or(error, |problem| table_error(&table.source, problem)));
+            // Bind each expression alone, to tell the user which one is at fault.
+            for (key, expression) in expressions(projection) {
+                let alone = sql!("(SELECT {} FROM {row})", null_on_error(&expression));
+                if let Err(cause) = describe(&alone) {
+                    let problem = MappingError::new(key, reason(&cause, table));
+                    return Err(table_error(&table.source, problem));
+                }
+            }
+            return Err(error);
         }
     };
     let mut projection = Projection::clone(projection);
     for (column, data_type) in projection.outputs.iter_mut().zip(types) {
         column.data_type = Sql::unchecked(data_type);
     }
+
+    // Refuse the types and the layout that the target does not support.
     let refused = projection
         .outputs
         .iter()
@@ -220,6 +236,7 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
             MappingError::new("indexes", message),
         ));
     }
+
     let projection = Arc::new(projection);
     table.projection = Some(projection.clone());
     projection
@@ -255,18 +272,18 @@ fn table_error(table: &str, MappingError { key, message }: MappingError) -> Erro
 }
 
 /// Returns the error for a mapping whose table name is in use.
-pub(crate) fn name_taken(form: MirrorTable) -> Error {
+pub(crate) fn name_taken(table: MirrorTable) -> Error {
     let message = format!(
         "the mirror has a table {} already: choose another name",
-        form.name
+        table.name
     );
-    table_error(&form.source, MappingError::new("target", message))
+    table_error(&table.source, MappingError::new("target", message))
 }
 
 /// Returns DuckDB's message about an expression, without the error class and the statement.
 fn reason(error: &Error, table: &MirrorTable) -> String {
     if let Some(DatabaseCause::MissingColumn(column)) = error.database_cause() {
-        let known: Vec<&str> = table
+        let columns: Vec<&str> = table
             .columns
             .iter()
             .map(|column| column.source.as_str())
@@ -274,7 +291,7 @@ fn reason(error: &Error, table: &MirrorTable) -> String {
         return format!(
             "{} has no column {column}, only {}",
             table.source,
-            known.join(", ")
+            columns.join(", ")
         );
     }
     maniac_duckdb_host::without_class(error)
@@ -283,41 +300,55 @@ fn reason(error: &Error, table: &MirrorTable) -> String {
 /// Returns the names that an expression uses, or why it is not a scalar expression over one row.
 fn read(session: &Session, expression: &str) -> Result<std::result::Result<Uses, String>> {
     let parse = |expression: &str| parse_queries(session, &format!("SELECT ({expression}\n)"));
-    let mut whole = match parse(expression)? {
+    let mut tree = match parse(expression)? {
         Ok(statements) => Json::from(statements),
         Err(error) => return Ok(Err(error.message)),
     };
-    let expressions = |tree: &mut Json| tree.pointer_mut("/0/node/select_list").map(Json::take);
-    let read = expressions(&mut whole);
-    let mut other = Json::from(parse("1")?.unwrap_or_default());
-    expressions(&mut other);
-    // An unbalanced parenthesis could add clauses, so the rest of the tree must be unchanged.
-    let Some(Json::Array(read)) = read.filter(|_| whole == other) else {
+
+    // An unbalanced parenthesis could add clauses. So without its select list, the tree must equal
+    // that of a trivial query.
+    let take_select_list =
+        |tree: &mut Json| tree.pointer_mut("/0/node/select_list").map(Json::take);
+    let select_list = take_select_list(&mut tree);
+    let mut trivial_tree = Json::from(parse("1")?.unwrap_or_default());
+    take_select_list(&mut trivial_tree);
+    if tree != trivial_tree {
+        return Ok(Err(NOT_ONE.to_string()));
+    }
+    let Some(Json::Array(select_list)) = select_list else {
         return Ok(Err(NOT_ONE.to_string()));
     };
-    let [expression] = read.as_slice() else {
+    let [expression] = select_list.as_slice() else {
         return Ok(Err(NOT_ONE.to_string()));
     };
+
     let mut uses = Uses::default();
-    Ok(uses.walk(expression).map(|()| uses))
+    match uses.walk(expression) {
+        Ok(()) => Ok(Ok(uses)),
+        Err(reason) => Ok(Err(reason)),
+    }
 }
 
 const NOT_ONE: &str = "that is not one expression";
 
 impl Uses {
+    /// Adds the names in DuckDB's syntax tree of an expression, or says why it is not allowed.
     fn walk(&mut self, tree: &Json) -> std::result::Result<(), String> {
+        if let Json::Array(items) = tree {
+            for item in items {
+                self.walk(item)?;
+            }
+        }
         let Json::Object(fields) = tree else {
-            return tree
-                .as_array()
-                .into_iter()
-                .flatten()
-                .try_for_each(|item| self.walk(item));
+            return Ok(());
         };
+
         let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default();
         if text("type").ends_with("TYPE_INFO") {
             let name = [text("name"), text("user_type_name")].concat();
-            self.types
-                .extend((!name.is_empty()).then(|| name.to_lowercase()));
+            if !name.is_empty() {
+                self.types.insert(name.to_lowercase());
+            }
         }
         match text("class") {
             "SUBQUERY" | "WINDOW" => {
@@ -341,10 +372,12 @@ impl Uses {
                 self.names
                     .extend(names.filter_map(Json::as_str).map(str::to_ascii_lowercase));
             }
-            "TYPE" => drop(self.types.insert(text("type_name").to_lowercase())),
+            "TYPE" => {
+                self.types.insert(text("type_name").to_lowercase());
+            }
             "FUNCTION" => {
                 self.functions.insert(text("function_name").to_lowercase());
-                // The parser takes the column in `x.abs()` for a schema.
+                // The parser takes the column in `x.abs()` for a schema, so count that as a name.
                 let before_dot = [text("catalog"), text("schema")]
                     .into_iter()
                     .filter(|name| !name.is_empty());
@@ -352,6 +385,9 @@ impl Uses {
             }
             _ => {}
         }
-        fields.values().try_for_each(|field| self.walk(field))
+        for field in fields.values() {
+            self.walk(field)?;
+        }
+        Ok(())
     }
 }

@@ -15,16 +15,15 @@ pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: b
         };
         let is_text = column.column_type == ColumnType::Varchar;
         let is_wide = match declared {
-            // A history may still have keys that are texts.
+            // A history may still have keys that are texts, so its key stays VARCHAR.
             ColumnType::Untyped => is_text && !(table.in_key(*index) && table.history().is_some()),
             _ => is_text || of_any_type,
         };
         let has_bytes = |value: &Value| matches!(value, Value::Text(_) | Value::Blob(_));
         let may_narrow = |row: &RowChange| {
             let old = row.old_value(*index);
-            let new = row
-                .new_value(*index)
-                .or(old.filter(|_| !row.removes(*index)));
+            let retained = if row.removes(*index) { None } else { old };
+            let new = row.new_value(*index).or(retained);
             let removes_bytes = old.is_some_and(has_bytes) && !new.is_some_and(has_bytes);
             match declared {
                 ColumnType::Untyped => removes_bytes,
@@ -80,8 +79,7 @@ pub(crate) fn narrowed(
         }
         fits || (is_text && !profile.is_decided())
     })?;
-    Ok(
-        (fits || (is_text && profile.next_type(&column, false) != ColumnType::Varchar))
-            .then_some(column),
-    )
+
+    let can_narrow = fits || (is_text && profile.next_type(&column, false) != ColumnType::Varchar);
+    Ok(can_narrow.then_some(column))
 }

@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_base::Version;
-use maniac_duckdb_host::{Session, TableWriter};
+use maniac_duckdb_host::{Row, Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
     Cell, ColumnType, MirrorColumn, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit,
@@ -31,6 +31,15 @@ pub(crate) struct Rejects {
     is_stale: std::cell::Cell<bool>,
     /// True if the table was created since the last call of `take_created`.
     is_created: bool,
+}
+
+/// The position of a value that does not fit its column's type.
+#[derive(Clone, Copy)]
+struct Mismatch {
+    /// The index in the table's net changes.
+    change: usize,
+    /// The index in the table's columns.
+    column: usize,
 }
 
 /// The result of applying the mismatch policy to a table's changes.
@@ -89,7 +98,7 @@ impl Rejects {
         if !self.is_stale.get() {
             return Ok(false);
         }
-        let mut columns = HashMap::<_, HashSet<_>>::new();
+        let mut columns = HashMap::<String, HashSet<String>>::new();
         let rejects = target.table(REJECTS_TABLE);
         let query = sql!(
             "SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"
@@ -99,13 +108,18 @@ impl Rejects {
         } else {
             Vec::new()
         };
-        for row in rows {
-            if let Ok([Some(table), column]) = <[_; 2]>::try_from(row) {
+        for mut row in rows.into_iter().map(Row::from) {
+            let table = row.optional()?;
+            let column = row.optional::<String>()?;
+            if let Some(table) = table {
                 columns.entry(table).or_default().extend(column);
             }
         }
+
         self.is_stale.set(false);
-        Ok(std::mem::replace(&mut self.columns, columns) != self.columns)
+        let has_changed = columns != self.columns;
+        self.columns = columns;
+        Ok(has_changed)
     }
 
     /// Returns true if a column had rejected values at the last refresh.
@@ -179,54 +193,46 @@ impl Rejects {
     ) -> Result<Resolution> {
         let rounded = round(table, changes, on_mismatch);
         let mismatches = mismatches(table, changes);
-        let is_error = |column: usize| on_mismatch.of(&table.columns[column]) == OnMismatch::Error;
-        if let Some((change, column)) = mismatches.iter().find(|(_, column)| is_error(*column)) {
-            let (key, net) = &changes.changes[*change];
-            return Err(mismatch_error(
-                table,
-                *column,
-                value_of(net, *column),
-                key.iter().cloned(),
-            ));
+
+        // Before writing anything, find out whether the policy stops the mirror or widens a column.
+        let mut widened = Vec::new();
+        for &Mismatch { change, column } in &mismatches {
+            let (key, net) = &changes.changes[change];
+            let value = value_of(net, column);
+            if on_mismatch.of(&table.columns[column]) == OnMismatch::Error {
+                return Err(mismatch_error(table, column, value, key.iter().cloned()));
+            }
+            if !on_mismatch.rejects(table, column, value) {
+                widened.push(column);
+            }
         }
-        let needs_wider_type = |(change, column): &&(usize, usize)| {
-            !on_mismatch.rejects(
-                table,
-                *column,
-                value_of(&changes.changes[*change].1, *column),
-            )
-        };
-        let mut widened: Vec<usize> = mismatches
-            .iter()
-            .filter(needs_wider_type)
-            .map(|(_, column)| *column)
-            .collect();
         widened.sort_unstable();
         widened.dedup();
         if !widened.is_empty() {
             return Ok(Resolution::Widen(widened));
         }
+
+        // Delete the rejects that the changes make obsolete, and add the new ones.
         let replaces_values = || {
             changes
                 .changes
                 .iter()
                 .any(|(_, net)| !matches!(net, Net::Insert(_)))
         };
-        if self.may_have(&table.name)
-            && replaces_values()
-            && exists(session, target)?
-            && remove(session, target, table, changes)? > 0
-        {
-            self.is_stale.set(true);
+        if self.may_have(&table.name) && replaces_values() && exists(session, target)? {
+            let removed = remove(session, target, table, changes)?;
+            if removed > 0 {
+                self.is_stale.set(true);
+            }
         }
         if !mismatches.is_empty() {
             self.create_table(session, target)?;
             add(session, target, table, changes, &mismatches, at)?;
         }
-        if mismatches
+        let has_new_column = mismatches
             .iter()
-            .any(|(_, column)| !self.has(&table.name, &table.columns[*column].name))
-        {
+            .any(|mismatch| !self.has(&table.name, &table.columns[mismatch.column].name));
+        if has_new_column {
             self.mark(&table.name);
         }
         Ok(Resolution::Fitting {
@@ -245,7 +251,7 @@ fn exists(session: &Session, target: &Target) -> Result<bool> {
 /// Converts inserted rows to the values that the table would store, without writing rejects.
 pub(crate) fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatch) {
     round(table, rows, on_mismatch);
-    for (change, column) in mismatches(table, rows) {
+    for Mismatch { change, column } in mismatches(table, rows) {
         if let (_, Net::Insert(row)) = &mut rows.changes[change] {
             row[column] = Value::Null;
         }
@@ -331,21 +337,19 @@ fn round(table: &MirrorTable, changes: &mut NetTable, on_mismatch: OnMismatch) -
     count
 }
 
-/// Returns the change index and the column index of each mismatched value.
-fn mismatches(table: &MirrorTable, changes: &NetTable) -> Vec<(usize, usize)> {
-    let mut found = Vec::new();
+/// Returns the position of each mismatched value.
+fn mismatches(table: &MirrorTable, changes: &NetTable) -> Vec<Mismatch> {
+    let mut mismatches = Vec::new();
     for (change, (_, net)) in changes.changes.iter().enumerate() {
-        let differs = |index: &usize| {
-            net.value(*index)
-                .is_some_and(|value| is_mismatch(table, *index, value))
-        };
-        found.extend(
-            (0..table.columns.len())
-                .filter(differs)
-                .map(|index| (change, index)),
-        );
+        for column in 0..table.columns.len() {
+            if let Some(value) = net.value(column)
+                && is_mismatch(table, column, value)
+            {
+                mismatches.push(Mismatch { change, column });
+            }
+        }
     }
-    found
+    mismatches
 }
 
 fn value_of(net: &Net, column: usize) -> &Value {
@@ -379,13 +383,10 @@ fn remove(
             Net::Insert(_) => {}
             Net::Replace(_) | Net::Delete => writer.push([key(), Cell::Null])?,
             Net::Patch(values) => {
-                for (column, _) in table
-                    .columns
-                    .iter()
-                    .zip(values)
-                    .filter(|(_, value)| value.is_some())
-                {
-                    writer.push([key(), Cell::Bytes(column.name.as_bytes())])?;
+                for (column, value) in table.columns.iter().zip(values) {
+                    if value.is_some() {
+                        writer.push([key(), Cell::Bytes(column.name.as_bytes())])?;
+                    }
                 }
             }
         }
@@ -406,11 +407,11 @@ fn add(
     target: &Target,
     table: &MirrorTable,
     changes: &mut NetTable,
-    mismatches: &[(usize, usize)],
+    mismatches: &[Mismatch],
     at: Version,
 ) -> Result<()> {
     let mut writer = TableWriter::open(session, &target.catalog, &target.schema, REJECTS_TABLE)?;
-    for (change, column) in mismatches {
+    for Mismatch { change, column } in mismatches {
         let (key, net) = &mut changes.changes[*change];
         let shape = &table.columns[*column];
         let Some(slot) = value_in(net, *column) else {

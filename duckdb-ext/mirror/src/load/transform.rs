@@ -1,7 +1,7 @@
 //! Evaluates a mapping's expressions for the rows of a batch, and handles their failures.
 
 use maniac_base::Version;
-use maniac_duckdb_host::Handle;
+use maniac_duckdb_host::{Handle, Row};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch, REJECTS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};
@@ -53,27 +53,26 @@ pub(crate) fn reject_failed_rows(
             .as_ref()
             .and_then(|projection| projection.failures(from))
     };
+    // Without an expression that can fail, there is no query for failures.
     if failures(&Sql::default()).is_none() {
         return Ok(0);
     }
+
     let (_handle, from) = rows()?;
-    let first = failures(&from).map(|failures| {
-        session.query(&sql!(
-            "SELECT key::VARCHAR, column_name, reason FROM ({failures}) LIMIT 1"
-        ))
-    });
-    let first = first
-        .transpose()?
-        .unwrap_or_default()
-        .pop()
-        .map(<[Option<String>; 3]>::try_from);
-    let Some(Ok([key, column, reason])) = first else {
+    let Some(query) = failures(&from) else {
+        return Ok(0);
+    };
+    let first_failure = sql!("SELECT key::VARCHAR, column_name, reason FROM ({query}) LIMIT 1");
+    let Some(mut first_failure) = session.query(&first_failure)?.pop().map(Row::from) else {
         return Ok(0);
     };
     if on_mismatch == OnMismatch::Error {
-        let [key, reason]: [String; 2] = [key, reason].map(Option::unwrap_or_default);
-        let column =
-            column.map_or_else(|| "filter".to_string(), |column| format!("column {column}"));
+        let key = first_failure.optional()?.unwrap_or_default();
+        let column = match first_failure.optional::<String>()? {
+            Some(column) => format!("column {column}"),
+            None => "filter".to_string(),
+        };
+        let reason = first_failure.optional()?.unwrap_or_default();
         return Err(Error::Transform {
             table: table.name.clone(),
             column,
@@ -81,6 +80,7 @@ pub(crate) fn reject_failed_rows(
             reason,
         });
     }
+
     let (_handle, from) = rows()?;
     rejects.mark(&table.name);
     rejects.create_table(session, target)?;

@@ -41,8 +41,8 @@ pub(crate) fn complete(
     }
 }
 
-/// Returns the source's row for each key. A row is `None` if it does not exist, or if only a scan can
-/// find it or would be faster.
+/// Returns the source's row for each key. A row is `None` if it does not exist, or if only a scan
+/// can find it or would be faster.
 pub(crate) fn look_up(
     source: &dyn Source,
     table: &MirrorTable,
@@ -55,25 +55,30 @@ pub(crate) fn look_up(
     let mut rows = vec![None; keys.len()];
     if table.key_is_rowid {
         let rowids: Option<Vec<i64>> = keys.iter().map(|key| key.first()?.as_integer()).collect();
-        return rowids.map_or(Ok(rows), |rowids| source.rows(at, &table.source, &rowids));
+        return match rowids {
+            Some(rowids) => source.rows(at, &table.source, &rowids),
+            None => Ok(rows),
+        };
     }
     if keys.len() > MAX_SEEKS
         && keys.len() * ROWS_PER_SEEK > source.estimate_rows(at, &table.source)? as usize
     {
         return Ok(rows);
     }
-    let all: Vec<usize> = (0..table.columns.len()).collect();
+
+    let all_columns: Vec<usize> = (0..table.columns.len()).collect();
     for (key, row) in keys.iter().zip(&mut rows) {
         let names = table.key_columns().map(|column| column.source.clone());
         let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
-        // A seek fails on an application-defined collation.
-        let Ok(found) = source.seek(at, &table.source, &key) else {
+        // We cannot seek by a key with an application's own collation, so stop looking up rows.
+        let Ok(scan) = source.seek(at, &table.source, &key) else {
             break;
         };
-        found.reader(&all).read(1, &mut |_, rows| {
+        scan.reader(&all_columns).read(1, &mut |_, rows| {
             if !rows.is_empty() {
                 *row = Some(
-                    all.iter()
+                    all_columns
+                        .iter()
                         .map(|column| rows.value(0, *column).into_owned())
                         .collect(),
                 );
@@ -96,14 +101,14 @@ fn complete_by_scan(
         .iter()
         .enumerate()
         .filter(|(_, (_, net))| matches!(net, Net::Patch(_)));
-    let mut wanted: HashMap<Key, usize> = partial
+    let mut incomplete: HashMap<Key, usize> = partial
         .map(|(index, (key, _))| (Key::of(key), index))
         .collect();
-    if wanted.is_empty() {
+    if incomplete.is_empty() {
         return Ok(());
     }
-    let all: Vec<usize> = (0..table.columns.len()).collect();
-    let mut reader = source.scan(at, &table.source)?.reader(&all);
+    let all_columns: Vec<usize> = (0..table.columns.len()).collect();
+    let mut reader = source.scan(at, &table.source)?.reader(&all_columns);
     let mut key = Vec::new();
     reader.read_while(&mut |rows| {
         for row in 0..rows.len() {
@@ -114,13 +119,13 @@ fn complete_by_scan(
                     .iter()
                     .map(|index| rows.value(row, *index).into_owned()),
             );
-            if let Some(index) = wanted.remove(&Key::of(&key)) {
-                let values = all
+            if let Some(index) = incomplete.remove(&Key::of(&key)) {
+                let values = all_columns
                     .iter()
                     .map(|column| rows.value(row, *column).into_owned());
                 changes.changes[index].1 = Net::Replace(values.collect());
             }
         }
-        !wanted.is_empty()
+        !incomplete.is_empty()
     })
 }

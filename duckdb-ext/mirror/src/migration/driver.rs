@@ -64,17 +64,23 @@ impl Migration {
             ..begin_evolution(applier, table, keep)?
         };
         applier.check_alias(table, &new.mapping)?;
-        let form = evolved_table(&applier.context(), &new)?;
-        let is_own = applier
+        let evolved = evolved_table(&applier.context(), &new)?;
+        let keeps_name = applier
             .state()
             .name_of(table)
-            .is_some_and(|own| own.eq_ignore_ascii_case(&form.name));
-        if form.projection.is_some()
-            && !is_own
-            && !applier.context().state.tables.names().is_free(&form.name)
+            .is_some_and(|name| name.eq_ignore_ascii_case(&evolved.name));
+        if evolved.projection.is_some()
+            && !keeps_name
+            && !applier
+                .context()
+                .state
+                .tables
+                .names()
+                .is_free(&evolved.name)
         {
-            return Err(name_taken(form));
+            return Err(name_taken(evolved));
         }
+
         self.commit(applier, &new, &|cx| {
             records::drop_shadow(cx.sink, cx.state, cx.rejects, table)
         })
@@ -121,6 +127,7 @@ impl Migration {
             partition_by,
             ..*asked
         };
+
         applier.context().state.views.set_functions(functions);
         let plan =
             applier
@@ -148,29 +155,21 @@ impl Migration {
     pub fn roll_back(&mut self, applier: &mut Applier, table: &str) -> Result<()> {
         applier.reconcile()?;
         match applier.state().mapper.evolution_of(table) {
-            Some(
-                begun @ Evolution {
+            Some(evolution) if evolution.stage == Stage::Building => {
+                if evolution.exchanged.is_some() {
+                    // The rollback has already begun.
+                    return Ok(());
+                }
+                self.end(applier, evolution, Stage::RolledBack)
+            }
+            Some(evolution) if evolution.stage == Stage::Kept => {
+                // The kept table becomes the shadow, which catches up and is then swapped back.
+                let rollback = Evolution {
                     stage: Stage::Building,
-                    exchanged: None,
-                    ..
-                },
-            ) => self.end(applier, begun, Stage::RolledBack),
-            Some(Evolution {
-                stage: Stage::Building,
-                ..
-            }) => Ok(()),
-            Some(
-                kept @ Evolution {
-                    stage: Stage::Kept, ..
-                },
-            ) => self.commit(
-                applier,
-                &Evolution {
-                    stage: Stage::Building,
-                    ..kept
-                },
-                &|_| Ok(()),
-            ),
+                    ..evolution
+                };
+                self.commit(applier, &rollback, &|_| Ok(()))
+            }
             _ => Err(Error::input(format!(
                 "no old form of {table} is kept: give it that form with maniac_evolve"
             ))),
@@ -204,10 +203,11 @@ impl Migration {
             let mut progress = shadow.map(|shadow| (shadow.version, shadow.rows_read));
             let state = match evolution.stage {
                 Stage::Building if evolution.is_view => {
+                    let target = &applier.connection().target;
                     match applier
                         .state()
                         .views
-                        .readiness(&applier.connection().target, &evolution.shadow_name())
+                        .readiness(target, &evolution.shadow_name())
                     {
                         Readiness::Filling(rows) => {
                             progress = Some((applier.version(), rows));
@@ -242,9 +242,10 @@ impl Migration {
             .mapper
             .evolutions()
             .iter()
-            .filter(|one| one.stage == Stage::Building);
-        self.shadow
-            .take_if(|shadow| building.all(|one| one.shadow_name() != shadow.table.name));
+            .filter(|evolution| evolution.stage == Stage::Building);
+        self.shadow.take_if(|shadow| {
+            building.all(|evolution| evolution.shadow_name() != shadow.table.name)
+        });
     }
 
     /// Runs one step, and returns true if it has swapped a table or view. The failure of a shadow
@@ -260,8 +261,10 @@ impl Migration {
                 && applier.state().mapper.mapping_of(&evolution.table) == evolution.mapping
         };
         if evolution.stage == Stage::Kept || (evolution.is_copy && !is_wanted()) {
-            return self.end(applier, evolution, Stage::Done).map(|()| false);
+            self.end(applier, evolution, Stage::Done)?;
+            return Ok(false);
         }
+
         let built = if evolution.is_view {
             self.build_view(applier, &evolution)
         } else {
@@ -271,16 +274,13 @@ impl Migration {
             Ok(has_exchanged) => return Ok(has_exchanged),
             Err(error) => error,
         };
+
         applier.mark_in_doubt();
         applier.reconcile()?;
-        // The connection may have failed after the swap was committed.
-        if applier
-            .state()
-            .mapper
-            .evolution_of(&evolution.table)
-            .as_ref()
-            != Some(&evolution)
-        {
+        // The connection may have failed after the swap was committed. The stored record has then
+        // changed, and the step has succeeded.
+        let stored = applier.state().mapper.evolution_of(&evolution.table);
+        if stored.as_ref() != Some(&evolution) {
             return Ok(true);
         }
         self.failures += 1;
@@ -294,6 +294,7 @@ impl Migration {
         Ok(false)
     }
 
+    /// Runs one step for a table, and returns true if that was the swap.
     fn build(&mut self, applier: &mut Applier, evolution: &Evolution) -> Result<bool> {
         let mut shadow = match self
             .shadow
@@ -303,16 +304,17 @@ impl Migration {
             Some(shadow) => shadow,
             None => begin_shadow(&applier.context(), evolution, self.failures == 0)?,
         };
-        let stepped = applier.transaction(|cx| {
-            cx.sink.check_owner()?;
 
-            let stepped = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
-            cx.set_commit_message(&format!("{} evolves", evolution.table))
-                .map(|()| stepped)
+        let outcome = applier.transaction(|cx| {
+            cx.sink.check_owner()?;
+            let outcome = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
+            cx.set_commit_message(&format!("{} evolves", evolution.table))?;
+            Ok(outcome)
         })?;
-        match stepped {
+        match outcome {
             StepOutcome::Ready => {
-                return self.swap(applier, evolution, &shadow.table).map(|()| true);
+                self.swap(applier, evolution, &shadow.table)?;
+                return Ok(true);
             }
             StepOutcome::Outdated => shadow = begin_shadow(&applier.context(), evolution, false)?,
             StepOutcome::Created => applier.committed_schema_change(),
@@ -331,22 +333,23 @@ impl Migration {
         } = applier.connection();
         let check = match applier.state().views.readiness(target, &shadow) {
             Readiness::Stopped(reason) => return Err(Error::input(reason)),
-            Readiness::Filled(query) => {
-                check.map_or_else(|| session.query_in_background(query), Ok)?
-            }
+            Readiness::Filled(query) => match check {
+                Some(running) => running,
+                None => session.query_in_background(query)?,
+            },
             Readiness::Filling(_) => {
-                return applier.change_views(
-                    &format!("{} evolves", evolution.table),
-                    &shadow,
-                    |cx| {
-                        cx.state
-                            .views
-                            .backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
-                        cx.finish_views(false).map(|_| false)
-                    },
-                );
+                let message = format!("{} evolves", evolution.table);
+                applier.change_views(&message, &shadow, |cx| {
+                    cx.state
+                        .views
+                        .backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
+                    cx.finish_views(false)
+                })?;
+                return Ok(false);
             }
         };
+
+        // The shadow is filled. Wait briefly for its verification, or look again in the next step.
         let answer = match check.recv_timeout(CHECK_TIMEOUT) {
             Err(RecvTimeoutError::Timeout) => {
                 self.view_check = Some(check);
@@ -359,13 +362,15 @@ impl Migration {
                 "the rows of {shadow} are not those of its query"
             )));
         }
+
         let next = evolution.exchanged_at(applier.version());
         let kept_as = evolution.exchanged.is_none().then(|| next.shadow_name());
         self.commit(applier, &next, &|cx| {
             cx.state
                 .views
                 .swap(&mut *cx.sink, &evolution.table, &shadow, kept_as.as_deref())?;
-            cx.finish_views(true).map(drop)
+            cx.finish_views(true)?;
+            Ok(())
         })?;
         Ok(true)
     }
@@ -387,6 +392,8 @@ impl Migration {
         };
         self.commit(applier, &next, &|cx| {
             let stored = cx.state.tables.clone();
+
+            // Keep the live table for a rollback if possible, and drop it otherwise.
             loader::drop_stopped(cx.sink, cx.state, cx.rejects, source)?;
             match cx.state.tables.take(source) {
                 Some(old)
@@ -399,6 +406,8 @@ impl Migration {
                 Some(old) => loader::drop_table(cx.sink, cx.state, cx.rejects, &old.name)?,
                 None => {}
             }
+
+            // Give the shadow its final name.
             let name = evolution.mapping.target.as_ref().unwrap_or(source).clone();
             let table = match shadow.projection {
                 Some(_) => cx.state.claim(MirrorTable {
@@ -414,24 +423,25 @@ impl Migration {
             cx.sink.reindex(&table)?;
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);
-            cx.state.tables.position(source).map_or(Ok(()), |index| {
-                history::record(cx.sink, cx.state, index, at, None)
-            })?;
+            if let Some(index) = cx.state.tables.position(source) {
+                history::record(cx.sink, cx.state, index, at, None)?;
+            }
+
+            // Record the new mapping.
             cx.state
                 .mapper
                 .mappings_mut()
                 .set(source, evolution.mapping.clone());
             remap::start_lineage(cx, at)?;
-            for table in cx
-                .selected_tables(at)?
-                .iter()
-                .filter(|table| table.name == *source)
-            {
-                cx.state.mapper.accept(table);
+            for table in cx.selected_tables(at)? {
+                if table.name == *source {
+                    cx.state.mapper.accept(&table);
+                }
             }
             remap::record_renames(cx.sink, cx.state, &stored, [(source, source)])?;
             cx.write_tables(&stored)?;
-            cx.finish_views(true).map(drop)
+            cx.finish_views(true)?;
+            Ok(())
         })
     }
 
@@ -480,8 +490,11 @@ fn begin_evolution(applier: &mut Applier, table: &str, keep: Duration) -> Result
 
 /// Returns the first evolution that is being built, or whose old table has expired.
 fn due_evolution(applier: &Applier) -> Option<&Evolution> {
-    let is_due = |one: &&Evolution| {
-        one.stage == Stage::Building || one.kept_until_ms().is_some_and(|until| until <= now_ms())
+    let is_due = |evolution: &&Evolution| {
+        evolution.stage == Stage::Building
+            || evolution
+                .kept_until_ms()
+                .is_some_and(|until| until <= now_ms())
     };
     applier.state().mapper.evolutions().iter().find(is_due)
 }
@@ -492,14 +505,16 @@ fn begin_shadow(cx: &Context, evolution: &Evolution, reuses_old: bool) -> Result
         name: evolution.shadow_name(),
         ..evolved_table(cx, evolution)?
     };
-    let kept = evolution
-        .exchanged
-        .filter(|_| reuses_old && cx.sink.is_intact(&table));
-    let version = kept.map_or(cx.state.version, |(version, _)| Version(version));
+    let (version, is_filled) = match evolution.exchanged {
+        Some((swapped_at, _)) if reuses_old && cx.sink.is_intact(&table) => {
+            (Version(swapped_at), true)
+        }
+        _ => (cx.state.version, false),
+    };
     Ok(Shadow::new(
         table,
         version,
-        kept.is_some(),
+        is_filled,
         cx.sink.connection().source.clone(),
         cx.options.on_mismatch,
     ))
@@ -518,6 +533,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
             cx.state.version
         ))
     })?;
+
     let mut mappings = Mappings::default();
     mappings.set(table, mapping.clone());
     if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {
@@ -526,6 +542,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
             reason,
         });
     }
+
     let Connection {
         session, target, ..
     } = cx.sink.connection();
@@ -534,15 +551,18 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
         .tables
         .position(&source.name)
         .map(|index| &*cx.state.tables[index]);
-    Ok(
-        form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {
-            let mut plain =
-                MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
-            // The unused columns of a mapped table have no meaningful types to keep.
-            if let Some(former) = former.filter(|former| former.projection.is_none()) {
-                keep_widened(former, &mut plain);
-            }
-            plain
-        }),
-    )
+    if let Some(mapped) = form(session, target, &mappings, &source, former)? {
+        return Ok(mapped);
+    }
+
+    let mut plain =
+        MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
+    // The unused columns of a mapped table have no meaningful types, so keep only the widened types
+    // of an unmapped one.
+    if let Some(former) = former
+        && former.projection.is_none()
+    {
+        keep_widened(former, &mut plain);
+    }
+    Ok(plain)
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{self as host, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch};
-use maniac_model::source::{Commit, Reader, Row, Source};
+use maniac_model::source::{Commit, Extent, Reader, Row, Source, TableChange};
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::netting::{Net, NetTable, net};
 use maniac_sink::upsert::Outcome;
@@ -44,16 +44,20 @@ pub(crate) struct Shadow {
 enum Phase {
     /// The table must be created, or recreated.
     Empty,
+    /// The rows of the shadow's version are being copied from this reader.
     Filling(Box<dyn Reader>),
-    Following {
-        is_checked: bool,
-    },
+    /// Commits are being applied until the shadow has the mirror's version.
+    Following { is_checked: bool },
+    /// The source's rows are being read again and added to the checksum.
     Checking(Box<dyn Reader>, Checksum),
 }
 
-/// A row count and the sum of the rows' hashes.
+/// A summary of rows that does not depend on their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Checksum(u128, u128);
+struct Checksum {
+    rows: u128,
+    hash_sum: u128,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum StepOutcome {
@@ -121,19 +125,19 @@ impl Shadow {
             }
             Phase::Filling(reader) => self.fill(sink, rejects, reader),
             Phase::Following { is_checked } => self.follow(sink, rejects, applied, is_checked),
-            Phase::Checking(reader, checksum) => self
-                .check(sink.connection(), reader, checksum)
-                .map(|()| StepOutcome::Advanced),
+            Phase::Checking(reader, checksum) => {
+                self.check(sink.connection(), reader, checksum)?;
+                Ok(StepOutcome::Advanced)
+            }
         }
     }
 
+    /// Starts to read all rows of the source table at the shadow's version.
     fn reader(&mut self) -> Result<Box<dyn Reader>> {
         self.rows_read = 0;
-        let all: Vec<usize> = (0..self.table.columns.len()).collect();
-        Ok(self
-            .source
-            .scan(self.version, &self.table.source)?
-            .reader(&all))
+        let all_columns: Vec<usize> = (0..self.table.columns.len()).collect();
+        let scan = self.source.scan(self.version, &self.table.source)?;
+        Ok(scan.reader(&all_columns))
     }
 
     /// Reads the rows for one step. An empty result marks the end of the table.
@@ -145,14 +149,13 @@ impl Shadow {
                 let row: Row = (0..self.table.columns.len())
                     .map(|column| rows.value(n, column).into_owned())
                     .collect();
-                changes.push((
-                    self.table
-                        .key
-                        .iter()
-                        .map(|index| row[*index].clone())
-                        .collect(),
-                    Net::Insert(row),
-                ));
+                let key = self
+                    .table
+                    .key
+                    .iter()
+                    .map(|index| row[*index].clone())
+                    .collect();
+                changes.push((key, Net::Insert(row)));
             }
             changes.len() < MAX_ROWS && began.elapsed() < STEP_DURATION
         })?;
@@ -246,9 +249,12 @@ impl Shadow {
             .projection
             .as_ref()
             .and_then(|projection| projection.order());
-        let Some(order) = order.filter(|_| !target.has_layouts()) else {
+        let Some(order) = order else {
             return Ok(());
         };
+        if target.has_layouts() {
+            return Ok(());
+        }
         let name = target.table(&self.table.name);
         prefer_order(session, true)?;
         session.run(&sql!(
@@ -257,6 +263,8 @@ impl Shadow {
         Ok(())
     }
 
+    /// Applies the next commits to the shadow. Once it has the mirror's version, starts its
+    /// verification, or reports that it is ready.
     fn follow(
         &mut self,
         sink: &mut dyn Sink,
@@ -264,32 +272,38 @@ impl Shadow {
         applied: Version,
         is_checked: bool,
     ) -> Result<StepOutcome> {
-        let (commits, has_all) = self.commits(applied)?;
-        let is_ours = |name: &String| name.eq_ignore_ascii_case(&self.table.source);
-        let mut altered = commits
+        let (commits, is_caught_up) = self.commits(applied)?;
+
+        // Give up if the commits alter the table or do not contain its changes row by row.
+        let is_source_table = |name: &String| name.eq_ignore_ascii_case(&self.table.source);
+        let alters_table = |change: &TableChange| {
+            change.before.as_ref().is_some_and(is_source_table)
+                || change
+                    .after
+                    .as_ref()
+                    .is_some_and(|after| is_source_table(&after.name))
+        };
+        let mut schema_changes = commits
             .iter()
             .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
-        if altered.any(|change| {
-            change
-                .before
-                .iter()
-                .chain(change.after.as_ref().map(|after| &after.name))
-                .any(is_ours)
-        }) {
+        if schema_changes.any(alters_table) {
             return Ok(StepOutcome::Outdated);
         }
         let is_unclear = |commit: &Commit| commit.unreadable.is_some() || commit.version > applied;
         if commits
             .iter()
-            .any(|commit| is_unclear(commit) || commit.unfollowed().any(is_ours))
+            .any(|commit| is_unclear(commit) || commit.unfollowed().any(is_source_table))
         {
             return Ok(StepOutcome::Outdated);
         }
-        let changes = net(&commits).into_iter().find(|(table, _)| is_ours(table));
-        self.version = commits
-            .last()
-            .filter(|_| !has_all)
-            .map_or(applied, |last| last.version);
+
+        let changes = net(&commits)
+            .into_iter()
+            .find(|(table, _)| is_source_table(table));
+        self.version = match commits.last() {
+            Some(last) if !is_caught_up => last.version,
+            _ => applied,
+        };
         if let Some((_, mut changes)) = changes {
             complete(
                 &*self.source,
@@ -316,12 +330,13 @@ impl Shadow {
                 )));
             }
         }
-        self.phase = if has_all && !is_checked {
+
+        self.phase = if is_caught_up && !is_checked {
             Phase::Checking(self.reader()?, Checksum::default())
         } else {
             Phase::Following { is_checked }
         };
-        Ok(if has_all && is_checked {
+        Ok(if is_caught_up && is_checked {
             StepOutcome::Ready
         } else {
             StepOutcome::Advanced
@@ -331,14 +346,18 @@ impl Shadow {
     /// Returns the commits for one step, and whether they reach the mirror's version.
     fn commits(&self, applied: Version) -> Result<(Vec<Commit>, bool)> {
         let name = self.table.source.clone();
-        let wanted = Arc::new(move |table: &str, _: bool| table.eq_ignore_ascii_case(&name));
+        let is_source_table =
+            Arc::new(move |table: &str, _: bool| table.eq_ignore_ascii_case(&name));
         let began = Instant::now();
         let mut commits = Vec::new();
-        let mut stream = self.source.commits(self.version, wanted.clone())?;
-        while let Some(commit) = stream.next(&mut |_, table, extent| {
-            wanted(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES
-        })? && commit.first <= applied
-        {
+        let mut stream = self.source.commits(self.version, is_source_table.clone())?;
+        let mut needs_rows = |_, table: &str, extent: Extent| {
+            is_source_table(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES
+        };
+        while let Some(commit) = stream.next(&mut needs_rows)? {
+            if commit.first > applied {
+                break;
+            }
             let is_last = commit.version >= applied;
             commits.push(commit);
             if is_last || began.elapsed() >= STEP_DURATION {
@@ -348,6 +367,7 @@ impl Shadow {
         Ok((commits, true))
     }
 
+    /// Adds the next source rows to the checksum. After the last, compares it with the shadow's.
     fn check(
         &mut self,
         connection: &Connection,
@@ -362,17 +382,21 @@ impl Shadow {
             make_fit(&self.table, &mut rows, self.on_mismatch);
             let (_handle, from) = RowsJob::take(&self.table, &mut rows).register(session);
             let more = self.checksum(session, &self.table.rows_of(&from))?;
-            self.phase =
-                Phase::Checking(reader, Checksum(expected.0 + more.0, expected.1 + more.1));
+            let expected = Checksum {
+                rows: expected.rows + more.rows,
+                hash_sum: expected.hash_sum + more.hash_sum,
+            };
+            self.phase = Phase::Checking(reader, expected);
             return Ok(());
         }
-        let found = self.checksum(session, &target.table(&self.table.name))?;
-        if found != expected {
+
+        let actual = self.checksum(session, &target.table(&self.table.name))?;
+        if actual != expected {
             let name = &self.table.name;
             let version = self.version;
             return Err(Error::source(format!(
                 "the {} rows of {name} are not the {} that the source has at version {version}",
-                found.0, expected.0
+                actual.rows, expected.rows
             )));
         }
         self.phase = Phase::Following { is_checked: true };
@@ -380,15 +404,11 @@ impl Shadow {
     }
 
     fn checksum(&self, session: &Session, rows: &Sql) -> Result<Checksum> {
-        let sums = session.query(&digest(&self.table, rows))?.concat();
-        // The sum over no rows is NULL.
-        let number = |index: usize| {
-            sums[index]
-                .as_deref()
-                .unwrap_or("0")
-                .parse()
-                .map_err(Error::source)
-        };
-        Ok(Checksum(number(0)?, number(1)?))
+        let mut row = host::Row::from(session.query(&digest(&self.table, rows))?.concat());
+        Ok(Checksum {
+            rows: row.get()?,
+            // The sum over no rows is NULL.
+            hash_sum: row.optional()?.unwrap_or(0),
+        })
     }
 }

@@ -16,6 +16,7 @@ use super::profiles::Profiles;
 use super::snapshot::MirrorSnapshot;
 use crate::mirror::Mirror;
 
+/// The reason that a router gets if the profiles are not ready in time.
 pub(crate) const PROFILING: &str = "the mirror is behind: it is checking changed values";
 
 /// The state that the routed queries of one mirror share.
@@ -42,10 +43,9 @@ impl Executor {
         let schema = mirror.source.schema(version)?;
         profiles.advance(&*mirror.source, version);
         for table in tables.iter().filter(|table| table.projection.is_none()) {
-            schema
-                .table(&table.source)
-                .map(|definition| profiles.of(&*mirror.source, table, definition))
-                .transpose()?;
+            if let Some(definition) = schema.table(&table.source) {
+                profiles.of(&*mirror.source, table, definition)?;
+            }
         }
         Ok(Executor {
             mirror: mirror.clone(),
@@ -74,9 +74,10 @@ impl Executor {
         let start = Instant::now();
         let source = &*mirror.source;
         let unavailable = |reason: &str| Refusal::Unavailable(reason.into());
-        let failed = |error: Error| unavailable(&error.summary());
-        // This fails if the store has been replaced.
-        source.head().map_err(failed)?;
+        let to_refusal = |error: Error| unavailable(&error.summary());
+
+        // Reading the head fails if the store has been replaced, which refuses the query.
+        source.head().map_err(to_refusal)?;
         mirror.wait(version, request.max_wait).map_err(|_| {
             let report = mirror.report();
             unavailable(&format!(
@@ -85,6 +86,8 @@ impl Executor {
             ))
         })?;
         let waited = start.elapsed();
+
+        // Begin a transaction, and check that its version can answer for the requested one.
         let sessions = self
             .sessions
             .upgrade()
@@ -94,15 +97,18 @@ impl Executor {
                 .try_lock_until(deadline)
                 .ok_or_else(|| unavailable(PROFILING))?,
         );
-        let snapshot = MirrorSnapshot::begin(mirror, &sessions, deadline).map_err(failed)?;
-        let schema = source.schema(snapshot.version).map_err(failed)?;
+        let snapshot = MirrorSnapshot::begin(mirror, &sessions, deadline).map_err(to_refusal)?;
+        let schema = source.schema(snapshot.version).map_err(to_refusal)?;
         if snapshot.version > version
-            && (request.is_pinned || schema.rows != source.schema(version).map_err(failed)?.rows)
+            && (request.is_pinned
+                || schema.rows != source.schema(version).map_err(to_refusal)?.rows)
         {
             return Err(unavailable(
                 "the mirror is ahead of the connection's snapshot",
             ));
         }
+
+        // Translate the query for the mirror's tables.
         profiles.borrow_mut().advance(source, snapshot.version);
         let query = RoutedQuery::new(&request.query, &schema, &|definition| {
             let name = &definition.name;
@@ -147,18 +153,14 @@ impl PreparedQuery {
 
     /// Runs the query. SQLite decides whether a failure is also an error there.
     pub(crate) fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
-        let values = self
-            .snapshot
-            .query(&self.query.sql, activity)
-            .map_err(|error| {
-                Refusal::Unsupported(
-                    without_statement(&error)
-                        .lines()
-                        .next()
-                        .unwrap_or_default()
-                        .into(),
-                )
-            })?;
+        let values = match self.snapshot.query(&self.query.sql, activity) {
+            Ok(values) => values,
+            Err(error) => {
+                let message = without_statement(&error);
+                let first_line = message.lines().next().unwrap_or_default();
+                return Err(Refusal::Unsupported(first_line.into()));
+            }
+        };
         let cells = self
             .query
             .convert(values)

@@ -52,18 +52,20 @@ impl TableProfile {
             self.may_be_repaired |= change.removes(index)
                 && !column.is_lossless()
                 && !matches!(column.column_type(), ColumnType::Vector(_));
-            for value in change.new_value(index) {
+            if let Some(value) = change.new_value(index) {
                 column.add(value);
             }
         }
     }
 
     fn is_current(&self, table: &MirrorTable) -> bool {
-        self.columns
+        let has_same_types = self
+            .columns
             .iter()
             .map(ColumnProfile::column_type)
-            .eq(table.types())
-            && !(self.may_be_repaired && Instant::now() >= self.earliest_rescan)
+            .eq(table.types());
+        let is_rescan_due = || self.may_be_repaired && Instant::now() >= self.earliest_rescan;
+        has_same_types && !is_rescan_due()
     }
 }
 
@@ -85,13 +87,15 @@ impl Profiles {
         if from == to || self.tables.is_empty() {
             return;
         }
+
+        // An early return leaves `self.tables` empty, so that all tables are scanned again.
         let mut tables = std::mem::take(&mut self.tables);
-        let (Ok(schema), Ok(Some(commit))) = (
-            source.schema(to),
-            source.differing((&source.identity(), from), to, MAX_DIFFERENCE_BYTES),
-        ) else {
+        let schema = source.schema(to);
+        let difference = source.differing((&source.identity(), from), to, MAX_DIFFERENCE_BYTES);
+        let (Ok(schema), Ok(Some(commit))) = (schema, difference) else {
             return;
         };
+
         tables.retain(|name, profile| {
             schema
                 .table(name)
@@ -115,15 +119,13 @@ impl Profiles {
         table: &MirrorTable,
         definition: &Table,
     ) -> Result<&[ColumnProfile]> {
-        if !self
+        let is_current = self
             .tables
             .get(&definition.name)
-            .is_some_and(|profile| profile.is_current(table))
-        {
-            self.tables.insert(
-                definition.name.clone(),
-                TableProfile::scan(source, self.version, table, definition)?,
-            );
+            .is_some_and(|profile| profile.is_current(table));
+        if !is_current {
+            let profile = TableProfile::scan(source, self.version, table, definition)?;
+            self.tables.insert(definition.name.clone(), profile);
         }
         Ok(&self.tables[&definition.name].columns)
     }

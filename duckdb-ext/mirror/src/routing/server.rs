@@ -34,15 +34,18 @@ const STACK_BYTES: usize = 8 << 20;
 /// Serves routed queries from one mirror until it is dropped. If another mirror of the branch in
 /// the same tier is serving, this one stands by.
 pub struct RouteServer {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
+    /// The socket. It is empty while this server stands by.
     listener: Arc<OnceLock<LocalListener>>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Shared {
+/// The state that the listening thread and the threads of all requests share.
+struct ServerState {
     executor: Executor,
     slow_queries: Mutex<SlowQueries>,
     is_stopping: AtomicBool,
+    /// The number of requests that are being answered.
     queries: AtomicUsize,
     /// Each query holds this for reading while it may use a connection to DuckDB.
     running: RwLock<()>,
@@ -54,17 +57,13 @@ impl RouteServer {
     /// # Errors
     /// Returns `Input` unless the source is a local store.
     pub fn address_of(source: &Identity) -> Result<Address> {
-        let remote = || {
-            Error::input(format!(
+        let Some(directory) = source.directory else {
+            return Err(Error::input(format!(
                 "routing := true needs the directory that SQLite opens, and {} is none",
                 source.location
-            ))
+            )));
         };
-        Ok(Address::new(
-            &source.store,
-            source.directory.ok_or_else(remote)?,
-            source.branch_id,
-        ))
+        Ok(Address::new(&source.store, directory, source.branch_id))
     }
 
     /// Starts to serve a running mirror. It returns after one scan of the source's tables.
@@ -72,37 +71,41 @@ impl RouteServer {
     /// # Errors
     /// Fails as `address_of` does, or if the source, the socket or a thread is unavailable.
     pub fn start(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<RouteServer> {
-        let tier = match (mirror.tiers(), mirror.target.lake) {
-            (Some(_), _) => Tier::Tiered,
-            (None, true) => Tier::Lake,
-            (None, false) => Tier::Native,
+        let tier = if mirror.tiers().is_some() {
+            Tier::Tiered
+        } else if mirror.target.lake {
+            Tier::Lake
+        } else {
+            Tier::Native
         };
         let name = RouteServer::address_of(&mirror.source.identity())?.socket(tier);
         let executor = Executor::new(mirror, sessions)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ServerState {
             executor,
             slow_queries: Mutex::default(),
             is_stopping: false.into(),
             queries: 0.into(),
             running: RwLock::default(),
         });
-        let listener = Arc::new(match LocalListener::bind(&name, TICK) {
+
+        let listener = match LocalListener::bind(&name, TICK) {
+            Ok(bound) => OnceLock::from(bound),
+            // Another mirror is serving, so stand by.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => OnceLock::new(),
-            bound => bound
-                .map_err(|error| {
-                    Error::source(format!("cannot listen for routed queries: {error}"))
-                })?
-                .into(),
-        });
+            Err(error) => {
+                return Err(Error::source(format!(
+                    "cannot listen for routed queries: {error}"
+                )));
+            }
+        };
+        let listener = Arc::new(listener);
         let mut server = RouteServer {
             shared: shared.clone(),
             listener: listener.clone(),
             thread: None,
         };
-        server.thread = Some(
-            spawn(threads::restarting(move || shared.listen(&name, &listener)))
-                .map_err(Error::source)?,
-        );
+        let listen = threads::restarting(move || shared.listen(&name, &listener));
+        server.thread = Some(spawn(listen).map_err(Error::source)?);
         Ok(server)
     }
 }
@@ -110,13 +113,18 @@ impl RouteServer {
 impl Drop for RouteServer {
     fn drop(&mut self) {
         self.shared.is_stopping.store(true, Ordering::Release);
-        self.listener.get().inspect(|listener| listener.shut_down());
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(listener) = self.listener.get() {
+            listener.shut_down();
+        }
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+        // Wait until the running queries have released their connections.
         drop(self.shared.running.write());
     }
 }
 
-impl Shared {
+impl ServerState {
     fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }
@@ -135,8 +143,11 @@ impl Shared {
                 Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Some(Err(_)) => thread::sleep(TICK / 100),
                 None => {
+                    // Stand by, and try to take over the socket from the serving mirror.
                     thread::sleep(TICK);
-                    drop(LocalListener::bind(name, TICK).map(|bound| listener.set(bound)));
+                    if let Ok(bound) = LocalListener::bind(name, TICK) {
+                        let _ = listener.set(bound);
+                    }
                 }
             }
         }
@@ -147,9 +158,8 @@ impl Shared {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let request: Request = receive(stream)?;
         let _running = self.running.read();
-        let outcome = if self.queries.fetch_add(1, Ordering::AcqRel) < MAX_CONCURRENT_QUERIES
-            && !self.is_stopping()
-        {
+        let other_queries = self.queries.fetch_add(1, Ordering::AcqRel);
+        let outcome = if other_queries < MAX_CONCURRENT_QUERIES && !self.is_stopping() {
             self.supervise(stream, &request)
         } else {
             send(stream, &unavailable("the mirror is busy"))
@@ -171,6 +181,7 @@ impl Shared {
                 &unavailable("it has recently taken too long in the mirror"),
             );
         }
+
         let activity = &Arc::<Activity>::default();
         let prepared_at = &OnceLock::new();
         let (sender, receiver) = mpsc::channel();
@@ -178,20 +189,19 @@ impl Shared {
             threads::report_panics();
             let prepared = self.executor.prepare(request, deadline);
             prepared_at.get_or_init(Instant::now);
-            drop(sender.send(prepared.and_then(|query| {
-                if request.is_dry_run {
-                    Ok(query.describe())
-                } else {
-                    query.run(activity.clone())
-                }
-            })));
+            let outcome = match prepared {
+                Ok(query) if request.is_dry_run => Ok(query.describe()),
+                Ok(query) => query.run(activity.clone()),
+                Err(refusal) => Err(refusal),
+            };
+            drop(sender.send(outcome));
         };
+
         thread::scope(|scope| {
             let worker = builder().spawn_scoped(scope, work)?;
             let outcome = loop {
-                let reply = match receiver
-                    .recv_timeout(HEARTBEAT_INTERVAL.min(limit.saturating_sub(start.elapsed())))
-                {
+                let timeout = HEARTBEAT_INTERVAL.min(limit.saturating_sub(start.elapsed()));
+                let reply = match receiver.recv_timeout(timeout) {
                     Ok(outcome) => Reply::Done(outcome),
                     Err(RecvTimeoutError::Disconnected) => {
                         Reply::Done(Err(Refusal::Unsupported("the mirror has panicked".into())))
@@ -209,11 +219,13 @@ impl Shared {
                     }
                     Err(_) => Reply::Heartbeat,
                 };
-                match (send(stream, &reply), reply) {
-                    (Ok(()), Reply::Heartbeat) => {}
-                    (sent, _) => break sent,
+                let sent = send(stream, &reply);
+                if sent.is_err() || !matches!(reply, Reply::Heartbeat) {
+                    break sent;
                 }
             };
+
+            // If the query is still running, nobody needs its answer. Interrupt it until it ends.
             while matches!(
                 receiver.recv_timeout(HEARTBEAT_INTERVAL / 10),
                 Err(RecvTimeoutError::Timeout)

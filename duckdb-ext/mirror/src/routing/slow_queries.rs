@@ -8,21 +8,27 @@ const RETRY_FACTOR: u32 = 200;
 /// It is tried at once with a limit above this multiple, because SQLite has then been slow too.
 const LIMIT_FACTOR: u32 = 2;
 
-/// For each shape of query, how long it ran and when it was cancelled.
+/// The last cancellation of each shape of query.
 #[derive(Default)]
-pub(crate) struct SlowQueries(HashMap<u64, (Duration, Instant)>);
+pub(crate) struct SlowQueries(HashMap<u64, Cancellation>);
+
+struct Cancellation {
+    /// How long the query had been running.
+    wasted: Duration,
+    at: Instant,
+}
 
 impl SlowQueries {
     pub(crate) fn record(&mut self, shape: u64, wasted: Duration, now: Instant) {
-        self.0.insert(shape, (wasted, now));
+        self.0.insert(shape, Cancellation { wasted, at: now });
     }
 
     /// Returns true if the query would probably exceed `limit`.
     pub(crate) fn would_exceed(&mut self, shape: u64, limit: Duration, now: Instant) -> bool {
         self.0
-            .retain(|_, (wasted, cancelled)| now < *cancelled + *wasted * RETRY_FACTOR);
+            .retain(|_, cancellation| now < cancellation.at + cancellation.wasted * RETRY_FACTOR);
         self.0
             .get(&shape)
-            .is_some_and(|(wasted, _)| limit <= *wasted * LIMIT_FACTOR)
+            .is_some_and(|cancellation| limit <= cancellation.wasted * LIMIT_FACTOR)
     }
 }

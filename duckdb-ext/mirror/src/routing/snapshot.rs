@@ -36,22 +36,25 @@ impl MirrorSnapshot {
         let lease = Arc::new(parking_lot::Mutex::new(sessions.lease()?));
         let weak = Arc::downgrade(&lease);
         mirror.submit(Box::new(move |pipeline: &mut Pipeline| {
-            let (Some(lease), state) = (weak.upgrade(), pipeline.applier.state()) else {
+            let Some(lease) = weak.upgrade() else {
                 return;
             };
+            let state = pipeline.applier.state();
             let snapshot = MirrorSnapshot {
                 session: lease.lock().take(),
                 version: state.version,
                 tables: state.tables.clone(),
             };
-            let begun = snapshot
-                .session
-                .run("BEGIN")
-                .and_then(|_| snapshot.session.bind(&first_read));
-            drop(sender.send(begun.map(|()| snapshot)));
+            drop(sender.send(snapshot.start_transaction(&first_read)));
         }))?;
         let reply = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         reply.map_err(|_| Error::with_kind(Kind::Busy, "the mirror is applying a long batch"))?
+    }
+
+    fn start_transaction(self, first_read: &Sql) -> Result<MirrorSnapshot> {
+        self.session.run("BEGIN")?;
+        self.session.bind(first_read)?;
+        Ok(self)
     }
 
     /// Runs a query that `activity` can interrupt, and returns its values row by row.
@@ -70,7 +73,11 @@ impl Drop for MirrorSnapshot {
         let session = self.session.take();
         match busy() {
             // The transaction is read-only, so a failed rollback loses nothing.
-            Some(_busy) => drop((session.run("ROLLBACK"), session)),
+            Some(_busy) => {
+                let _ = session.run("ROLLBACK");
+                drop(session);
+            }
+            // The process is exiting and DuckDB must not be called, so leak the connection.
             None => std::mem::forget(session),
         }
     }

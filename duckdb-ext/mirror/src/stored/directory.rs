@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Kind;
 use maniac_disk::threads;
 use maniac_duckdb_host::sessions::{Lease, Sessions};
-use maniac_duckdb_host::{Session, busy};
+use maniac_duckdb_host::{Row, Session, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{STATE_TABLE, TENANTS_TABLE};
 use maniac_model::sql::sql;
@@ -91,10 +91,10 @@ impl Directory {
         );
         let rows = session.with_lakes_paused(|session| session.query(&query))?;
         let mut native = self.native.lock();
-        for row in rows {
-            if let [Some(database), Some(schema)] = row.as_slice() {
-                native.add(database, schema);
-            }
+        for mut row in rows.into_iter().map(Row::from) {
+            let database: String = row.get()?;
+            let schema: String = row.get()?;
+            native.add(&database, &schema);
         }
         native.listed.extend(files.into_iter().map(|file| file.oid));
         Ok(())
@@ -121,8 +121,8 @@ impl Directory {
         let mut listing = Listing::default();
         let schemas = self.native.lock().schemas.clone();
         for database in &files {
-            let own = schemas.iter().filter(|(name, _)| *name == database.name);
-            let names = own.map(|(_, schema)| schema.clone());
+            let of_database = schemas.iter().filter(|(name, _)| *name == database.name);
+            let names = of_database.map(|(_, schema)| schema.clone());
             listing.read(&session, database, names, &skip)?;
         }
         drop(session);
@@ -157,19 +157,21 @@ impl Directory {
         let (sender, answer) = mpsc::channel();
         let session = sessions.lease()?;
         let directory = self.clone();
-        let own_lake = lake.clone();
+        let listed_lake = lake.clone();
         let skip = skip.clone();
+
         let list = move || {
             let Some(_busy) = busy() else {
                 // The process is exiting, and DuckDB must not be called any more.
                 std::mem::forget(session);
                 return;
             };
-            let listing = directory.list_lake(&session, &own_lake, &skip);
+            let listing = directory.list_lake(&session, &listed_lake, &skip);
             drop(session);
-            // The caller checks for an answer under this lock, so it cannot mark the lake later.
+            // Answer under this lock. The caller looks for the answer under it too, and so cannot
+            // mark the lake as overdue after this thread has cleared the mark.
             let mut overdue = directory.overdue.lock();
-            overdue.remove(&own_lake.oid);
+            overdue.remove(&listed_lake.oid);
             drop(sender.send(listing));
         };
         threads::spawn("maniac-list", list).map_err(Error::source)?;
@@ -178,19 +180,20 @@ impl Directory {
             return listing;
         }
         let mut overdue = self.overdue.lock();
-        answer.try_recv().unwrap_or_else(|_| {
-            overdue.insert(lake.oid.clone());
-            Err(no_answer())
-        })
+        if let Ok(listing) = answer.try_recv() {
+            return listing;
+        }
+        overdue.insert(lake.oid.clone());
+        Err(no_answer())
     }
 
     fn list_lake(&self, session: &Lease, lake: &Database, skip: &Skip) -> Result<Listing> {
         let deadline = Instant::now() + LAKE_TIMEOUT;
-        let known = self.lakes.lock().get(&lake.oid).cloned();
+        let located = self.lakes.lock().get(&lake.oid).cloned();
 
-        // A reader of a SQLite catalog can make a mirror's commit fail. Any lake may have such a
-        // catalog until it has been located.
-        let may_be_sqlite = known.as_ref().is_none_or(Target::is_in_sqlite);
+        // A reader of a SQLite catalog can make a mirror's commit fail, so take the lake's lock.
+        // Any lake may have such a catalog until it has been located.
+        let may_be_sqlite = located.as_ref().is_none_or(Target::is_in_sqlite);
         let pool = session.pool().upgrade();
         let lake_lock = pool.and_then(|sessions| sessions.existing_lake(&lake.name));
         let _lake = match &lake_lock {
@@ -201,7 +204,7 @@ impl Directory {
             _ => None,
         };
 
-        let target = match known {
+        let target = match located {
             Some(target) => target,
             None => {
                 Target::of_database_type(session, "ducklake", lake.name.clone(), String::new())?
@@ -223,8 +226,8 @@ impl Directory {
 
 impl NativeSchemas {
     fn add(&mut self, database: &str, schema: &str) {
-        let is_same = |(known_database, known): &(String, String)| {
-            known_database == database && known.eq_ignore_ascii_case(schema)
+        let is_same = |(other_database, other_schema): &(String, String)| {
+            other_database == database && other_schema.eq_ignore_ascii_case(schema)
         };
         if !self.schemas.iter().any(is_same) {
             self.schemas

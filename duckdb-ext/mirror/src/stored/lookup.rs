@@ -1,8 +1,8 @@
 //! Looks for a mirror by its name in every attached database and lake.
 
 use maniac_duckdb_host::sessions::Lease;
-use maniac_duckdb_host::{Session, table_exists};
-use maniac_model::error::{Error, Result};
+use maniac_duckdb_host::{Row, Session, table_exists};
+use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_sink::Target;
 use maniac_sink::state::{self, StateRow};
@@ -52,18 +52,17 @@ pub fn databases(session: &Session) -> Result<Vec<Database>> {
          AND NOT starts_with(database_name, '__ducklake_metadata_') ORDER BY type, database_name",
     )?;
     let mut databases = Vec::new();
-    for row in rows {
-        let Ok([Some(name), Some(oid), Some(kind), Some(readonly), path]) = <[_; 5]>::try_from(row)
-        else {
-            return Err(Error::source(
-                "duckdb_databases() has returned an incomplete row",
-            ));
-        };
+    for mut row in rows.into_iter().map(Row::from) {
+        let name = row.get()?;
+        let oid = row.get()?;
+        let kind: String = row.get()?;
+        let is_read_only = row.get()?;
+        let path: Option<String> = row.optional()?;
         databases.push(Database {
             name,
             oid,
             is_lake: kind == "ducklake",
-            is_read_only: readonly == "true",
+            is_read_only,
             is_in_memory: path.is_none(),
         });
     }

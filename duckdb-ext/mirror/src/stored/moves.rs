@@ -16,8 +16,11 @@ use super::tenant_sets::{StoredTenants, write_tenants};
 /// Fails if DuckDB rejects a statement.
 pub fn mark_moved_mirrors(session: &Lease, target: &Target, generation: u32) -> Result<()> {
     for stored in find_mirrors(session, &target.schema)? {
-        // An unreadable state cannot be resumed either.
-        let Ok(Ok(mut attachment)) = stored.state.map(|state| state.attachment()) else {
+        // A mirror with an unreadable state cannot be resumed anyway, so it needs no mark.
+        let Ok(state) = stored.state else {
+            continue;
+        };
+        let Ok(mut attachment) = state.attachment() else {
             continue;
         };
         if !needs_mark(&stored.database, &attachment, generation) {

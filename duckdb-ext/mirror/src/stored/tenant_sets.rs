@@ -74,12 +74,14 @@ pub fn write_tenants(
         _ => None,
     };
     let _lake = lake_lock.as_deref().map(Mutex::lock);
+
     if state::has_table(session, target, TENANTS_TABLE)? {
         let stored = session.value(&sql!("SELECT document FROM {table}"))?;
         if stored.as_ref() == Some(&document) {
             return Ok(());
         }
     }
+
     session.with_lakes_paused(|_| {
         session.run(&sql!(
             "CREATE SCHEMA IF NOT EXISTS {}",

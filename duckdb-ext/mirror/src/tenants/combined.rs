@@ -5,13 +5,11 @@ use std::sync::{Arc, Weak};
 
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
-use maniac_duckdb_host::sessions::Lease;
-use maniac_duckdb_host::sessions::Sessions;
+use maniac_duckdb_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, STATE_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
-use maniac_sink::SchemaPin;
-use maniac_sink::{Target, state};
+use maniac_sink::{SchemaPin, Target, state};
 use parking_lot::Mutex;
 
 use crate::apply::mapper::Mapper;
@@ -36,10 +34,11 @@ pub(crate) struct Member {
 struct MemberTables {
     revision: (u64, u64),
     applied: Version,
-    tables: Vec<Table>,
+    tables: Vec<TenantTable>,
 }
 
-struct Table {
+/// One table of one tenant.
+struct TenantTable {
     name: String,
     /// The names and types.
     columns: Vec<(String, String)>,
@@ -121,17 +120,21 @@ impl CombinedViews {
     /// Makes the views match the members' tables. It does not call DuckDB if nothing has changed.
     /// After a failure, the other views are still updated, and the first error is returned.
     pub(super) fn refresh(&mut self, members: &[Member]) -> Result<()> {
-        let is_known = |member: &Member| {
-            self.members.get(&member.tenant).is_some_and(|known| {
-                known.revision == member.revision
-                    && (known.applied == member.applied || !self.watched.contains(&member.tenant))
+        let is_unchanged = |member: &Member| {
+            self.members.get(&member.tenant).is_some_and(|cached| {
+                cached.revision == member.revision
+                    && (cached.applied == member.applied || !self.watched.contains(&member.tenant))
             })
         };
-        let changed: Vec<&Member> = members.iter().filter(|member| !is_known(member)).collect();
+        let changed: Vec<&Member> = members
+            .iter()
+            .filter(|member| !is_unchanged(member))
+            .collect();
         if !self.is_stale && changed.is_empty() && members.len() == self.members.len() {
             return Ok(());
         }
         self.is_stale = true;
+
         let Some(sessions) = self.sessions.upgrade() else {
             return Ok(());
         };
@@ -141,11 +144,16 @@ impl CombinedViews {
             .filter(|member| member.target.lake)
             .map(|first| sessions.lake(&first.target.catalog));
         // A lake must not be read while one of its mirrors changes a schema
-        // (docs/design/lakes.md#schema-pins).
+        // (docs/design/lakes.md#schema-pins), so all work below takes the lake's lock.
         let with_duckdb = |work: &mut dyn FnMut() -> Result<()>| {
             let _lake = lake.as_deref().map(Mutex::lock);
-            sessions.work().map_or(Ok(()), |_work| work())
+            let Some(_work) = sessions.work() else {
+                return Ok(());
+            };
+            work()
         };
+
+        // Read the tables of the members that have changed.
         let mut outcomes = Vec::new();
         let names: BTreeSet<&String> = members.iter().map(|member| &member.tenant).collect();
         self.members.retain(|tenant, _| names.contains(tenant));
@@ -163,15 +171,18 @@ impl CombinedViews {
                 Ok(())
             }));
         }
+
         let mut watched = BTreeSet::new();
         let queries = self.queries(members, &mut watched);
-        // A column may have got values while it was not watched.
+        // A column may have got values while it was not watched, so start over and watch it.
         if !watched.is_subset(&self.watched) {
             self.watched.extend(watched);
             drop(session);
             return self.refresh(members);
         }
         self.watched = watched;
+
+        // Drop the obsolete views, and replace those whose queries differ.
         let obsolete: Vec<String> = self
             .views
             .keys()
@@ -186,11 +197,11 @@ impl CombinedViews {
             }));
         }
         for (key, (name, query)) in &queries {
-            if self
+            let is_current = self
                 .views
                 .get(key)
-                .is_none_or(|known| known != query.as_str())
-            {
+                .is_some_and(|existing| existing == query.as_str());
+            if !is_current {
                 outcomes.push(with_duckdb(&mut || {
                     self.replace(&session, key, name, query)
                 }));
@@ -202,7 +213,7 @@ impl CombinedViews {
 
     fn replace(&mut self, session: &Lease, key: &str, name: &str, query: &Sql) -> Result<()> {
         let view = self.target.table(name);
-        // A user's view is not replaced.
+        // Replace only a view of our own. If a user has one with this name, CREATE fails.
         let replace = if self.views.contains_key(key) {
             "OR REPLACE"
         } else {
@@ -213,7 +224,7 @@ impl CombinedViews {
             session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
             session.run(&sql!("COMMENT ON VIEW {view} IS '{MARK}'"))
         });
-        let failed = |error: Error| {
+        let with_view_name = |error: Error| {
             let schema = self.target.display_name();
             Error::with_kind(
                 error.kind(),
@@ -223,7 +234,7 @@ impl CombinedViews {
                 ),
             )
         };
-        created.map_err(failed)?;
+        created.map_err(with_view_name)?;
         self.views.insert(key.to_owned(), query.as_str().to_owned());
         Ok(())
     }
@@ -234,40 +245,42 @@ impl CombinedViews {
         members: &[Member],
         watched: &mut BTreeSet<String>,
     ) -> BTreeMap<String, (String, Sql)> {
-        let mut inputs: BTreeMap<String, Vec<(&Member, &Table)>> = BTreeMap::new();
+        let mut inputs: BTreeMap<String, Vec<(&Member, &TenantTable)>> = BTreeMap::new();
         for member in members {
-            for table in self
-                .members
-                .get(&member.tenant)
-                .into_iter()
-                .flat_map(|known| &known.tables)
-            {
+            let Some(cached) = self.members.get(&member.tenant) else {
+                continue;
+            };
+            for table in &cached.tables {
                 inputs
                     .entry(table.name.to_ascii_lowercase())
                     .or_default()
                     .push((member, table));
             }
         }
-        inputs
-            .into_iter()
-            .map(|(key, inputs)| {
-                (
-                    key,
-                    (inputs[0].1.name.clone(), self.union(&inputs, watched)),
-                )
-            })
-            .collect()
+
+        let mut queries = BTreeMap::new();
+        for (key, inputs) in inputs {
+            let (_, first_table) = inputs[0];
+            queries.insert(
+                key,
+                (first_table.name.clone(), self.union(&inputs, watched)),
+            );
+        }
+        queries
     }
 
-    /// Each input selects `*`, so that the view stays valid when a tenant adds or drops a column.
-    fn union(&self, inputs: &[(&Member, &Table)], watched: &mut BTreeSet<String>) -> Sql {
+    /// Returns the query of one view, and adds the tenants whose blank columns it casts to
+    /// `watched`. Each input selects `*`, so that the view stays valid when a tenant adds or drops
+    /// a column.
+    fn union(&self, inputs: &[(&Member, &TenantTable)], watched: &mut BTreeSet<String>) -> Sql {
+        // Choose the type of each column, from how many tenants have each type.
         let mut types = BTreeMap::<String, BTreeMap<&str, usize>>::new();
         let mut names = Names::default();
         for (_, table) in inputs {
             for (name, data_type) in &table.columns {
-                let known = types.entry(name.to_ascii_lowercase()).or_default();
+                let counts = types.entry(name.to_ascii_lowercase()).or_default();
                 if !table.blank.contains(name) {
-                    *known.entry(data_type).or_default() += 1;
+                    *counts.entry(data_type).or_default() += 1;
                 }
                 names.keep(name);
             }
@@ -276,37 +289,42 @@ impl CombinedViews {
             .into_iter()
             .map(|(name, counts)| (name, combined_type(counts)))
             .collect();
+
+        // Select each tenant's rows in those types.
         let renamed = ident(&names.claim(TENANT_COLUMN));
-        let select = |(member, table): &(&Member, &Table)| {
+        let select = |(member, table): &(&Member, &TenantTable)| {
             let mut rows = if member.target.catalog == self.target.catalog {
                 member.target.table_in_view(&table.name)
             } else {
                 member.target.table(&table.name)
             };
-            let casts = table.columns.iter().filter_map(|(name, data_type)| {
-                let common = types[&name.to_ascii_lowercase()]
-                    .as_deref()
-                    .filter(|common| common != data_type)?;
+            let mut casts = Vec::new();
+            for (name, data_type) in &table.columns {
+                let Some(common) = &types[&name.to_ascii_lowercase()] else {
+                    continue;
+                };
+                if common == data_type {
+                    continue;
+                }
                 let value = if table.blank.contains(name) {
                     watched.insert(member.tenant.clone());
                     cast_blank(name, common)
                 } else {
                     cast(&member.tenant, name, data_type, common)
                 };
-                Some(sql!("{value} AS {}", ident(name)))
-            });
-            let casts: Vec<Sql> = casts.collect();
+                casts.push(sql!("{value} AS {}", ident(name)));
+            }
             if !casts.is_empty() {
                 rows = sql!(
                     "(SELECT * REPLACE ({}) FROM {rows})",
                     casts.iter().joined(", ")
                 );
             }
-            if table
+            let has_tenant_column = table
                 .columns
                 .iter()
-                .any(|(name, _)| name.eq_ignore_ascii_case(TENANT_COLUMN))
-            {
+                .any(|(name, _)| name.eq_ignore_ascii_case(TENANT_COLUMN));
+            if has_tenant_column {
                 rows = sql!("(SELECT * RENAME ({TENANT_COLUMN} AS {renamed}) FROM {rows})");
             }
             sql!(
@@ -316,6 +334,7 @@ impl CombinedViews {
         };
         let mut selects: Vec<Sql> = inputs.iter().map(select).collect();
         selects.extend(self.failed.iter().map(|tenant| refusal(tenant)));
+
         while selects.len() > MAX_UNION_INPUTS {
             let nested =
                 |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
@@ -380,9 +399,13 @@ fn combined_type(counts: BTreeMap<&str, usize>) -> Option<String> {
     let (first, _) = counts
         .iter()
         .max_by_key(|(name, count)| (**name != "VARCHAR", **count))?;
-    Some(counts.keys().fold(first.to_string(), |all, other| {
-        common_type(&all, other).unwrap_or(all)
-    }))
+    let mut combined = first.to_string();
+    for other in counts.keys() {
+        if let Some(common) = common_type(&combined, other) {
+            combined = common;
+        }
+    }
+    Some(combined)
 }
 
 /// Converts a blank column. A value of another type fails until the view has been replaced.
@@ -399,16 +422,16 @@ fn cast_blank(name: &str, common: &str) -> Sql {
 }
 
 /// Converts a column to the type of the combined view. A value that this would change fails.
-fn cast(tenant: &str, name: &str, own: &str, common: &str) -> Sql {
+fn cast(tenant: &str, name: &str, tenant_type: &str, common: &str) -> Sql {
     let column = ident(name);
-    let from = Sql::unchecked(own);
+    let from = Sql::unchecked(tenant_type);
     let to = Sql::unchecked(common);
     let message = literal(&format!(
-        "the column {name} of the tenant {tenant} is {own}, with a value that another tenant's {common} cannot hold: \
+        "the column {name} of the tenant {tenant} is {tenant_type}, with a value that another tenant's {common} cannot hold: \
          repair the value, cast the column in the tenants' mapping, or attach with on_mismatch := 'null' and call \
          maniac_resync on the tenant's mirror"
     ));
-    if common_type(own, common).is_none() {
+    if common_type(tenant_type, common).is_none() {
         return sql!("CAST(CASE WHEN {column} IS NOT NULL THEN error({message}) END AS {to})");
     }
     let is_rounded =
@@ -417,7 +440,7 @@ fn cast(tenant: &str, name: &str, own: &str, common: &str) -> Sql {
 }
 
 /// Returns a mirror's tables, including stopped ones. There are none before its initial load.
-fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
+fn read_tables(session: &Session, target: &Target) -> Result<Vec<TenantTable>> {
     let exists = |name: &str| target.columns(session, name).is_some();
     if !exists(STATE_TABLE) {
         return Ok(Vec::new());
@@ -431,6 +454,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
             .values()
             .filter_map(|stopped| stopped.table.clone()),
     );
+
     let describe = |name: String| {
         let columns = target.describe(session, &name)?;
         let mut blank = Vec::new();
@@ -447,10 +471,12 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
                     target.table(&name),
                     ident(&column.name)
                 );
-                blank.extend(session.value(&any)?.is_none().then(|| column.name.clone()));
+                if session.value(&any)?.is_none() {
+                    blank.push(column.name.clone());
+                }
             }
         }
-        Ok(Table {
+        Ok(TenantTable {
             name,
             columns,
             blank,

@@ -2,6 +2,9 @@
 
 use maniac_model::schema::ColumnType;
 
+/// The greatest width of a DECIMAL in DuckDB.
+const MAX_DECIMAL_WIDTH: u8 = 38;
+
 /// Returns the type that holds the values of two of DuckDB's types, if they are equal, or both are
 /// numbers, or both are times. A DOUBLE holds only some values of a wider integer or DECIMAL.
 pub(crate) fn common_type(one: &str, other: &str) -> Option<String> {
@@ -25,13 +28,14 @@ pub(crate) fn common_type(one: &str, other: &str) -> Option<String> {
     let common = match (parse(one)?, parse(other)?) {
         (T::Date | T::Timestamp, T::Date | T::Timestamp) => T::Timestamp,
         (T::Boolean | T::BigInt, T::Boolean | T::BigInt) => T::BigInt,
-        (T::Double, number) | (number, T::Double) => number.is_number().then_some(T::Double)?,
+        (T::Double, number) | (number, T::Double) if number.is_number() => T::Double,
+        (T::Double, _) | (_, T::Double) => return None,
         (one, other) => {
-            let one = digits(one)?;
-            let other = digits(other)?;
-            let scale = one.1.max(other.1);
+            let (one_whole, one_scale) = digits(one)?;
+            let (other_whole, other_scale) = digits(other)?;
+            let scale = one_scale.max(other_scale);
             T::Decimal {
-                width: (one.0.max(other.0) + scale).min(38),
+                width: (one_whole.max(other_whole) + scale).min(MAX_DECIMAL_WIDTH),
                 scale,
             }
         }

@@ -80,6 +80,15 @@ pub struct Tenant {
     is_released: bool,
 }
 
+impl Tenant {
+    fn has_running_mirror(&self) -> bool {
+        match &self.mirror {
+            TenantMirror::Attached(mirror) => mirror.report().state != MirrorState::Detached,
+            _ => false,
+        }
+    }
+}
+
 /// Selects the attempts that a scan makes.
 #[derive(Clone, Copy)]
 pub enum Scan {
@@ -94,7 +103,7 @@ pub enum Scan {
 }
 
 #[derive(Default)]
-struct Inner {
+struct TenantStates {
     tenants: BTreeMap<String, Tenant>,
     /// Increases when a tenant is added or removed, and with each attempt to attach one.
     changes: u64,
@@ -116,7 +125,7 @@ pub struct TenantSet {
     host: Box<dyn TenantHost>,
     scanning: Mutex<()>,
     views: Option<Mutex<CombinedViews>>,
-    inner: Mutex<Inner>,
+    inner: Mutex<TenantStates>,
     stopped: Condvar,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -129,16 +138,15 @@ impl TenantSet {
         host: Box<dyn TenantHost>,
         views: Option<CombinedViews>,
     ) -> TenantSet {
-        let (scanning, inner, stopped, threads) = Default::default();
         TenantSet {
             target,
             definition,
             host,
-            scanning,
+            scanning: Mutex::default(),
             views: views.map(Mutex::new),
-            inner,
-            stopped,
-            threads,
+            inner: Mutex::default(),
+            stopped: Condvar::new(),
+            threads: Mutex::default(),
         }
     }
 
@@ -169,11 +177,13 @@ impl TenantSet {
         self.repeat("maniac-scan", SCAN_INTERVAL, |set| {
             set.scan(Scan::Background)
         })?;
-        self.views.as_ref().map_or(Ok(()), |_| {
-            self.repeat("maniac-combine", VIEWS_INTERVAL, TenantSet::refresh_views)
-        })
+        if self.views.is_some() {
+            self.repeat("maniac-combine", VIEWS_INTERVAL, TenantSet::refresh_views)?;
+        }
+        Ok(())
     }
 
+    /// Starts a thread that runs `work` again and again, with pauses of at least `interval`.
     fn repeat(
         self: &Arc<Self>,
         name: &str,
@@ -184,9 +194,10 @@ impl TenantSet {
         let run = move || {
             let mut pause = interval;
             while set.sleep(pause) {
-                let (Some(_busy), start) = (busy(), Instant::now()) else {
+                let Some(_busy) = busy() else {
                     return;
                 };
+                let start = Instant::now();
                 pause = match work(&set) {
                     Ok(()) => (start.elapsed() * PAUSE_FACTOR).clamp(interval, MAX_PAUSE),
                     // `error` reports the failure.
@@ -214,7 +225,7 @@ impl TenantSet {
         self.inner.lock().is_stopped = true;
         self.stopped.notify_all();
         self.host.close();
-        // A thread that panicked has ended too.
+        // A thread that panicked has ended too, so ignore the result of joining it.
         for thread in self.threads.lock().drain(..) {
             drop(thread.join());
         }
@@ -248,6 +259,8 @@ impl TenantSet {
             .into_iter()
             .map(|address| (address.name.clone(), address))
             .collect();
+
+        // Forget the tenants that are gone or have another source, and add the new ones.
         let mut inner = self.inner.lock();
         let is_gone = |name: &String, tenant: &mut Tenant| {
             listed.remove(name).is_none_or(|now| now != tenant.address)
@@ -255,20 +268,15 @@ impl TenantSet {
         let gone: Vec<(String, Tenant)> = inner.tenants.extract_if(.., is_gone).collect();
         inner.changes += (gone.len() + listed.len()) as u64;
         for (name, address) in listed {
-            let mirror_name = format!("{}__{name}", self.name());
-            let retry = Backoff::default();
-            let mirror = TenantMirror::Pending;
-            inner.tenants.insert(
-                name,
-                Tenant {
-                    address,
-                    mirror_name,
-                    mirror,
-                    attempt: 0,
-                    retry,
-                    is_released: false,
-                },
-            );
+            let tenant = Tenant {
+                address,
+                mirror_name: format!("{}__{name}", self.name()),
+                mirror: TenantMirror::Pending,
+                attempt: 0,
+                retry: Backoff::default(),
+                is_released: false,
+            };
+            inner.tenants.insert(name, tenant);
         }
         let is_due = |tenant: &&Tenant| match (&tenant.mirror, scan) {
             (TenantMirror::Attached(_), _) | (TenantMirror::Failed(..), Scan::Current) => false,
@@ -279,22 +287,28 @@ impl TenantSet {
         };
         let mut due: Vec<Tenant> = inner.tenants.values().filter(is_due).cloned().collect();
         drop(inner);
+
         for (_, tenant) in gone.iter() {
             self.detach(tenant);
         }
-        // A failure may take seconds, and must not delay the new tenants.
+
+        // A failure may take seconds and must not delay the new tenants, so attach those first.
         let has_failed = |tenant: &Tenant| matches!(tenant.mirror, TenantMirror::Failed(..));
         due.sort_by_key(|tenant| (has_failed(tenant), tenant.attempt));
         let start = Instant::now();
         let cache = CatalogCache::default();
-        let is_in_time = |tenant: &&Tenant| match scan {
+        let is_in_time = |tenant: &Tenant| match scan {
             Scan::Background => !has_failed(tenant) || start.elapsed() < SCAN_INTERVAL,
             Scan::Complete | Scan::Current => true,
             Scan::Until(deadline) => Instant::now() < deadline,
         };
-        due.iter()
-            .take_while(is_in_time)
-            .for_each(|tenant| drop(self.attach(tenant, false, &cache)));
+        for tenant in &due {
+            if !is_in_time(tenant) {
+                break;
+            }
+            // `attach` records a failure in the tenant's entry.
+            let _ = self.attach(tenant, false, &cache);
+        }
         Ok(())
     }
 
@@ -304,8 +318,11 @@ impl TenantSet {
     /// Fails as [`TenantSet::refresh_views`] does.
     pub fn release(&self, mirror: &Arc<Mirror>) -> Result<()> {
         let mut inner = self.inner.lock();
-        let has_it = |tenant: &&mut Tenant| matches!(&tenant.mirror, TenantMirror::Attached(own) if Arc::ptr_eq(own, mirror));
-        let Some(tenant) = inner.tenants.values_mut().find(has_it) else {
+        let has_mirror = |tenant: &&mut Tenant| match &tenant.mirror {
+            TenantMirror::Attached(attached) => Arc::ptr_eq(attached, mirror),
+            _ => false,
+        };
+        let Some(tenant) = inner.tenants.values_mut().find(has_mirror) else {
             return Ok(());
         };
         tenant.is_released = true;
@@ -337,18 +354,24 @@ impl TenantSet {
                 .into_iter()
                 .find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name))
         };
+        // Do not wait for a scan unless this set has the tenant. The scan may remove the tenant, so
+        // look for it again afterwards.
         find()?;
         let _scanning = self.scanning.lock();
-        Some(self.attach(&find()?, true, &CatalogCache::default()))
+        let tenant = find()?;
+        Some(self.attach(&tenant, true, &CatalogCache::default()))
     }
 
-    /// The caller holds `scanning`.
+    /// Attaches a tenant, and records the outcome in its entry. The caller holds `scanning`.
     fn attach(&self, tenant: &Tenant, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
         let name = &tenant.address.name;
-        let attached = self.check_name(name).and_then(|()| {
-            self.host
-                .attach(&tenant.address, &tenant.mirror_name, resync, cache)
-        });
+        let attached = match self.check_name(name) {
+            Ok(()) => self
+                .host
+                .attach(&tenant.address, &tenant.mirror_name, resync, cache),
+            Err(error) => Err(error),
+        };
+
         let inner = &mut *self.inner.lock();
         inner.changes += 1;
         let Some(tenant) = inner.tenants.get_mut(name) else {
@@ -361,9 +384,8 @@ impl TenantSet {
                 tenant.retry = Backoff::default();
                 tenant.is_released = false;
             }
-            // A resync can fail before it has stopped the mirror.
-            Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != MirrorState::Detached) =>
-                {}
+            // A resync can fail before it has stopped the mirror, which then stays attached.
+            Err(_) if tenant.has_running_mirror() => {}
             Err(error) => {
                 if !matches!(tenant.mirror, TenantMirror::Failed(..)) {
                     tracing::error!(
@@ -389,16 +411,12 @@ impl TenantSet {
                 && *other != name
                 && matches!(tenant.mirror, TenantMirror::Attached(_))
         };
-        inner
-            .tenants
-            .iter()
-            .find(is_rival)
-            .map_or(Ok(()), |(other, _)| {
-                let message = format!(
-                    "the tenants {name} and {other} would share a schema: rename one of them"
-                );
-                Err(Error::with_kind(Kind::Exists, message))
-            })
+        let Some((other, _)) = inner.tenants.iter().find(is_rival) else {
+            return Ok(());
+        };
+        let message =
+            format!("the tenants {name} and {other} would share a schema: rename one of them");
+        Err(Error::with_kind(Kind::Exists, message))
     }
 
     fn detach(&self, tenant: &Tenant) {
@@ -424,10 +442,11 @@ impl TenantSet {
         if self.inner.lock().combined == changes && has_same_failures && !views.depends_on_rows() {
             return Ok(());
         }
+
         let outcome = views.refresh(&self.members());
         let mut inner = self.inner.lock();
         inner.views_error = describe(&outcome);
-        inner.combined = changes.filter(|_| outcome.is_ok());
+        inner.combined = if outcome.is_ok() { changes } else { None };
         outcome
     }
 
@@ -446,17 +465,19 @@ impl TenantSet {
         failed.map(|(name, _)| name.clone()).collect()
     }
 
-    /// A tenant without a mirror is left out. Its schema may have another source's rows, or columns
-    /// that its configuration now excludes.
+    /// Returns the tenants whose tables belong in the views. A tenant without a mirror is left out,
+    /// because its schema may have another source's rows, or columns that are now excluded.
     fn members(&self) -> Vec<Member> {
         let inner = self.inner.lock();
         let member = |(name, tenant): (&String, &Tenant)| {
-            let (table_changes, applied) = match &tenant.mirror {
-                TenantMirror::Attached(mirror) if !tenant.is_released => {
-                    (mirror.table_changes(), mirror.applied())
-                }
-                _ => return None,
+            let TenantMirror::Attached(mirror) = &tenant.mirror else {
+                return None;
             };
+            if tenant.is_released {
+                return None;
+            }
+            let table_changes = mirror.table_changes();
+            let applied = mirror.applied();
             let target = self.target.with_schema(&tenant.mirror_name);
             Some(Member {
                 tenant: name.clone(),

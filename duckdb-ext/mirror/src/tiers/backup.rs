@@ -13,18 +13,21 @@ use crate::apply::history;
 use crate::apply::state::MirrorState;
 use crate::predecessor::Definition;
 
+/// Updates the backup in the applier's lake. It does nothing until the hot tier exists.
 pub(crate) fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
     applier.reconcile()?;
     if hot.columns(applier.sink().session(), STATE_TABLE).is_none() {
         return Ok(());
     }
-    if applier.transaction(|cx| write_backup(cx.sink, cx.state, hot))? {
+    let has_changed = applier.transaction(|cx| write_backup(cx.sink, cx.state, hot))?;
+    if has_changed {
         applier.committed_schema_change();
     }
     adopt_partitioned_views(applier, hot)
 }
 
-/// The lake tier maintains these views itself, so that each snapshot has them at its own version.
+/// Defines the hot tier's partitioned views in the lake. The lake tier maintains them itself, so
+/// that each snapshot has them at its own version.
 fn adopt_partitioned_views(applier: &mut Applier, hot: &Target) -> Result<()> {
     let definitions = ViewDefinitions::read(applier.sink().session(), hot)?;
     if definitions.are_adopted_by(&applier.state().views) {
@@ -40,7 +43,8 @@ fn adopt_partitioned_views(applier: &mut Applier, hot: &Target) -> Result<()> {
     applier.recompute_stale_views(true)
 }
 
-/// Returns true if it has changed the lake.
+/// Writes the hot tier's definition and histories to the lake, unless it has them. Returns true if
+/// it has changed the lake.
 fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Result<bool> {
     let Connection {
         session, target, ..
@@ -49,28 +53,36 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
     let saved = Definition::read(session, target, state.version)?;
     let histories = current.histories(session, hot);
     let since = saved.version;
-    let is_same = Definition {
+    let saved = Definition {
         version: current.version,
         ..saved
-    } == current;
+    };
+    let is_same = saved == current;
     if is_same
         && (histories.is_empty()
             || (since == current.version && Definition::backup(session, target)?.is_some()))
     {
         return Ok(false);
     }
+
     let tables = state::read_tables(session, hot)?;
     sink.check_owner()?;
     for (table, history) in histories {
-        if state.tables.iter().all(|own| {
-            !own.name.eq_ignore_ascii_case(&history.name) && own.history() != Some(&history)
-        }) {
-            let keys = tables
-                .position(table)
-                .filter(|_| is_same && since <= current.version)
-                .map(|index| tables[index].key_list());
-            history::copy_from(sink, hot, &history, keys.map(|keys| (keys, since)))?;
+        let is_lakes_own = state.tables.iter().any(|lake_table| {
+            lake_table.name.eq_ignore_ascii_case(&history.name)
+                || lake_table.history() == Some(&history)
+        });
+        if is_lakes_own {
+            continue;
         }
+        // Under the same definition, only the keys that changed since the last backup are copied.
+        let earlier = match tables.position(table) {
+            Some(index) if is_same && since <= current.version => {
+                Some((tables[index].key_list(), since))
+            }
+            _ => None,
+        };
+        history::copy_from(sink, hot, &history, earlier)?;
     }
     state::write_document(sink.connection(), BACKUP_TABLE, &current)?;
     sink.set_commit_message("hot tier backed up", Some(state.version))?;

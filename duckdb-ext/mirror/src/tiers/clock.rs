@@ -23,6 +23,7 @@ const CLOCKS: [(&str, &[&str]); 3] = [
 /// Replaces each reading of the clock with a Unix time in milliseconds. A condition with a syntax
 /// error is returned unchanged, so that its execution reports the error.
 pub(crate) fn condition_at(session: &Session, condition: &str, time_ms: i64) -> Result<Sql> {
+    // Parse the replacement for each kind of clock along with the condition, to get their trees.
     let times = CLOCKS
         .map(|(data_type, _)| format!("epoch_ms({time_ms})::{data_type}"))
         .join(", ");
@@ -39,34 +40,44 @@ pub(crate) fn condition_at(session: &Session, condition: &str, time_ms: i64) -> 
     ))
 }
 
+/// Replaces each node that reads a clock with the one of `times` that has the clock's type.
 fn replace_clocks(node: &mut Json, times: &[Json]) {
-    let name = node.get("function_name").or_else(|| {
-        // `now` and `today` without parentheses are ordinary columns.
-        let is_column = |name: &str| {
-            ["now", "today"]
-                .iter()
-                .any(|column| column.eq_ignore_ascii_case(name))
-        };
-        node.pointer("/column_names/0")
-            .filter(|name| !name.as_str().is_some_and(is_column))
-    });
-    let name = name
-        .and_then(Json::as_str)
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    match (
-        CLOCKS
-            .iter()
-            .position(|(_, names)| names.contains(&name.as_str())),
-        node,
-    ) {
-        (Some(clock), node) => node.clone_from(&times[clock]),
-        (None, Json::Array(items)) => items
-            .iter_mut()
-            .for_each(|item| replace_clocks(item, times)),
-        (None, Json::Object(fields)) => fields
-            .values_mut()
-            .for_each(|field| replace_clocks(field, times)),
+    if let Some(clock) = clock_of(node) {
+        node.clone_from(&times[clock]);
+        return;
+    }
+    match node {
+        Json::Array(items) => {
+            for item in items {
+                replace_clocks(item, times);
+            }
+        }
+        Json::Object(fields) => {
+            for field in fields.values_mut() {
+                replace_clocks(field, times);
+            }
+        }
         _ => {}
     }
+}
+
+/// Returns the index in `CLOCKS`, if the node is a function or a keyword that reads the clock.
+fn clock_of(node: &Json) -> Option<usize> {
+    let name = match node.get("function_name") {
+        Some(function) => function.as_str()?.to_ascii_lowercase(),
+        None => {
+            let column = node
+                .pointer("/column_names/0")?
+                .as_str()?
+                .to_ascii_lowercase();
+            // `now` and `today` without parentheses are ordinary columns.
+            if column == "now" || column == "today" {
+                return None;
+            }
+            column
+        }
+    };
+    CLOCKS
+        .iter()
+        .position(|(_, names)| names.contains(&name.as_str()))
 }

@@ -43,6 +43,7 @@ impl LakeTier {
         &self.link.hot
     }
 
+    /// Sends the hot tier a new inventory. It does so even if a tiering rule fails.
     pub(crate) fn publish_inventory(
         &mut self,
         applier: &mut Applier,
@@ -67,8 +68,11 @@ impl LakeTier {
             self.next_file,
         )?;
         self.next_file = next_id;
+
+        // Describe each table. It keeps its old ranges and its counters from the last inventory.
         let last = link.inventory();
-        let tables = applier.state().tables.iter().map(|table| {
+        let mut tables: HashMap<String, LakeTable> = HashMap::new();
+        for table in applier.state().tables.iter() {
             let last = last.as_ref().and_then(|last| last.table(&table.source));
             let (old, mut sums) = last
                 .map(|last| (last.old.clone(), last.written))
@@ -88,9 +92,9 @@ impl LakeTier {
                 old,
                 written: sums,
             };
-            (table.source.to_ascii_lowercase(), lake)
-        });
-        let mut tables: HashMap<String, LakeTable> = tables.collect();
+            tables.insert(table.source.to_ascii_lowercase(), lake);
+        }
+
         if trigger == InventoryTrigger::Call {
             self.planner = TierPlanner::default();
         }
@@ -115,37 +119,36 @@ impl LakeTier {
             .inventory()
             .is_none_or(|inventory| inventory.version != applier.version());
         let mut mapped = Ok(());
-        let with_schema = |tables| {
-            (
-                tables,
-                applier
-                    .source()
-                    .tables(applier.version())
-                    .unwrap_or_default(),
-            )
-        };
-        let attempt = link.pending_mappings(applier.version()).map(with_schema);
-        if let Some(attempt) =
-            attempt.filter(|attempt| link.rejected_mappings().as_ref() != Some(attempt))
+        let attempt = link.pending_mappings(applier.version()).map(|mappings| {
+            let source_tables = applier
+                .source()
+                .tables(applier.version())
+                .unwrap_or_default();
+            (mappings, source_tables)
+        });
+        // Do not repeat an attempt that has failed with the same mappings and the same schema.
+        if let Some(attempt) = attempt
+            && link.rejected_mappings().as_ref() != Some(&attempt)
         {
-            let tables = &attempt.0;
-            if tables != applier.mappings() {
-                mapped = applier.configure(tables.clone(), &|_, _| ()).map(drop);
+            let mappings = &attempt.0;
+            if mappings != applier.mappings() {
+                mapped = applier.configure(mappings.clone(), &|_, _| ()).map(drop);
                 has_changed = true;
             }
             match &mapped {
                 // Tables that the lake cannot map stay hot until the source's schema changes.
                 Err(Error::Mapping { .. }) => link.reject_mappings(attempt),
                 Err(error) if !error.is_final() => {}
-                _ => link.accept_mappings(tables),
+                _ => link.accept_mappings(mappings),
             }
         }
-        if has_changed {
-            mapped
-                .and(backup::update(applier, &link.hot))
-                .and(self.publish_inventory(applier, InventoryTrigger::Flush))
-        } else {
-            mapped
+        if !has_changed {
+            return mapped;
         }
+
+        // Run all steps even after a failure, and return the first error.
+        let backed_up = backup::update(applier, &link.hot);
+        let published = self.publish_inventory(applier, InventoryTrigger::Flush);
+        mapped.and(backed_up).and(published)
     }
 }

@@ -20,6 +20,7 @@ pub fn has_move(applier: &Applier) -> bool {
         .is_some_and(|tier| tier.has_unchecked_loss() || tier.has_move(applier.version()))
 }
 
+/// Makes one move of rows between the tiers, if the applier is that of a hot tier.
 pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
     if applier
         .sink()
@@ -34,11 +35,15 @@ pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
         state,
         ..
     } = applier.context();
-    let moved = sink.tier_mut().map_or(Ok(()), |tier| {
-        tier.make_move(&state.tables, source, state.version)
-    });
-    // A failed move may have committed.
-    moved.or_else(|error| sink.reload(&state.tables).and(Err(error)))
+    let Some(tier) = sink.tier_mut() else {
+        return Ok(());
+    };
+    let moved = tier.make_move(&state.tables, source, state.version);
+    if moved.is_err() {
+        // A failed move may have committed, so make the sink read its tables again.
+        sink.reload(&state.tables)?;
+    }
+    moved
 }
 
 /// Returns the hot tier's tables. A table that also reads the lake comes with the names of its hot

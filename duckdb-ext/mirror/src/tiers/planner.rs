@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use maniac_duckdb_host::Row;
 use maniac_model::config::WarmUpRule;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Source, now_ms};
@@ -34,10 +35,18 @@ impl TierPlanner {
     ) -> Result<()> {
         let mut outcome = Ok(());
         for lake in tables.values_mut() {
-            let old = self.old(connection, source, link, lake);
-            lake.old = old.as_ref().ok().cloned();
-            outcome = outcome.and(old.map(drop));
+            match self.old_ranges(connection, source, link, lake) {
+                Ok(old) => lake.old = Some(old),
+                Err(error) => {
+                    lake.old = None;
+                    if outcome.is_ok() {
+                        outcome = Err(error);
+                    }
+                }
+            }
         }
+
+        // Keep the ranges hot that queries read often.
         if let Some(tracker) = &link.tracker {
             let mut tracker = tracker.lock();
             let slices = |lake: &LakeTable| {
@@ -65,7 +74,8 @@ impl TierPlanner {
         outcome
     }
 
-    fn old(
+    /// Returns the ranges of one table that are old and match no active warm-up rule.
+    fn old_ranges(
         &mut self,
         connection: &Connection,
         source: &dyn Source,
@@ -76,18 +86,16 @@ impl TierPlanner {
         let name = &lake.table.name;
         let now = now_ms();
         let young_ms = now - rules.hot.as_millis() as i64;
-        let time = rules.age_column.get(name).map(|column| {
-            time_column(&lake.table, column).ok_or_else(|| {
-                Error::input(format!(
-                    "age_column: {name} has no DATE or TIMESTAMP that is called {column}. The mirror \
-                     remembers this option, so give another value, or age_column := NULL"
-                ))
-            })
-        });
-        let (time, Some(tiering_key)) = (time.transpose()?, TieringKey::of(rules, &lake.table))
-        else {
+        let time = match rules.age_column.get(name) {
+            Some(column) => {
+                Some(time_column(&lake.table, column).ok_or_else(|| no_age_column(name, column))?)
+            }
+            None => None,
+        };
+        let Some(tiering_key) = TieringKey::of(rules, &lake.table) else {
             return Ok(Ranges::default());
         };
+
         // Rows above the lake's maximum key stay hot until they are flushed.
         let max = lake.span().map(|(_, max)| max);
         let old = match (tiering_key, time) {
@@ -111,6 +119,7 @@ impl TierPlanner {
             }
             (TieringKey::Whole, _) => Ranges::up_to(max.map(|_| i64::MAX)),
         };
+
         let rule = rules
             .warm_up
             .0
@@ -153,10 +162,8 @@ impl TierPlanner {
                 &sql!("false AND ({}\n)", Sql::unchecked(&rule.condition)),
             );
         };
-        if let Some((keys, _)) = self
-            .warm_ranges
-            .get(name)
-            .filter(|(_, looked)| now - looked < WARM_UP_CACHE_MS)
+        if let Some((keys, computed_at)) = self.warm_ranges.get(name)
+            && now - computed_at < WARM_UP_CACHE_MS
         {
             return Ok(keys.clone());
         }
@@ -169,6 +176,13 @@ impl TierPlanner {
         self.warm_ranges.insert(name.clone(), (keys.clone(), now));
         Ok(keys)
     }
+}
+
+fn no_age_column(name: &str, column: &str) -> Error {
+    Error::input(format!(
+        "age_column: {name} has no DATE or TIMESTAMP that is called {column}. The mirror \
+         remembers this option, so give another value, or age_column := NULL"
+    ))
 }
 
 /// Returns key ranges that cover all rows matching a condition. Ranges in adjacent slices are
@@ -188,14 +202,18 @@ fn ranges_where(
         "SELECT min({key})::VARCHAR, max({key})::VARCHAR FROM {} WHERE ({condition}\n) GROUP BY {key} >> {bits} ORDER BY min({key})",
         target.table(&table.name)
     ))?;
-    let number = |text: &Option<String>| text.as_ref()?.parse::<i64>().ok();
-    let found: Vec<(i64, i64)> = rows
-        .iter()
-        .filter_map(|row| number(&row[0]).zip(number(&row[1])))
-        .collect();
-    let between = found
+    let mut spans: Vec<(i64, i64)> = Vec::new();
+    for mut row in rows.into_iter().map(Row::from) {
+        // The group of the rows whose key is NULL has no bounds.
+        let min = row.optional()?;
+        let max = row.optional()?;
+        if let (Some(min), Some(max)) = (min, max) {
+            spans.push((min, max));
+        }
+    }
+    let between = spans
         .windows(2)
         .map(|pair| (pair[0].1, pair[1].0))
         .filter(|(last, next)| (last >> bits) + 1 == next >> bits);
-    Ok(between.chain(found.iter().copied()).collect())
+    Ok(between.chain(spans.iter().copied()).collect())
 }

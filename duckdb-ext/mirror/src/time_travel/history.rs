@@ -44,11 +44,11 @@ pub(crate) fn rows_at(
 
 /// Fails if `name` is a history whose table or mapping is gone, because its key is then unknown.
 pub(crate) fn refuse_ended(session: &Session, target: &Target, name: &str) -> Result<()> {
-    let found = target.columns(session, name).unwrap_or_default();
+    let columns = target.columns(session, name).unwrap_or_default();
     let has = |names: [&str; 2]| {
         names
             .iter()
-            .all(|name| found.iter().any(|(column, _)| column == name))
+            .all(|name| columns.iter().any(|(column, _)| column == name))
     };
     if has(["to_version", "is_last"]) || has(["deleted_at", "deleted_version"]) {
         return Err(Error::input(format!(

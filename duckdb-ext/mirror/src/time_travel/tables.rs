@@ -19,6 +19,7 @@ use crate::load::expressions::form;
 use crate::mirror::Mirror;
 use crate::time_travel::history;
 
+/// The tables that a mirror would have at the version `at`.
 pub(crate) struct PastTables {
     source: Arc<dyn Source>,
     target: Target,
@@ -64,7 +65,7 @@ impl PastTables {
         let target = &mirror.target;
         let report = mirror.report();
         let state = state::read(session, target)?;
-        let now = state::read_tables(session, target)?;
+        let current_tables = state::read_tables(session, target)?;
         let reserved = target.reserved_names();
         let mut tables = Tables::default();
         let mut chosen: Vec<_> = source
@@ -72,27 +73,31 @@ impl PastTables {
             .into_iter()
             .filter(|table| state.selection.has_table(&table.name, table.is_virtual))
             .collect();
+
         // Assign names as the mirror does: existing tables first, then mapped tables.
         chosen.sort_by_key(|table| {
             (
-                now.position(&table.name).is_none(),
+                current_tables.position(&table.name).is_none(),
                 report.mappings.get(&table.name).is_none(),
             )
         });
+
         // A table that was renamed since has the mapping, and the name, that it has now.
         let mut mappings = report.mappings.clone();
         for table in chosen
             .iter()
             .filter(|table| report.mappings.get(&table.name).is_none())
         {
-            let current = report.lineage.current_name(&table.name).filter(|name| {
-                chosen
-                    .iter()
-                    .all(|other| !other.name.eq_ignore_ascii_case(name))
-            });
-            if let Some((name, mapping)) =
-                current.and_then(|name| Some((name, report.mappings.get(name)?.clone())))
+            let Some(name) = report.lineage.current_name(&table.name) else {
+                continue;
+            };
+            if chosen
+                .iter()
+                .any(|other| other.name.eq_ignore_ascii_case(name))
             {
+                continue;
+            }
+            if let Some(mapping) = report.mappings.get(name).cloned() {
                 mappings.set(
                     &table.name,
                     Mapping {
@@ -102,7 +107,8 @@ impl PastTables {
                 );
             }
         }
-        // An indexed column need not have existed then.
+
+        // An indexed column need not have existed then, so remove the indexes from the mappings.
         for (table, mapping) in mappings
             .clone()
             .iter()
@@ -118,16 +124,20 @@ impl PastTables {
                 },
             );
         }
+
+        // Map the tables, except those that might reveal a concealed column.
         for table in chosen
             .iter()
             .filter(|table| report.lineage.leak(&mappings, table).is_none())
         {
-            let former = now.position(&table.name).map(|index| &*now[index]);
+            let former = current_tables
+                .position(&table.name)
+                .map(|index| &*current_tables[index]);
             let past = match form(session, target, &mappings, table, former) {
-                Ok(Some(form)) => form,
+                Ok(Some(mapped)) => mapped,
                 Ok(None) => {
                     let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
-                    for former in former {
+                    if let Some(former) = former {
                         keep_widened(former, &mut past);
                     }
                     past
@@ -140,7 +150,8 @@ impl PastTables {
                 .claim(former.map_or(&past.name, |former| &former.name));
             tables.add(MirrorTable { name, ..past });
         }
-        let present = now.iter().map(|table| &table.name);
+
+        let present = current_tables.iter().map(|table| &table.name);
         let present = present.chain(report.views.iter().map(|view| &view.name));
         let present = present.chain(report.materialized_views.iter().map(|view| &view.name));
         // The mappings also name the stopped tables.
@@ -159,7 +170,7 @@ impl PastTables {
                 table.clone(),
             ))
         };
-        let histories = now.iter().filter_map(with_history).collect();
+        let histories = current_tables.iter().filter_map(with_history).collect();
         let source = source.clone();
         let target = target.clone();
         Ok(PastTables {
@@ -186,9 +197,11 @@ impl PastTables {
                 .iter()
                 .find(|table| of(table).eq_ignore_ascii_case(name))
         };
-        let table = named(|table| &table.name).or_else(|| {
-            named(|table| &table.source).filter(|_| self.history_named(name).is_none())
-        })?;
+        let table = match named(|table| &table.name) {
+            Some(table) => table,
+            None if self.history_named(name).is_some() => return None,
+            None => named(|table| &table.source)?,
+        };
         let table = (**table).clone();
         let source = self.source.clone();
         Some(Arc::new(PastTable {
@@ -208,12 +221,12 @@ impl PastTables {
 
     /// Returns a FROM clause for the history with this name, if there is one.
     pub(crate) fn history(&self, session: &Session, name: &str) -> Result<Option<Sql>> {
-        match self.history_named(name) {
-            Some((history, table)) => {
-                history::rows_at(&self.target, table, history, self.at, self.applied).map(Some)
-            }
-            None => history::refuse_ended(session, &self.target, name).map(|()| None),
-        }
+        let Some((history, table)) = self.history_named(name) else {
+            history::refuse_ended(session, &self.target, name)?;
+            return Ok(None);
+        };
+        let rows = history::rows_at(&self.target, table, history, self.at, self.applied)?;
+        Ok(Some(rows))
     }
 
     pub(crate) fn names(&self) -> String {

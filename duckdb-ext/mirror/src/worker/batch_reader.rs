@@ -37,9 +37,9 @@ impl BatchReader {
         &mut self,
         applier: &Applier,
         batch_size: usize,
-        behind: bool,
+        is_behind: bool,
     ) -> Result<(Vec<Commit>, bool)> {
-        let limit = if behind {
+        let limit = if is_behind {
             batch_size.max(CATCH_UP_COMMITS)
         } else {
             batch_size
@@ -50,10 +50,12 @@ impl BatchReader {
         let mut unreadable = None;
         let mut left_out = HashSet::new();
         self.copy_costs
-            .begin(behind, applier.sink().capabilities().costs);
+            .begin(is_behind, applier.sink().capabilities().costs);
+
+        // During a backlog, a reload or one squashed commit may cost less than each transaction.
         let source = applier.source();
         let applied = applier.version();
-        if behind
+        if is_behind
             && !applier.state().mapper.has_histories()
             && !source.is_cached(applied)
             && source.head()? > applied
@@ -62,9 +64,10 @@ impl BatchReader {
                 "a reload costs less than downloading the commits".into(),
             ));
         }
-        if behind && let Some(squashed) = self.squash_backlog(applier)? {
+        if is_behind && let Some(squashed) = self.squash_backlog(applier)? {
             return Ok((vec![squashed], false));
         }
+
         let mut commits = applier
             .source()
             .commits(applier.version(), table_filter(applier.options()))?;
@@ -77,48 +80,53 @@ impl BatchReader {
                 continue;
             }
             unreadable = None;
-            let more = commit.memory();
-            let full =
-                !batch.is_empty() && (batch.len() >= limit || memory + more > MAX_BATCH_BYTES);
+
+            // End the batch before a commit that does not fit into it.
+            let commit_memory = commit.memory();
+            let is_full = !batch.is_empty()
+                && (batch.len() >= limit || memory + commit_memory > MAX_BATCH_BYTES);
             let is_alone = needs_own_batch(applier.state(), &commit);
-            let must_start_batch = full
+            let must_start_batch = is_full
                 || (!batch.is_empty() && (is_alone || mixes_pieces_and_schemas(&batch, &commit)));
             if must_start_batch || !coalesce.takes(&commit) {
                 return Ok((batch, true));
             }
-            // A reload replaces the pieces of earlier commits, too.
+
+            // A reload replaces the pieces of earlier commits too, so do not apply those.
             for earlier in &mut batch {
                 earlier.in_pieces.retain(|table| !commit.reloads(table));
             }
-            memory += more;
-            if commit
+            memory += commit_memory;
+            // If this commit leaves a table out, the batch needs no earlier rows of it either.
+            let leaves_out_new_table = commit
                 .left_out
                 .iter()
-                .any(|table| !left_out.contains(table))
-            {
+                .any(|table| !left_out.contains(table));
+            if leaves_out_new_table {
                 left_out.extend(commit.left_out.iter().cloned());
                 for table in &commit.left_out {
                     for earlier in batch.iter_mut() {
                         earlier.leave_out(table);
                     }
                 }
-                memory = batch.iter().map(Commit::memory).sum::<usize>() + more;
+                memory = batch.iter().map(Commit::memory).sum::<usize>() + commit_memory;
             }
+
             self.count(&commit);
             let version = commit.version;
             batch.push(commit);
             if is_alone {
-                return Ok((batch, applier.source().pending(version, 1)?.0 > 0));
+                let (pending_commits, _) = applier.source().pending(version, 1)?;
+                return Ok((batch, pending_commits > 0));
             }
         }
-        if let Some(error) = unreadable {
-            return if batch.is_empty() {
-                Err(error)
-            } else {
-                Ok((batch, true))
-            };
+
+        match unreadable {
+            Some(error) if batch.is_empty() => Err(error),
+            // Apply the readable commits first. The next call returns the error.
+            Some(_) => Ok((batch, true)),
+            None => Ok((batch, false)),
         }
-        Ok((batch, false))
     }
 
     /// Reads a commit, and decodes the tables whose strategy is to follow them.
@@ -169,10 +177,13 @@ impl BatchReader {
         }
         let head = applier.source().head()?;
         // After an error, commits are read one by one, so those before the bad one are applied.
-        let squashed = self
-            .try_squash(applier)
-            .inspect_err(|error| tracing::debug!(kind = ?error.kind(), "cannot squash the backlog"))
-            .unwrap_or_default();
+        let squashed = match self.try_squash(applier) {
+            Ok(squashed) => squashed,
+            Err(error) => {
+                tracing::debug!(kind = ?error.kind(), "cannot squash the backlog");
+                None
+            }
+        };
         match &squashed {
             Some(commit) => self.count(commit),
             None => {
@@ -187,20 +198,20 @@ impl BatchReader {
     }
 
     fn try_squash(&mut self, applier: &Applier) -> Result<Option<Commit>> {
-        match applier
-            .source()
-            .backlog(applier.version(), table_filter(applier.options()))?
-        {
-            Some(backlog) if is_worth_joining(backlog.bytes(), backlog.page_bytes()) => backlog
-                .squash(
-                    &mut |at, table, extent| match self.strategy(applier, at, table, extent) {
-                        Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
-                        Strategy::Copy => ControlFlow::Continue(false),
-                        Strategy::Follow | Strategy::InPieces => ControlFlow::Break(()),
-                    },
-                ),
-            _ => Ok(None),
+        let filter = table_filter(applier.options());
+        let Some(backlog) = applier.source().backlog(applier.version(), filter)? else {
+            return Ok(None);
+        };
+        if !is_worth_joining(backlog.bytes(), backlog.page_bytes()) {
+            return Ok(None);
         }
+        backlog.squash(
+            &mut |at, table, extent| match self.strategy(applier, at, table, extent) {
+                Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
+                Strategy::Copy => ControlFlow::Continue(false),
+                Strategy::Follow | Strategy::InPieces => ControlFlow::Break(()),
+            },
+        )
     }
 
     /// Chooses the strategy for a table's changes in one commit and in the batch before it.
@@ -212,26 +223,27 @@ impl BatchReader {
         extent: Extent,
     ) -> Strategy {
         let costs = applier.sink().capabilities().costs;
-        let known = applier
+        let mirrored = applier
             .state()
             .tables
             .position(table)
             .map(|index| &applier.state().tables[index]);
         // Under the policy `error`, a reload would fail on the values that an earlier mismatch
-        // policy has moved to the rejects table.
-        let must_follow = known.is_some_and(|known| {
+        // policy has moved to the rejects table. So the changes of such a table are followed.
+        let must_follow = mirrored.is_some_and(|mirrored| {
             applier.options().on_mismatch == OnMismatch::Error
-                && applier.rejects().may_have(&known.name)
+                && applier.rejects().may_have(&mirrored.name)
         });
         if self.copy_costs.follow_all || must_follow {
             return Strategy::Follow;
         }
+
         let estimate = self
             .copy_costs
             .tables
             .entry(table.to_ascii_lowercase())
             .or_default();
-        estimate.copied |= known.is_none()
+        estimate.copied |= mirrored.is_none()
             && extent.bytes > MAX_IGNORED_BYTES
             && !applier.options().selection.has(table);
         if estimate.copied {
@@ -241,11 +253,14 @@ impl BatchReader {
         if rows < MIN_ROWS_FOR_COPY && !is_large(extent) {
             return Strategy::Follow;
         }
+
+        // Estimate the table's size, and do so again whenever the changes have grown by a margin.
         if estimate
             .size
             .is_none_or(|size| rows > size.at + size.at * RESIZE_PERCENT / 100)
         {
-            // An unreadable table fails later, where the error can be reported.
+            // An unreadable table counts as huge here. It fails later, where the error can be
+            // reported.
             let size = |at| {
                 applier
                     .source()
@@ -261,17 +276,19 @@ impl BatchReader {
                 at: rows,
             });
         }
-        let copy = estimate
+
+        let is_copy_cheaper = estimate
             .size
             .is_some_and(|size| costs.prefer_copy(estimate.spent, rows, size));
         // A hot tier would keep all of these rows in native tables. It reloads from its lake
         // instead.
         let exceeds_hot_tier = applier.sink().tier().is_some_and(|tier| {
-            let is_merged = known.is_some_and(|known| tier.native_parts(&known.name).is_some());
+            let is_merged =
+                mirrored.is_some_and(|mirrored| tier.native_parts(&mirrored.name).is_some());
             is_merged && is_large(extent) && rows > tier.link().rules.flush_rows
         });
         // An unknown table needs no changes: it is not mirrored, or this batch will load it.
-        estimate.copied = known.is_none() || copy || exceeds_hot_tier;
+        estimate.copied = mirrored.is_none() || is_copy_cheaper || exceeds_hot_tier;
         if estimate.copied {
             Strategy::Copy
         } else if is_large(extent) {
@@ -282,6 +299,7 @@ impl BatchReader {
         }
     }
 
+    /// Adds a commit's decoded rows to the estimates of its tables.
     fn count(&mut self, commit: &Commit) {
         for changes in &commit.tables {
             let estimate = self

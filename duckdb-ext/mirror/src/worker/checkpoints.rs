@@ -48,6 +48,7 @@ pub(crate) fn run_if_overdue(
             None => {}
         }
     };
+
     if attempts
         .looked
         .is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL)
@@ -60,6 +61,8 @@ pub(crate) fn run_if_overdue(
     else {
         return Ok(());
     };
+
+    // A log that has shrunk has been checkpointed, so forget the failed attempts.
     let size = wal.size();
     if size < attempts.size {
         attempts.size = 0;
@@ -73,16 +76,20 @@ pub(crate) fn run_if_overdue(
     if size <= overdue || (mirror.is_urgent() && size / 2 <= overdue) {
         return Ok(());
     }
+
+    // Count the attempt as failed until a checkpoint succeeds.
     let deadline = Instant::now() + PAUSE.delay_after(attempts.failures);
-    (attempts.size, attempts.failures) = (size, attempts.failures + 1);
+    attempts.size = size;
+    attempts.failures += 1;
     tracing::info!(
         wal_bytes = size,
         attempt = attempts.failures,
         "pausing for an overdue DuckDB checkpoint"
     );
     while Instant::now() < deadline && !mirror.has_request() {
-        if mirror.with_duckdb(sessions, || wal.checkpoint(session))? != ControlFlow::Continue(false)
-        {
+        let has_checkpointed = mirror.with_duckdb(sessions, || wal.checkpoint(session))?;
+        // `Break` means that the database is closing, which also ends the pause.
+        if has_checkpointed != ControlFlow::Continue(false) {
             attempts.size = 0;
             attempts.failures = 0;
             break;
@@ -98,9 +105,9 @@ pub(crate) fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
     let state = applier.state();
     let has_indexes =
         state.views.has_indexes() || state.tables.iter().any(|table| table.has_indexes());
-    if let Some(Err(error)) = wal
-        .filter(|_| has_indexes)
-        .map(|wal| indexes::persist(applier.connection(), wal))
+    if has_indexes
+        && let Some(wal) = wal
+        && let Err(error) = indexes::persist(applier.connection(), wal)
     {
         tracing::warn!(kind = ?error.kind(), "DuckDB checkpoint failed");
     }

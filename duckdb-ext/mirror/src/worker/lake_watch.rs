@@ -47,27 +47,34 @@ impl LakeWatch {
         self.expire();
         let connection = pipeline.applier.connection();
         let now = Instant::now();
-        // A pooled connection may have broken long ago, so one failure proves nothing.
-        let mut verified = connection.verify().or_else(|_| connection.verify());
-        if verified.is_ok() && *self.files_due.get_or_insert(now + FIRST_FILE_CHECK) <= now {
-            self.files_due = Some(now + FILE_PERIOD);
-            verified = connection
-                .with_continuity(|continuity| continuity.check_files(&connection.session))
-                .unwrap_or(Ok(()));
+
+        // A pooled connection may have broken long ago, so one failure proves nothing: try twice.
+        let mut verified = connection.verify();
+        if verified.is_err() {
+            verified = connection.verify();
         }
-        if let Some(reason) = connection
-            .with_continuity(|continuity| continuity.discontinuity())
-            .flatten()
-        {
+        if verified.is_ok() {
+            let files_due = self.files_due.get_or_insert(now + FIRST_FILE_CHECK);
+            if *files_due <= now {
+                *files_due = now + FILE_PERIOD;
+                verified = connection
+                    .with_continuity(|continuity| continuity.check_files(&connection.session))
+                    .unwrap_or(Ok(()));
+            }
+        }
+
+        // A discontinuity calls for a repair even if the check has failed.
+        let discontinuity = connection.with_continuity(|continuity| continuity.discontinuity());
+        if let Some(reason) = discontinuity.flatten() {
             return Ok(Some(reason));
         }
         verified?;
         self.checked = Some(now);
-        if self
-            .publish_at
-            .take_if(|version| *version <= pipeline.applier.version())
-            .is_some()
+
+        if let Some(version) = self.publish_at
+            && version <= pipeline.applier.version()
         {
+            self.publish_at = None;
             // The status shows a failure, and the next maintenance retries.
             drop(pipeline.publish_to_iceberg());
         }

@@ -23,9 +23,8 @@ pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline)
         worker.run(None);
         worker.finish(None);
     };
-    mirror.set_thread(
-        threads::spawn(&format!("maniac {}", mirror.name), run)
-            .map_err(|error| Error::input(error.to_string()))?,
-    );
+    let thread = threads::spawn(&format!("maniac {}", mirror.name), run)
+        .map_err(|error| Error::input(error.to_string()))?;
+    mirror.set_thread(thread);
     Ok(())
 }

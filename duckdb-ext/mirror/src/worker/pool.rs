@@ -118,6 +118,7 @@ impl WorkerPool {
             pipeline,
         )?);
         drop(worker.take_session());
+
         let mut state = self.queue.state.lock();
         if state.is_closed {
             return Err(closed());
@@ -134,8 +135,11 @@ impl WorkerPool {
             },
         );
         drop(state);
+
         mirror.set_waker(Box::new(move || {
-            queue.upgrade().map_or((), |queue| queue.wake(&[id]))
+            if let Some(queue) = queue.upgrade() {
+                queue.wake(&[id]);
+            }
         }));
         self.queue.wake(&[id]);
         Ok(())
@@ -152,13 +156,15 @@ impl WorkerPool {
             .collect();
         drop(state);
         self.queue.changed.notify_all();
+
+        // Ask all mirrors before waiting for any, so that they stop in parallel.
         for mirror in mirrors.iter() {
             mirror.request_stop();
         }
         for mirror in mirrors.iter() {
             mirror.interrupting(None, || mirror.stop());
         }
-        // A worker's panic has been caught and reported.
+        // A worker's panic has been caught and reported, so ignore the result of joining.
         for thread in self.threads.lock().drain(..) {
             drop(thread.join());
         }
@@ -230,14 +236,14 @@ impl Queue {
             self.changed.notify_all();
             return None;
         };
-        state
-            .members
-            .entry(id)
-            .and_modify(|member| member.phase = Phase::Running { is_woken: false });
+        if let Some(member) = state.members.get_mut(&id) {
+            member.phase = Phase::Running { is_woken: false };
+        }
         self.publish(state);
         Some((id, worker))
     }
 
+    /// Runs the turns of ready workers with this thread's connection, until the pool ends.
     fn serve(&self, mut session: Lease) {
         let mut state = self.state.lock();
         while let Some((id, mut worker)) = self.next(state) {
@@ -250,6 +256,8 @@ impl Queue {
                 state = self.state.lock();
                 continue;
             };
+
+            // Park the worker, and queue it again at once if it already has more to do.
             session = worker.take_session();
             state = self.state.lock();
             let Some(member) = state.members.get_mut(&id) else {
@@ -265,6 +273,7 @@ impl Queue {
         drop_unless_exiting(session);
     }
 
+    /// Wakes the parked workers whose commits or timers are due, until the pool is closed.
     fn watch(&self) {
         let mut next_full_round = Instant::now();
         loop {
@@ -285,13 +294,14 @@ impl Queue {
             });
             let parked: Vec<_> = parked.collect();
             drop(state);
+
             let due = parked
                 .into_iter()
                 .filter(|(_, mirror, wakeup)| wakeup.is_due(mirror, now));
             self.wake(&due.map(|(id, ..)| id).collect::<Vec<_>>());
             if is_full_round {
-                next_full_round = now
-                    + (thread_cpu_time().saturating_sub(start) * PAUSE_PER_CPU_TIME).min(MAX_PAUSE);
+                let cpu_time = thread_cpu_time().saturating_sub(start);
+                next_full_round = now + (cpu_time * PAUSE_PER_CPU_TIME).min(MAX_PAUSE);
             }
             thread::sleep(WATCH_INTERVAL);
         }

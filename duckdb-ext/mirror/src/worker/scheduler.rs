@@ -111,10 +111,15 @@ impl Scheduler {
         if work.needs_compaction && may_compact {
             return Action::Compact;
         }
+
         let may_sleep = !health.is_urgent && health.state == MirrorState::Streaming;
-        if let Some(left) = work.flush_in.filter(|left| may_sleep && !left.is_zero()) {
+        if let Some(left) = work.flush_in
+            && may_sleep
+            && !left.is_zero()
+        {
             return Action::Sleep(left.min(LAKE_POLL_INTERVAL));
         }
+
         let flushes = work.flush_in.is_some() && !health.is_stuck;
         let timeout = if flushes || health.failures > 0 || work.has_migration_step {
             Duration::ZERO
@@ -136,10 +141,12 @@ impl Scheduler {
         interval: Option<Duration>,
         now: Instant,
     ) -> Option<Instant> {
-        let (start, cpu_time) = self
-            .last_batch
-            .filter(|_| state != MirrorState::CatchingUp)?;
-        Some(start + batch_interval(interval, cpu_time)).filter(|deadline| *deadline > now)
+        if state == MirrorState::CatchingUp {
+            return None;
+        }
+        let (start, cpu_time) = self.last_batch?;
+        let deadline = start + batch_interval(interval, cpu_time);
+        (deadline > now).then_some(deadline)
     }
 
     /// Chooses the reaction to an error. `failures` counts consecutive failures including this one.
@@ -177,16 +184,17 @@ impl Scheduler {
         has_idle_work: bool,
         now: Instant,
     ) -> Option<Instant> {
-        let maintenance = (!self.maintenance_interval.is_zero())
-            .then(|| self.last_maintenance + self.maintenance_interval);
-        let idle = self
-            .last_batch
-            .filter(|_| has_idle_work)
-            .map(|(start, _)| start + IDLE_AFTER);
-        [maintenance, idle, work.refresh_in.map(|left| now + left)]
-            .into_iter()
-            .flatten()
-            .min()
+        let maintenance = if self.maintenance_interval.is_zero() {
+            None
+        } else {
+            Some(self.last_maintenance + self.maintenance_interval)
+        };
+        let idle = match self.last_batch {
+            Some((start, _)) if has_idle_work => Some(start + IDLE_AFTER),
+            _ => None,
+        };
+        let refresh = work.refresh_in.map(|left| now + left);
+        [maintenance, idle, refresh].into_iter().flatten().min()
     }
 
     pub(crate) fn poll_at_once(&mut self) {

@@ -66,6 +66,7 @@ impl From<Error> for Abort {
 
 type ActionResult<T = ()> = std::result::Result<T, Abort>;
 
+/// Owns a mirror's pipeline, and drives it on a thread of its own or in turns on a pool's threads.
 pub(crate) struct Worker {
     sessions: Weak<Sessions>,
     mirror: Arc<Mirror>,
@@ -100,19 +101,21 @@ impl Worker {
             .target
             .file(&connection.session)?
             .and_then(|path| ReopenGuard::new(path.as_ref()));
+
         let at = applier.version();
         let state = mirror.initial_state(at);
-        let tables = report_tables(applier);
+        let update_tables = report_tables(applier);
         let source_views = applier.source_views().list();
         report_views(mirror, applier);
         mirror.update(|report| {
-            tables(report);
+            update_tables(report);
             report.views = source_views;
             report.applied = at;
             report.complete = at;
             report.state = state;
             report.copying = None;
         });
+
         let interval = applier
             .maintenance_settings()
             .map_or(Duration::ZERO, |settings| settings.every);
@@ -162,10 +165,13 @@ impl Worker {
             lower_thread_priority();
         }
         loop {
-            let outcome = match self.run_command().map(|()| self.mirror.desired_state()) {
-                Ok(DesiredState::Running) if !self.is_paused => self.step(),
-                Ok(DesiredState::Running | DesiredState::Paused) => self.pause(),
-                Ok(DesiredState::Stopped) | Err(_) => return None,
+            if self.run_command().is_err() {
+                return None;
+            }
+            let outcome = match self.mirror.desired_state() {
+                DesiredState::Running if !self.is_paused => self.step(),
+                DesiredState::Running | DesiredState::Paused => self.pause(),
+                DesiredState::Stopped => return None,
             };
             let outcome = match outcome {
                 Err(Abort::Failed(error)) => self.handle_error(&error),
@@ -210,6 +216,7 @@ impl Worker {
         }
     }
 
+    /// Runs the next command of a caller, if there is one, after a check of the lake.
     fn run_command(&mut self) -> ActionResult {
         let Some(command) = self.mirror.next_command() else {
             return Ok(());
@@ -251,27 +258,16 @@ impl Worker {
     /// Runs one action of the scheduler, and the background work between actions.
     fn step(&mut self) -> ActionResult {
         let mirror = &self.mirror.clone();
-        self.check_lake().inspect_err(|_| mirror.begin_attempt())?;
+        if let Err(abort) = self.check_lake() {
+            // Count a failed check as an attempt, so that waiting callers see its error.
+            mirror.begin_attempt();
+            return Err(abort);
+        }
         self.sync_tiers()?;
+
         mirror.begin_attempt();
-        let before = self.pipeline.applier.version();
-        let work = PendingWork {
-            flush_in: mirror.lake_tier_link().map(|link| link.until_flush()),
-            refresh_in: self
-                .pipeline
-                .applier
-                .next_refresh()
-                .into_iter()
-                .chain(self.pipeline.audit.next_due())
-                .min(),
-            has_migration_step: Migration::is_due(&self.pipeline.applier),
-            needs_compaction: self
-                .pipeline
-                .applier
-                .sink()
-                .maintenance()
-                .is_some_and(|sink| sink.needs_compaction()),
-        };
+        let version_before = self.pipeline.applier.version();
+        let work = self.pending_work();
         let outcome = match self.scheduler.next(mirror.health(), work, Instant::now()) {
             Action::Maintain => self.maintain(),
             Action::Compact => self.compact(),
@@ -282,6 +278,7 @@ impl Worker {
             Action::Poll { after, timeout } if self.turn.is_none() => self.poll(after, timeout),
             Action::Poll { after, timeout } => self.poll_in_turn(after, timeout, work),
         };
+
         self.pipeline
             .migration
             .discard_obsolete_shadow(&self.pipeline.applier);
@@ -290,8 +287,10 @@ impl Worker {
             Ok(()) if Migration::is_due(&self.pipeline.applier) => self.migrate()?,
             outcome => outcome?,
         }
+
         let applier = &self.pipeline.applier;
-        if let Some(wal) = self.wal.as_ref().filter(|_| applier.version() != before)
+        if let Some(wal) = &self.wal
+            && applier.version() != version_before
             && let Err(error) = checkpoints::run_if_overdue(
                 &self.sessions,
                 mirror,
@@ -303,6 +302,21 @@ impl Worker {
             mirror.update(|report| report.record_error(&error));
         }
         Ok(())
+    }
+
+    fn pending_work(&self) -> PendingWork {
+        let applier = &self.pipeline.applier;
+        let flush_in = self.mirror.lake_tier_link().map(|link| link.until_flush());
+        let timers = [applier.next_refresh(), self.pipeline.audit.next_due()];
+        PendingWork {
+            flush_in,
+            refresh_in: timers.into_iter().flatten().min(),
+            has_migration_step: Migration::is_due(applier),
+            needs_compaction: applier
+                .sink()
+                .maintenance()
+                .is_some_and(|sink| sink.needs_compaction()),
+        }
     }
 
     /// Checks the lake if that is due. Returns true if the mirror has resumed from another state.
@@ -318,19 +332,26 @@ impl Worker {
             .applier
             .connection()
             .with_continuity(|continuity| continuity.has_failed());
-        if !has_failed.is_some_and(|has_failed| has_failed || lake_watch.is_due()) {
+        // Only a mirror in a lake has a continuity to check.
+        let Some(has_failed) = has_failed else {
+            return Ok(false);
+        };
+        if !has_failed && !lake_watch.is_due() {
             return Ok(false);
         }
         let reason = mirror.with_duckdb(sessions, || lake_watch.check(pipeline))?;
         let Some(reason) = reason.continue_value().ok_or(Abort::Shutdown)? else {
             return Ok(false);
         };
+
+        // The repair pauses other mirrors, so it must not run under `with_duckdb`'s work guard.
         {
             let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
             let _open = sessions.upgrade().zip(busy()).ok_or(Abort::Shutdown)?;
             let _watch = mirror.watch_for_stalls();
             lake_watch.repair(pipeline, mirror, reason)?;
         }
+
         self.reader = BatchReader::default();
         self.scheduler.poll_at_once();
         self.report_reload();
@@ -341,6 +362,7 @@ impl Worker {
         Ok(true)
     }
 
+    /// Reports an error, and then waits, retries or gives up as the scheduler decides.
     fn handle_error(&mut self, error: &Error) -> ActionResult {
         self.pipeline.audit.suspend();
         if matches!(error, Error::Database { .. }) {
@@ -349,18 +371,21 @@ impl Worker {
                 .connection()
                 .with_continuity(Continuity::mark_in_doubt);
         }
+
         // A catalog that has gone back can cause any error, even one that looks like a takeover.
+        // So check the lake before giving up, and continue if that has repaired the mirror.
         self.lake_watch.expire();
-        let has_lost = self
+        let discontinuity = self
             .pipeline
             .applier
             .connection()
             .with_continuity(|continuity| continuity.discontinuity());
-        if (error.is_final() || has_lost.flatten().is_some())
+        if (error.is_final() || discontinuity.flatten().is_some())
             && matches!(self.check_lake(), Ok(true))
         {
             return Ok(());
         }
+
         let mirror = &self.mirror.clone();
         let failures = self.mirror.health().failures + 1;
         let reaction = self
@@ -381,6 +406,7 @@ impl Worker {
                 "the mirror has stopped"
             );
         }
+
         match reaction {
             Reaction::AwaitCommit(seen) => {
                 // The worker cannot become idle before that commit.
@@ -429,12 +455,12 @@ impl Worker {
             after: Some(after),
         };
         let linger = self.scheduler.linger(now);
-        match self.turn.as_mut().map_or(Ok(None), |turn| {
-            turn.next_poll(&self.mirror, wakeup, linger)
-        })? {
-            Some(wakeup) => Err(Abort::Parked(wakeup)),
-            None => self.poll(after, Duration::ZERO),
+        if let Some(turn) = &mut self.turn
+            && let Some(wakeup) = turn.next_poll(&self.mirror, wakeup, linger)?
+        {
+            return Err(Abort::Parked(wakeup));
         }
+        self.poll(after, Duration::ZERO)
     }
 
     /// Waits for commits and applies at most one batch.
@@ -447,11 +473,14 @@ impl Worker {
         if mirror.has_request() {
             return Ok(());
         }
+
+        // Let more commits accumulate until the batch interval has passed.
         let state = mirror.health().state;
-        // A failed batch has waited for its retry delay instead.
-        let interval = mirror
-            .batch_interval()
-            .filter(|_| mirror.health().failures == 0);
+        // A failed batch has waited for its retry delay instead of a fixed interval.
+        let interval = match mirror.batch_interval() {
+            Some(interval) if mirror.health().failures == 0 => Some(interval),
+            _ => None,
+        };
         if let Some(deadline) = self
             .scheduler
             .batch_deadline(state, interval, Instant::now())
@@ -460,13 +489,16 @@ impl Worker {
             if (Migration::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
                 return Ok(());
             }
-            // The lake is still checked and maintained during a long interval.
+            // Return now and then during a long interval, so that the lake is still checked and
+            // maintained.
             let until = deadline.min(Instant::now() + MAX_POLL_INTERVAL);
             let is_due = self.accumulate_commits(until)? || until == deadline;
             if !is_due || mirror.has_request() {
                 return Ok(());
             }
         }
+
+        // Read the batch. It is useless if the source has changed its timeline meanwhile.
         self.prepare_tables()?;
         let batch = self.reader.read(
             &self.pipeline.applier,
@@ -504,9 +536,8 @@ impl Worker {
                 return Err(Abort::Parked(Wakeup::at(deadline)));
             }
             if seen < full {
-                mirror.sleep_unless_urgent(
-                    deadline.min(Instant::now() + COUNT_INTERVAL.max(timeout / 20)),
-                );
+                let pause = COUNT_INTERVAL.max(timeout / 20);
+                mirror.sleep_unless_urgent(deadline.min(Instant::now() + pause));
             }
             if seen >= full || Instant::now() >= deadline || has_waiter() {
                 return Ok(seen >= full || has_waiter());
@@ -522,16 +553,18 @@ impl Worker {
             self.mirror.update(report_tables(&self.pipeline.applier));
             report_views(&self.mirror, &self.pipeline.applier);
         }
+
         let mut repaired = self.with_duckdb(|pipeline| pipeline.applier.repair_drift())?;
         if self.pipeline.audit.next_due() == Some(Duration::ZERO) {
-            repaired +=
-                u64::from(self.with_duckdb(|Pipeline { audit, applier, .. }| audit.step(applier))?);
+            let is_repaired =
+                self.with_duckdb(|Pipeline { audit, applier, .. }| audit.step(applier))?;
+            repaired += u64::from(is_repaired);
         }
         if repaired > 0 {
-            let tables = report_tables(&self.pipeline.applier);
+            let update_tables = report_tables(&self.pipeline.applier);
             self.mirror.update(|report| {
                 report.repaired += repaired;
-                tables(report);
+                update_tables(report);
             });
         }
         Ok(())
@@ -560,6 +593,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Applies a batch, or a prefix of it, and publishes the result in the mirror's report.
     fn apply(&mut self, commits: &[Commit], has_more: bool, head: Version) -> ActionResult {
         let mirror = &self.mirror.clone();
         let start = Instant::now();
@@ -573,6 +607,7 @@ impl Worker {
             tracing::debug!(kind = ?error.kind(), "rereading the batch to find the failing transaction");
             return Ok(());
         }
+
         let (count, stats) = outcome?;
         self.has_idle_work = true;
         let has_more = has_more || count < commits.len();
@@ -587,6 +622,8 @@ impl Worker {
         if !has_more {
             self.scheduler.record_seen(head.max(last));
         }
+
+        // Update the translations of the source's views.
         if stats.altered || commits.iter().any(|commit| commit.schema.is_some()) {
             self.pipeline.applier.context().source_views.invalidate();
         }
@@ -602,19 +639,21 @@ impl Worker {
         } else {
             None
         };
-        if let Some((_, lake)) = mirror
-            .tiers()
-            .filter(|(link, _)| link.record_batch(last, stats.rows))
+
+        // Wake the lake tier if this batch makes a flush due.
+        if let Some((link, lake)) = mirror.tiers()
+            && link.record_batch(last, stats.rows)
         {
             lake.expedite(last);
         }
-        let tables = (stats.altered || source_views.is_some())
+
+        let update_tables = (stats.altered || source_views.is_some())
             .then(|| report_tables(&self.pipeline.applier));
         let views = self.pipeline.applier.materialized_views();
         mirror.update(|report| {
             report.materialized_views = views;
-            if let Some(tables) = tables {
-                tables(report);
+            if let Some(update_tables) = update_tables {
+                update_tables(report);
             }
             if let Some(views) = source_views {
                 report.views = views;
@@ -640,13 +679,15 @@ impl Worker {
         let applier = &self.pipeline.applier;
         match &mirror.tier_role {
             None => return Ok(()),
-            Some(TierRole::Hot(link, lake))
-                if link.set_mappings(applier.mappings(), applier.version()) =>
-            {
-                lake.expedite(applier.version());
+            Some(TierRole::Hot(link, lake)) => {
+                let lake_must_follow = link.set_mappings(applier.mappings(), applier.version());
+                if lake_must_follow {
+                    lake.expedite(applier.version());
+                }
             }
-            Some(_) => {}
+            Some(TierRole::Lake(_)) => {}
         }
+
         let is_lake_tier = mirror.lake_tier_link().is_some();
         match self.with_duckdb(|pipeline| Ok(pipeline.sync_tiers()))? {
             // Wake the hot tier, so that it reads the new inventory.
@@ -663,22 +704,21 @@ impl Worker {
         Ok(())
     }
 
+    /// Runs one step of an evolution, and reports the new tables and views after a swap.
     fn migrate(&mut self) -> ActionResult {
-        let swapped = self.with_duckdb(
-            |Pipeline {
-                 applier, migration, ..
-             }| {
-                Ok(migration
-                    .step(applier)?
-                    .then(|| applier.refresh_source_views()))
-            },
-        )?;
+        let swapped = self.with_duckdb(|pipeline| {
+            let has_swapped = pipeline.migration.step(&mut pipeline.applier)?;
+            if !has_swapped {
+                return Ok(None);
+            }
+            Ok(Some(pipeline.applier.refresh_source_views()))
+        })?;
         let Some(source_views) = swapped else {
             return Ok(());
         };
-        let tables = report_tables(&self.pipeline.applier);
+        let update_tables = report_tables(&self.pipeline.applier);
         self.mirror.update(|report| {
-            tables(report);
+            update_tables(report);
             report.views = source_views.unwrap_or_default();
         });
         report_views(&self.mirror, &self.pipeline.applier);
@@ -690,6 +730,7 @@ impl Worker {
         tracing::info!("the source has pruned commits that the mirror has not applied");
         let timeline = self.mirror.source.timeline();
         let applier = &self.pipeline.applier;
+        // A reload would leave a gap in the histories, so first try to download the commits.
         if timeline == self.timeline
             && applier.state().mapper.has_histories()
             && !applier.source().is_cached(applier.version())
@@ -699,11 +740,14 @@ impl Worker {
                 return Ok(());
             }
         }
+
         self.with_lake_tier(reload::catch_up)?;
         self.report_reload();
         self.timeline = timeline;
-        self.mirror
-            .update(|report| (report.timeline, report.complete) = (timeline, report.applied));
+        self.mirror.update(|report| {
+            report.timeline = timeline;
+            report.complete = report.applied;
+        });
         self.scheduler.poll_at_once();
         Ok(())
     }
@@ -712,10 +756,10 @@ impl Worker {
         let applier = &self.pipeline.applier;
         report_views(&self.mirror, applier);
         let version = applier.version();
-        let tables = report_tables(applier);
+        let update_tables = report_tables(applier);
         self.mirror.update(|report| {
             report.views = applier.source_views().list();
-            tables(report);
+            update_tables(report);
             report.applied = version;
             report.complete = report.complete.max(version);
         });
@@ -723,19 +767,17 @@ impl Worker {
 
     /// Runs scheduled maintenance. After a transient failure, batches continue until the next run.
     fn maintain(&mut self) -> ActionResult {
-        let Some(request) = self
-            .pipeline
-            .applier
-            .sink()
-            .maintenance()
-            .map(|sink| sink.due())
-        else {
+        let Some(sink) = self.pipeline.applier.sink().maintenance() else {
             return Ok(());
         };
+        let request = sink.due();
         let outcome = self.with_duckdb(|pipeline| {
+            // Publish the inventory even if the maintenance has failed.
             let maintained = pipeline.maintain(&request);
-            Ok(maintained.and(pipeline.publish_inventory(InventoryTrigger::Maintenance)))
+            let published = pipeline.publish_inventory(InventoryTrigger::Maintenance);
+            Ok(maintained.and(published))
         })?;
+
         let next_in = self.scheduler.record_maintenance(Instant::now());
         match outcome {
             Ok(()) => self.mirror.update(|report| {
@@ -790,12 +832,13 @@ impl Worker {
         let sessions = sessions.upgrade();
         let may_call = busy();
         let work = sessions.as_ref().and_then(|sessions| sessions.work());
+
         if work.is_some() && !has_panicked {
             let _watch = mirror.watch_for_stalls();
-            let detach = || {
-                pipeline
-                    .detach()
-                    .map(|()| checkpoints::persist_indexes(&pipeline.applier, wal.as_ref()))
+            let detach = || -> Result<()> {
+                pipeline.detach()?;
+                checkpoints::persist_indexes(&pipeline.applier, wal.as_ref());
+                Ok(())
             };
             match threads::catch(detach) {
                 Ok(Ok(())) => {}
@@ -804,9 +847,11 @@ impl Worker {
             }
         }
         if has_panicked && may_call.is_some() {
-            // The next user of the connection must not inherit a transaction. There may be none.
+            // The next user of the connection must not inherit a transaction, so roll back. Ignore
+            // a failure, because there may be no transaction.
             drop(pipeline.applier.connection().session.run("ROLLBACK"));
         }
+
         if let Some(returned) = returned {
             *returned = pipeline.applier.context().sink.session_mut().take();
         }
@@ -814,7 +859,10 @@ impl Worker {
             Some(_busy) => has_panicked |= threads::catch(|| drop(pipeline)).is_err(),
             None => std::mem::forget(pipeline),
         }
-        drop((work, lake, reopen_guard));
+        drop(work);
+        drop(lake);
+        drop(reopen_guard);
+
         mirror.update(|report| {
             report.state = MirrorState::Detached;
             if has_panicked {

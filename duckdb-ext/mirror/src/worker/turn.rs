@@ -67,6 +67,7 @@ impl Turn {
             let timeout = wakeup.at.map_or(linger, |at| {
                 linger.min(at.saturating_duration_since(Instant::now()))
             });
+            // No version exceeds this one, so only the condition or the timeout ends the wait.
             mirror.source.wait(Version(u64::MAX), timeout, &|| {
                 is_due() || self.is_contended()
             })?;
@@ -74,7 +75,10 @@ impl Turn {
         if !is_due() {
             return Ok(Some(wakeup));
         }
-        let must_yield = std::mem::replace(&mut self.has_polled, true) && self.is_contended();
-        Ok(must_yield.then(|| Wakeup::at(Instant::now())))
+        let has_polled = std::mem::replace(&mut self.has_polled, true);
+        if has_polled && self.is_contended() {
+            return Ok(Some(Wakeup::at(Instant::now())));
+        }
+        Ok(None)
     }
 }
