@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use libduckdb_sys as ffi;
-
-use crate::functions;
-use crate::instance::Instance;
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
 use maniac_duckdb_host::{HandleRegistry, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
+
+use crate::functions;
+use crate::instance::Instance;
 
 /// Loads the extension into one database instance.
 ///
@@ -48,23 +48,8 @@ const LAMBDA_SETTING: &str = "lambda_syntax = 'ENABLE_SINGLE_ARROW'";
 
 fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
     maniac_logging::init();
-    let version = sessions.first().map_or(Ok(None), |session| {
-        session.value("SELECT system.main.version()")
-    })?;
-    let lambdas = version
-        .is_some_and(|version| version.starts_with("v1."))
-        .then_some(LAMBDA_SETTING);
-    // This cannot wait for a session's first use, when `lock_configuration` may forbid it.
-    for setting in FIXED_SETTINGS.into_iter().chain(lambdas) {
-        let statement = sql!("SET SESSION {setting}");
-        // An unknown setting is tried only once, because DuckDB searches for similar names.
-        if let Err(error) = sessions
-            .iter()
-            .try_for_each(|session| session.run(&statement).map(drop))
-        {
-            tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
-        }
-    }
+    apply_fixed_settings(&sessions)?;
+
     let registrar = sessions
         .pop()
         .ok_or_else(|| Error::input("no connection to register functions with"))?;
@@ -72,5 +57,29 @@ fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()>
     let instance = Instance::start(sessions, handles)?;
     functions::register_all(&registrar, &instance)?;
     instance.sessions.keep(registrar);
+    Ok(())
+}
+
+/// Applies the settings now, because `lock_configuration` may forbid it by a session's first use.
+fn apply_fixed_settings(sessions: &[Session]) -> Result<()> {
+    let version = match sessions.first() {
+        Some(session) => session.value("SELECT system.main.version()")?,
+        None => None,
+    };
+    let mut settings = FIXED_SETTINGS.to_vec();
+    if version.is_some_and(|version| version.starts_with("v1.")) {
+        settings.push(LAMBDA_SETTING);
+    }
+
+    for setting in settings {
+        let statement = sql!("SET SESSION {setting}");
+        for session in sessions {
+            if let Err(error) = session.run(&statement) {
+                tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
+                // Skip the other sessions: each failure makes DuckDB search for similar names.
+                break;
+            }
+        }
+    }
     Ok(())
 }

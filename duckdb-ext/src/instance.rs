@@ -12,15 +12,14 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_disk::threads;
-use maniac_mirror::stored::{Directory, Listing};
-use parking_lot::Mutex;
-
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, Sessions};
 use maniac_duckdb_host::{Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
 use maniac_mirror::Mirror;
+use maniac_mirror::stored::{Directory, Listing};
 use maniac_mirror::tenants::TenantSet;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::Source;
+use parking_lot::Mutex;
 
 use crate::servers::{RouteServers, Servers};
 
@@ -76,7 +75,8 @@ impl Instance {
         mut sessions: Vec<Session>,
         handles: Arc<HandleRegistry>,
     ) -> Result<Arc<Instance>> {
-        let own = sessions.len() + 1;
+        // The entry point has kept one more connection, with which it registers the functions.
+        let own_connections = sessions.len() + 1;
         let reaper = sessions
             .pop()
             .ok_or_else(|| Error::input("no connection is left for the reaper"))?;
@@ -92,8 +92,10 @@ impl Instance {
             directory: Arc::default(),
         });
         let weak = Arc::downgrade(&instance);
-        threads::spawn("maniac-reaper", move || reap(reaper, &weak, own))
-            .map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
+        threads::spawn("maniac-reaper", move || {
+            reap(reaper, &weak, own_connections)
+        })
+        .map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
         Ok(instance)
     }
 
@@ -103,21 +105,24 @@ impl Instance {
         if let Some(mirror) = mirrors.get(&name.to_lowercase()) {
             return Ok(mirror.clone());
         }
-        let mut known: Vec<&str> = mirrors
+
+        let mut names: Vec<&str> = mirrors
             .values()
             .map(|mirror| mirror.name.as_str())
             .take(MIRROR_LIMIT)
             .collect();
-        known.extend((mirrors.len() > MIRROR_LIMIT).then_some("..."));
-        let known = if known.is_empty() {
+        if mirrors.len() > MIRROR_LIMIT {
+            names.push("...");
+        }
+        let names = if names.is_empty() {
             "none".to_string()
         } else {
-            known.join(", ")
+            names.join(", ")
         };
         Err(Error::with_kind(
             Kind::NotFound,
             format!(
-                "no mirror named {name} is attached (attached: {known}): CALL maniac_attach first"
+                "no mirror named {name} is attached (attached: {names}): CALL maniac_attach first"
             ),
         ))
     }
@@ -128,7 +133,10 @@ impl Instance {
 
     /// Returns the mirror with this name, or all mirrors if no name is given.
     pub(crate) fn select_mirrors(&self, name: Option<&str>) -> Result<Vec<Arc<Mirror>>> {
-        name.map_or_else(|| Ok(self.mirrors()), |name| Ok(vec![self.mirror(name)?]))
+        match name {
+            Some(name) => Ok(vec![self.mirror(name)?]),
+            None => Ok(self.mirrors()),
+        }
     }
 
     /// Lists the stored mirrors and sets of tenants, except the mirrors that this process runs.
@@ -137,11 +145,9 @@ impl Instance {
         let mut running = HashSet::new();
         for mirror in self.mirrors() {
             running.insert(key(&mirror.target.catalog, &mirror.name));
-            running.extend(
-                mirror
-                    .in_lake()
-                    .map(|lake| key(&lake.target.catalog, &lake.name)),
-            );
+            if let Some(lake) = mirror.in_lake() {
+                running.insert(key(&lake.target.catalog, &lake.name));
+            }
         }
         self.directory
             .list(&self.sessions, move |database, schema| {
@@ -158,13 +164,14 @@ impl Instance {
         Ok(())
     }
 
+    /// Releases a mirror's name, unless another mirror has taken it meanwhile.
     pub(crate) fn remove(&self, mirror: &Arc<Mirror>) {
         self.route_servers.stop(mirror);
         let mut mirrors = self.mirrors.lock();
         let key = mirror.name.to_lowercase();
         if mirrors
             .get(&key)
-            .is_some_and(|known| Arc::ptr_eq(known, mirror))
+            .is_some_and(|registered| Arc::ptr_eq(registered, mirror))
         {
             mirrors.remove(&key);
         }
@@ -198,7 +205,7 @@ impl Instance {
         set.stop();
         self.tenant_sets
             .lock()
-            .retain(|_, known| !Arc::ptr_eq(known, set));
+            .retain(|_, registered| !Arc::ptr_eq(registered, set));
     }
 
     /// Keeps a scanned store open for `KEEP_OPEN`, because reopening it must rebuild the page
@@ -224,12 +231,14 @@ impl Instance {
         tracing::info!("the database was closed; stopping all mirrors");
         self.servers.stop_all();
         self.close_idle(Duration::ZERO);
+
         // The threads of a set may be waiting for a lease, so they stop before the pool does.
         self.workers.release();
         self.route_servers.stop_all();
         for set in self.tenant_sets().iter() {
             self.detach_tenant_set(set);
         }
+
         // Refuse new leases.
         self.sessions.suspend();
         self.workers.release();
@@ -237,6 +246,7 @@ impl Instance {
             mirror.interrupting(None, || mirror.stop());
             self.remove(&mirror);
         }
+
         let alone = is_alone();
         if alone {
             self.sessions.close()
@@ -252,25 +262,21 @@ fn check_name(
     sets: &BTreeMap<String, Arc<TenantSet>>,
     name: &str,
 ) -> Result<()> {
-    let (name, what) = match (
-        mirrors.get(&name.to_lowercase()),
-        sets.get(&name.to_lowercase()),
-    ) {
-        (Some(other), _) => (
-            &*other.name,
-            format!(
-                "a mirror named {} is attached already (of {})",
-                other.name, other.location
-            ),
-        ),
-        (_, Some(set)) => (
-            set.name(),
-            format!(
-                "a set of tenants named {} is attached already, with other arguments",
-                set.name()
-            ),
-        ),
-        (None, None) => return Ok(()),
+    let key = name.to_lowercase();
+    let (name, what) = if let Some(mirror) = mirrors.get(&key) {
+        let what = format!(
+            "a mirror named {} is attached already (of {})",
+            mirror.name, mirror.location
+        );
+        (mirror.name.as_str(), what)
+    } else if let Some(set) = sets.get(&key) {
+        let what = format!(
+            "a set of tenants named {} is attached already, with other arguments",
+            set.name()
+        );
+        (set.name(), what)
+    } else {
+        return Ok(());
     };
     let advice = format!(
         "detach it with CALL maniac_detach('{name}'), or choose another name with schema := '...'"
@@ -279,9 +285,11 @@ fn check_name(
 }
 
 /// Returns true if a poll found only the extension's own connections.
-fn is_alone(poll: &Result<Option<String>>, own: usize) -> bool {
+fn is_alone(poll: &Result<Option<String>>, own_connections: usize) -> bool {
     match poll {
-        Ok(Some(count)) => count.parse().is_ok_and(|count: usize| count <= own),
+        Ok(Some(count)) => count
+            .parse()
+            .is_ok_and(|count: usize| count <= own_connections),
         // An invalidated database must be released so that the user can reopen it. Other failures,
         // such as running out of memory, are transient.
         Err(Error::Database {
@@ -294,10 +302,10 @@ fn is_alone(poll: &Result<Option<String>>, own: usize) -> bool {
 
 /// Waits until only the extension's connections remain, and closes them. They would otherwise keep
 /// the database file locked, and reopening it in this process would hang.
-fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
-    let mut alone = 0;
+fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
+    let mut polls_alone = 0;
     let mut polls = 0u32;
-    let mut count: Option<Prepared<'_>> = None;
+    let mut count_query: Option<Prepared<'_>> = None;
     loop {
         thread::sleep(REAPER_PERIOD);
         let Some(instance) = instance.upgrade() else {
@@ -305,10 +313,17 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
         };
         polls = polls.wrapping_add(1);
         instance.close_idle(KEEP_OPEN);
+
+        // Count the connections to the database.
         let is_thorough = polls.is_multiple_of(REAPER_QUIET_EVERY);
-        let quiet = is_thorough.then(|| instance.sessions.try_pause_writers(REAPER_TIMEOUT));
+        let quiet = if is_thorough {
+            instance.sessions.try_pause_writers(REAPER_TIMEOUT)
+        } else {
+            None
+        };
         let Some(working) = busy() else {
-            std::mem::forget(count);
+            // The process is exiting and DuckDB must not be called, so leak the connection.
+            std::mem::forget(count_query);
             std::mem::forget(session);
             return;
         };
@@ -316,43 +331,49 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
         // needed only now and then, to notice that the database has been invalidated.
         let is_held = session
             .instance_references()
-            .is_some_and(|count| count > own);
-        let connections = match &count {
-            _ if is_held && !is_thorough && alone == 0 => Ok(None),
-            Some(count) => count.value(),
-            None => session
-                .prepared(CONNECTION_COUNT)
-                .and_then(|prepared| count.insert(prepared).value()),
+            .is_some_and(|references| references > own_connections);
+        let connections = if is_held && !is_thorough && polls_alone == 0 {
+            Ok(None)
+        } else if let Some(query) = &count_query {
+            query.value()
+        } else {
+            match session.prepared(CONNECTION_COUNT) {
+                Ok(prepared) => count_query.insert(prepared).value(),
+                Err(error) => Err(error),
+            }
         };
         drop(quiet);
         instance.workers.release_overdue();
         drop(working);
-        if (is_held && connections.is_ok()) || !is_alone(&connections, own) {
-            alone = 0;
+
+        // Release the instance after enough consecutive polls without a user's connection.
+        if (is_held && connections.is_ok()) || !is_alone(&connections, own_connections) {
+            polls_alone = 0;
             continue;
         }
-        alone += 1;
-        if alone >= REAPER_POLLS {
+        polls_alone += 1;
+        if polls_alone >= REAPER_POLLS {
             // This runs after the mirrors have stopped, so DuckLake holds no connections any more.
-            let poll = || match (busy(), &count) {
-                (Some(_busy), Some(count)) => is_alone(&count.value(), own),
+            let poll = || match (busy(), &count_query) {
+                (Some(_busy), Some(query)) => is_alone(&query.value(), own_connections),
                 _ => true,
             };
             if instance.release(poll) {
                 break;
             }
-            alone = 0;
+            polls_alone = 0;
         }
     }
+
     // Closing the last connection destroys the database instance on this thread.
     match busy() {
         Some(_busy) => {
             crate::shutdown::before_close(&session);
-            drop(count);
+            drop(count_query);
             drop(session);
         }
         None => {
-            std::mem::forget(count);
+            std::mem::forget(count_query);
             std::mem::forget(session);
         }
     }

@@ -26,7 +26,7 @@ impl Servers {
     ) -> Result<String> {
         let mut running = self.running.lock();
         match running.get(function) {
-            Some((known, server)) if *known == options => Ok(server.url().to_owned()),
+            Some((current, server)) if *current == options => Ok(server.url().to_owned()),
             Some((_, server)) => Err(Error::with_kind(
                 Kind::Exists,
                 format!(
@@ -64,7 +64,7 @@ impl RouteServers {
     pub(crate) fn start(&self, mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<()> {
         let server = RouteServer::start(mirror, sessions)?;
         let mut servers = self.0.lock();
-        // Another call may have detached the mirror meanwhile.
+        // Another call may have detached the mirror meanwhile. The server is then dropped again.
         if mirror.desired_state() != DesiredState::Stopped {
             servers.push((mirror.clone(), server));
         }

@@ -1,11 +1,11 @@
 //! Applies DuckDB's `enable_external_access` and `allowed_directories` to the extension's own I/O.
 
-use std::path::Path;
-
-use crate::instance::Instance;
+use std::path::{Path, PathBuf};
 
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{literal, sql};
+
+use crate::instance::Instance;
 
 /// Fails unless DuckDB may read the store and its key file.
 pub(crate) fn check_store(
@@ -14,9 +14,12 @@ pub(crate) fn check_store(
     keyfile: Option<&str>,
 ) -> Result<()> {
     check(instance, location)?;
-    keyfile
-        .filter(|path| !path.is_empty())
-        .map_or(Ok(()), |path| check(instance, path))
+    if let Some(path) = keyfile
+        && !path.is_empty()
+    {
+        check(instance, path)?;
+    }
+    Ok(())
 }
 
 /// Returns the value of `enable_external_access`.
@@ -30,12 +33,12 @@ pub(crate) fn is_unrestricted(instance: &Instance) -> Result<bool> {
 
 /// Fails unless `subject` may open a socket.
 pub(crate) fn check_listening(instance: &Instance, subject: &str) -> Result<()> {
-    let refused = || {
-        Error::input(format!(
-            "{subject} cannot listen, because enable_external_access is false"
-        ))
-    };
-    is_unrestricted(instance)?.then_some(()).ok_or_else(refused)
+    if is_unrestricted(instance)? {
+        return Ok(());
+    }
+    Err(Error::input(format!(
+        "{subject} cannot listen, because enable_external_access is false"
+    )))
 }
 
 /// Fails unless DuckDB itself may read the path.
@@ -44,28 +47,31 @@ pub(crate) fn check(instance: &Instance, path: &str) -> Result<()> {
         return Ok(());
     }
     let session = instance.sessions.lease()?;
-    // Buckets and clusters need the network and a cache directory.
-    let resolved = Path::new(path)
-        .canonicalize()
-        .ok()
-        .filter(|_| !path.contains(':'));
-    let probe = resolved.map(|path| {
-        if path.is_dir() {
-            path.join("HEAD")
-        } else {
-            path
+
+    // Let DuckDB decide, by asking it to list a file at the path.
+    if let Some(file) = file_to_probe(path)
+        && let Some(file) = file.to_str()
+    {
+        let glob = sql!("FROM system.main.glob({})", literal(file));
+        if session.run(&glob).is_ok() {
+            return Ok(());
         }
-    });
-    let glob = |path: &str| {
-        session
-            .run(&sql!("FROM system.main.glob({})", literal(path)))
-            .is_ok()
-    };
-    if probe.as_deref().and_then(Path::to_str).is_some_and(glob) {
-        Ok(())
+    }
+    Err(Error::input(format!(
+        "{path} cannot be read: enable_external_access is false, so it must exist in one of the allowed_directories"
+    )))
+}
+
+/// Returns the file that stands for a local file or store, or `None` if there is no such path.
+fn file_to_probe(path: &str) -> Option<PathBuf> {
+    // Buckets and clusters need the network and a cache directory, so they are never allowed.
+    if path.contains(':') {
+        return None;
+    }
+    let path = Path::new(path).canonicalize().ok()?;
+    if path.is_dir() {
+        Some(path.join("HEAD"))
     } else {
-        Err(Error::input(format!(
-            "{path} cannot be read: enable_external_access is false, so it must exist in one of the allowed_directories"
-        )))
+        Some(path)
     }
 }

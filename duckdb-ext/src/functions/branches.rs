@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, BoundQuery, Kind, Parameter, QueryFunction};
 use maniac_mirror::{AllBranchesQuery, BranchDifference};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
+
+use crate::instance::Instance;
 
 pub(crate) static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
     name: "maniac_branch_diff",
@@ -49,6 +50,8 @@ fn branch_diff(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQue
 
 fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
     let asked = args.text_at(0, "a table or a query")?;
+
+    // Keep the mirrors of one store: that of the named mirror, or else the only one.
     let mut mirrors = instance.mirrors();
     let chosen = match args.text("mirror") {
         Some(name) => Some(instance.mirror(&name)?),
@@ -57,18 +60,21 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
     let chosen =
         chosen.ok_or_else(|| Error::input("no mirror is attached: CALL maniac_attach first"))?;
     let chosen = chosen.source.identity();
-    let known = mirrors.len();
+    let attached_count = mirrors.len();
     mirrors.retain(|mirror| mirror.source.identity().is_same_store(&chosen));
-    if mirrors.len() < known && args.text("mirror").is_none() {
+    if mirrors.len() < attached_count && args.text("mirror").is_none() {
         return Err(Error::input(
             "several stores are mirrored: say which with mirror := 'name', one of its mirrors",
         ));
     }
+
+    // Every other branch that has a mirror must be excluded or running.
     let excluded = args.texts("exclude_branches");
     mirrors.retain(|mirror| !excluded.contains(&mirror.source.identity().branch));
     let mut answered = excluded.to_vec();
     answered.extend(mirrors.iter().map(|mirror| mirror.source.identity().branch));
     check_detached(instance, &chosen, &answered)?;
+
     mirrors.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Box::new(AllBranchesQuery {
         sessions: instance.sessions.clone(),

@@ -2,7 +2,16 @@
 
 use std::sync::{Arc, LazyLock};
 
+use maniac_duckdb_host::{
+    Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
+    register, register_filter, register_lookup, register_query, register_row_filter,
+    register_row_function, register_scan, register_texts, register_vector,
+};
 use maniac_history::relations::{self, FunctionInfo};
+use maniac_model::error::{Error, Result};
+use maniac_sink::tiered::READ_FILTER;
+use maniac_sink::{KEY_FILTER, ROW_FILTER};
+use maniac_views::register_average;
 
 use super::{
     attach, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain,
@@ -10,15 +19,6 @@ use super::{
     transaction, verify, views,
 };
 use crate::instance::Instance;
-use maniac_duckdb_host::{
-    Function, Kind, LookupFunction, Parameter, QueryFunction, ScanFunction, Session, bind_hold,
-    register, register_filter, register_lookup, register_query, register_row_filter,
-    register_row_function, register_scan, register_texts, register_vector,
-};
-use maniac_model::error::{Error, Result};
-use maniac_sink::tiered::READ_FILTER;
-use maniac_sink::{KEY_FILTER, ROW_FILTER};
-use maniac_views::register_average;
 
 static HOLD: ScanFunction<Instance> = ScanFunction {
     name: "_maniac_hold",
@@ -135,17 +135,18 @@ fn describe_all() -> Vec<FunctionInfo> {
     let queries = QUERIES
         .iter()
         .map(|query| describe_table(query.name, query.description, query.parameters));
+
     let scalar = |name, description, parameters| FunctionInfo {
         name,
         description,
         parameters,
         ..Default::default()
     };
-    let lookups = LOOKUPS.iter().map(|at| {
+    let lookups = LOOKUPS.iter().map(|lookup| {
         scalar(
-            at.name,
-            at.description,
-            at.parameters.map(String::from).into(),
+            lookup.name,
+            lookup.description,
+            lookup.parameters.map(String::from).into(),
         )
     });
     let vector = scalar(
@@ -158,6 +159,7 @@ fn describe_all() -> Vec<FunctionInfo> {
         "Returns the version of this extension.",
         Vec::new(),
     );
+
     let scalars = [version, vector].into_iter().chain(lookups);
     tables.chain(scans).chain(queries).chain(scalars).collect()
 }

@@ -51,7 +51,7 @@ pub(crate) static LISTEN: Function<Instance> = Function {
         access::check_listening(instance, LISTEN.name)?;
         let name = args.text_at(0, "the socket's name")?;
         let observer = InstanceObserver::new(instance);
-        let server = Server {
+        let server = CommandServer {
             instance: Arc::downgrade(instance),
             observer,
             label: Mutex::default(),
@@ -62,26 +62,27 @@ pub(crate) static LISTEN: Function<Instance> = Function {
     },
 };
 
-struct Server {
+struct CommandServer {
     instance: Weak<Instance>,
     observer: InstanceObserver,
     /// The description that the parent process has left for other commands.
     label: Mutex<String>,
+    /// The number of SELECT commands that are being answered.
     queries: AtomicUsize,
 }
 
-impl Server {
+impl CommandServer {
     fn listen(self: Arc<Self>, name: &str) -> io::Result<()> {
         let listener = LocalListener::bind(name, IO_TIMEOUT)?;
         spawn(move || {
             while self.instance.strong_count() > 0 {
                 let server = self.clone();
                 // If a thread or a reply fails, the command sees a closed connection.
-                if listener
-                    .accept()
-                    .and_then(|stream| spawn(move || drop(server.respond(&stream))))
-                    .is_err()
-                {
+                let started = match listener.accept() {
+                    Ok(stream) => spawn(move || drop(server.respond(&stream))),
+                    Err(error) => Err(error),
+                };
+                if started.is_err() {
                     thread::sleep(RETRY_INTERVAL);
                 }
             }
@@ -91,13 +92,19 @@ impl Server {
     fn respond(self: &Arc<Self>, stream: &LocalStream) -> io::Result<()> {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let command = receive(stream)?;
-        let outcome = threads::catch(|| self.answer(command, stream));
-        let outcome: CommandOutcome =
-            match outcome.unwrap_or_else(|panic| Err(Error::with_kind(Kind::Internal, panic))) {
-                Ok(result) => Ok(result.to_string()),
-                Err(error) => Err((error.kind().codes().name.into(), without_statement(&error))),
-            };
-        send(stream, &Reply::Done(outcome)).and(stream.shutdown(Shutdown::Both))
+        let outcome = match threads::catch(|| self.answer(command, stream)) {
+            Ok(outcome) => outcome,
+            Err(panic) => Err(Error::with_kind(Kind::Internal, panic)),
+        };
+        let outcome: CommandOutcome = match outcome {
+            Ok(result) => Ok(result.to_string()),
+            Err(error) => Err((error.kind().codes().name.into(), without_statement(&error))),
+        };
+
+        // Close the connection even if the reply fails, because that ends `cancellable`'s thread.
+        let sent = send(stream, &Reply::Done(outcome));
+        let closed = stream.shutdown(Shutdown::Both);
+        sent.and(closed)
     }
 
     fn answer(self: &Arc<Self>, command: Command, stream: &LocalStream) -> Result<Value> {
@@ -106,12 +113,14 @@ impl Server {
             .ok_or_else(|| Error::source("DuckDB is exiting"))?;
         Ok(match command {
             Command::Listen(socket) => match self.clone().listen(&socket) {
+                Ok(()) => true.into(),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => false.into(),
-                outcome => outcome.map(|()| true).map_err(Error::source)?.into(),
+                Err(error) => return Err(Error::source(error)),
             },
             Command::SetLabel(label) => std::mem::replace(&mut *self.label.lock(), label).into(),
             Command::Label => self.label.lock().clone().into(),
             Command::Status(mirror) => {
+                // Fail unless the name is that of a set or of a mirror.
                 if instance.tenant_set(&mirror).is_none() {
                     instance.mirror(&mirror)?;
                 }
@@ -140,11 +149,13 @@ impl Server {
                 sql,
                 format,
             } => {
-                let warnings = match self.queries.fetch_add(1, Ordering::AcqRel) {
-                    0..MAX_CONCURRENT_QUERIES => query(&instance, &mirror, &sql, format, stream)
+                let other_queries = self.queries.fetch_add(1, Ordering::AcqRel);
+                let warnings = if other_queries < MAX_CONCURRENT_QUERIES {
+                    query(&instance, &mirror, &sql, format, stream)
                         .map(Some)
-                        .map_err(blame_query),
-                    _ => Ok(None),
+                        .map_err(blame_query)
+                } else {
+                    Ok(None)
                 };
                 self.queries.fetch_sub(1, Ordering::AcqRel);
                 warnings?.into()
@@ -164,29 +175,29 @@ fn query(
     let may_open_files = access::is_unrestricted(instance)?;
     let mut session = instance.sessions.lease()?;
     let enter = |catalog: &str| session.run(&sql!("USE {}.{}", ident(catalog), ident(name)));
-    match instance.tenant_set(name) {
-        // A set has a schema only if it combines its tenants.
-        Some(set) => drop(
-            tenants::mirrors(&set)
-                .first()
-                .map(|tenant| enter(&tenant.target.catalog)),
-        ),
-        None => drop(enter(&instance.mirror(name)?.target.catalog)?),
+    if let Some(set) = instance.tenant_set(name) {
+        // A set has a schema only if it combines its tenants, so ignore a failure to enter it.
+        if let Some(tenant) = tenants::mirrors(&set).first() {
+            let _ = enter(&tenant.target.catalog);
+        }
+    } else {
+        enter(&instance.mirror(name)?.target.catalog)?;
     }
+
     let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks(stream));
     let written = cancellable(&mut session, stream, |session| {
         query_output::write(session, text, format, may_open_files, &mut out)
     });
     session.run("RESET search_path")?;
-    written.and_then(|()| out.flush().map_err(Error::source))?;
-    // The process runs only this mirror, or its tenants.
-    Ok(instance
-        .mirrors()
-        .iter()
-        .flat_map(|mirror| warnings(mirror, text))
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect())
+    written?;
+    out.flush().map_err(Error::source)?;
+
+    // The process runs only this mirror or its tenants, so collect the warnings of all mirrors.
+    let mut messages = BTreeSet::new();
+    for mirror in &instance.mirrors() {
+        messages.extend(warnings(mirror, text));
+    }
+    Ok(messages.into_iter().collect())
 }
 
 /// Returns the warnings about the tables whose names occur in a query, or all if a view's does.
@@ -240,19 +251,22 @@ fn cancellable<T>(
     session.set_activity(activity.clone());
     let _running = session.announce("");
     let watch = move || {
-        while stream
-            .read(&mut [0])
-            .is_err_and(|error| error.kind() == io::ErrorKind::Interrupted)
-        {}
+        // The command sends nothing more, so this read returns when the connection closes.
+        while let Err(error) = stream.read(&mut [0]) {
+            if error.kind() != io::ErrorKind::Interrupted {
+                break;
+            }
+        }
         while activity.current().is_some() {
             activity.interrupt_if(|_, _| true);
             thread::sleep(RETRY_INTERVAL);
         }
     };
-    let outcome = spawn(watch)
-        .map_err(Error::source)
-        .and_then(|()| work(session));
-    // The thread must not interrupt the next user of the session.
+    let outcome = match spawn(watch) {
+        Ok(()) => work(session),
+        Err(error) => Err(Error::source(error)),
+    };
+    // The thread must not interrupt the next user of the session, so give that another activity.
     session.set_activity(Arc::default());
     outcome
 }

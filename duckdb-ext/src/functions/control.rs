@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-
-use super::progress::Progress;
-use super::tenants;
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::TenantSet;
 use maniac_mirror::{DesiredState, Mirror, MirrorState};
 use maniac_model::error::{Error, Result};
+
+use super::progress::ProgressLine;
+use super::tenants;
+use crate::instance::Instance;
 
 const NAME: &str = "the mirror's name";
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,6 +39,7 @@ pub(crate) static DETACH: Function<Instance> = Function {
             instance.detach_tenant_set(&set);
             return Ok(state_rows(&mirrors));
         }
+
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
         stop_in_time(std::slice::from_ref(&mirror), args)?;
         mirror.interrupting(None, || mirror.stop());
@@ -57,7 +58,7 @@ pub(crate) static PAUSE: Function<Instance> = Function {
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: COLUMNS,
     is_long: |_, _| false,
-    start: |instance, args| ask(instance, args, DesiredState::Paused),
+    start: |instance, args| request_state(instance, args, DesiredState::Paused),
 };
 
 pub(crate) static RESUME: Function<Instance> = Function {
@@ -66,7 +67,7 @@ pub(crate) static RESUME: Function<Instance> = Function {
     parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: COLUMNS,
     is_long: |_, _| false,
-    start: |instance, args| ask(instance, args, DesiredState::Running),
+    start: |instance, args| request_state(instance, args, DesiredState::Running),
 };
 
 pub(crate) static WAIT: Function<Instance> = Function {
@@ -87,29 +88,37 @@ pub(crate) static WAIT: Function<Instance> = Function {
 /// in PostgreSQL has one by default, because its waits may be endless.
 fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
     let given = args.duration("timeout", Duration::ZERO)?;
-    mirrors.iter().try_for_each(|mirror| {
-        let default = mirror
+    for mirror in mirrors {
+        let is_in_postgres = mirror
             .in_lake()
-            .filter(|lake| lake.target.is_in_postgres())
-            .map(|_| DEFAULT_TIMEOUT);
-        let stop =
-            |timeout| mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout));
-        given.or(default).map_or(Ok(()), stop)
-    })
+            .is_some_and(|lake| lake.target.is_in_postgres());
+        let timeout = match given {
+            Some(timeout) => timeout,
+            None if is_in_postgres => DEFAULT_TIMEOUT,
+            None => continue,
+        };
+        mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout))?;
+    }
+    Ok(())
 }
 
 fn tenant_set(instance: &Instance, args: &Args) -> Option<Arc<TenantSet>> {
     instance.tenant_set(&args.text_at(0, NAME).ok()?)
 }
 
-fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Result<Rows> {
+fn request_state(
+    instance: &Arc<Instance>,
+    args: &Args,
+    desired_state: DesiredState,
+) -> Result<Rows> {
     let mirrors = match tenant_set(instance, args) {
         Some(set) => tenants::mirrors(&set),
         None => vec![instance.mirror(&args.text_at(0, NAME)?)?],
     };
-    mirrors.iter().try_for_each(|mirror| {
-        mirror.interrupting(None, || mirror.set_desired_state(desired_state))
-    })?;
+    for mirror in &mirrors {
+        mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
+    }
+
     // The lake tier may have stopped after an error, so resume it too. It needs no pause, because
     // it advances only when the hot tier requests a flush.
     for (_, lake) in mirrors.iter().filter_map(|mirror| mirror.tiers()) {
@@ -130,16 +139,17 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let caller = args.caller.filter(|_| !args.flag("next_transaction"));
-    if caller.map_or(Ok(false), |caller| {
-        super::transaction::is_open(instance, caller)
-    })? {
+    if let Some(caller) = args.caller
+        && !args.flag("next_transaction")
+        && super::transaction::is_open(instance, caller)?
+    {
         return Err(Error::input(
             "maniac_wait cannot run inside a transaction, whose snapshot would not show the new rows: call it \
              before BEGIN (in a dbt hook, set transaction: false). If your client always sends BEGIN, give \
              next_transaction := true, and commit before the query",
         ));
     }
+
     let timeout = args
         .duration("timeout", Duration::ZERO)?
         .unwrap_or(DEFAULT_TIMEOUT);
@@ -150,11 +160,13 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 "each tenant has its own versions: leave version out, or name one tenant's mirror",
             ));
         }
-        return tenants::wait(&set, timeout).map(|()| state_rows(&tenants::mirrors(&set)));
+        tenants::wait(&set, timeout)?;
+        return Ok(state_rows(&tenants::mirrors(&set)));
     }
+
     let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
     let version = match at.as_deref().and_then(|at| at.trim().parse::<i64>().ok()) {
-        // The version need not be committed yet.
+        // The version need not be committed yet, so a number is not looked up in the source.
         Some(number @ 0..) => Version(number as u64),
         Some(number) => {
             return Err(Error::input(format!(
@@ -163,13 +175,18 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         }
         None => {
             mirror.source.catch_up(timeout)?;
-            at.map_or_else(|| mirror.source.head(), |at| mirror.source.resolve(&at))?
+            match at {
+                Some(at) => mirror.source.resolve(&at)?,
+                None => mirror.source.head()?,
+            }
         }
     };
-    // A version number means nothing in a store that has been replaced.
+    // A version number means nothing in a store that has been replaced. Reading the head fails
+    // then.
     mirror.source.head()?;
+
     let progress = if mirror.report().complete < version {
-        Progress::of(&mirror)
+        ProgressLine::of(&mirror)
     } else {
         None
     };

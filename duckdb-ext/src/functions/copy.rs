@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use super::fill::Filler;
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_mirror::{CopyJob, CopyOutput, PastTable};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, class, fit, reason};
 use maniac_model::source::{BorrowedValue, Reader, RowsView};
+
+use super::fill::{Destination, Filler};
+use crate::instance::Instance;
 
 pub(crate) static COPY: ScanFunction<Instance> = ScanFunction {
     name: "_maniac_copy",
@@ -28,6 +29,7 @@ fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             start: Box::new(start),
         });
     }
+
     let job = number.and_then(|number| instance.handles.get::<CopyJob>(number));
     let job = job.ok_or_else(|| {
         Error::input("_maniac_copy is an internal function; to read a table, use maniac_scan")
@@ -67,12 +69,8 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
     Box::new(move |limit, out| {
         let copied = reader.read(limit, &mut |first, rows| {
             for (at, index) in projection.iter().enumerate() {
-                let Some(column) = job
-                    .table
-                    .columns
-                    .get(*index)
-                    .map(|column| column.column_type)
-                else {
+                // The output column after the table's own has the row's key as text.
+                let Some(column) = job.table.columns.get(*index) else {
                     for row in 0..rows.len() {
                         let key = job
                             .table
@@ -86,7 +84,18 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
                         job.table.key.iter().map(|key| rows.value(row, *key))
                     })
                 };
-                filler.fill((rows, *index), column, (out, at, first), &mut on_mismatch)?;
+                let destination = Destination {
+                    out,
+                    column: at,
+                    first_row: first,
+                };
+                filler.fill(
+                    rows,
+                    *index,
+                    column.column_type,
+                    destination,
+                    &mut on_mismatch,
+                )?;
                 job.find_numeric_times(
                     *index,
                     filler.skipped().iter().map(|row| rows.value(*row, *index)),
@@ -116,27 +125,23 @@ fn mismatches(
     columns: Vec<usize>,
 ) -> Producer {
     Box::new(move |limit, out| {
-        let mut found = 0;
+        let mut written = 0;
         // Each source row may produce one output row per column.
         let at_once = (limit / columns.len().max(1)).max(1);
         loop {
             let rows = reader.read(at_once, &mut |_, rows| {
                 for row in 0..rows.len() {
                     for column in &columns {
-                        found += usize::from(put_mismatch(
-                            &job,
-                            &projection,
-                            *column,
-                            (rows, row),
-                            found,
-                            out,
-                        )?);
+                        if put_mismatch(&job, &projection, *column, (rows, row), written, out)? {
+                            written += 1;
+                        }
                     }
                 }
                 Ok(())
             })?;
-            if rows == 0 || found > 0 {
-                return Ok(found);
+            // Returning no rows would end the scan, so continue until there is one.
+            if rows == 0 || written > 0 {
+                return Ok(written);
             }
         }
     })
@@ -156,9 +161,11 @@ fn put_mismatch(
     if fit(&value, shape.column_type).is_some() || !job.rejects(column, &value) {
         return Ok(false);
     }
+
     let text =
         |text: &str, at: usize, out: &mut Columns| out.put(at, to, &Cell::Bytes(text.as_bytes()));
     for (at, index) in projection.iter().enumerate() {
+        // The indexes are those of `MISMATCH_COLUMNS`.
         match index {
             0 => text(&shape.name, at, out)?,
             1 => text(

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::map::{PARAMETERS, mapping_of, mapping_request};
-use super::materialized_views::{functions, refresh_of};
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{EvolutionStatus, MirrorState, Pipeline, Stage};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;
 use maniac_views::ViewRequest;
+
+use super::map::{PARAMETERS, mapping_of, mapping_request};
+use super::materialized_views::{functions, refresh_of};
+use crate::instance::Instance;
 
 const COLUMNS: &[(&str, Kind)] = &[
     ("table_name", Kind::Text),
@@ -64,117 +65,107 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         .unwrap_or(DEFAULT_ROLLBACK_WINDOW);
     let refresh = refresh_of(args.text("refresh").as_deref())?;
     let partition_by = args.texts("partition_by");
-    let evolving = match args.text("query") {
+    let statuses = match args.text("query") {
         None if refresh.is_none() => {
             let (mirror, table, mapping) = mapping_request(instance, args)?;
-            mirror.with_pipeline(
-                move |Pipeline {
-                          applier, migration, ..
-                      }| {
-                    migration
-                        .evolve(applier, &table, mapping, keep)
-                        .map(|()| migration.statuses(applier))
-                },
-            )
+            mirror.with_pipeline(move |pipeline| {
+                pipeline
+                    .migration
+                    .evolve(&mut pipeline.applier, &table, mapping, keep)?;
+                Ok(statuses_of(pipeline))
+            })
         }
         Some(sql) if !has_table_options(args)? => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let name = args.text_at(1, "the view's name")?;
             let functions = functions(instance)?;
-            mirror.with_pipeline(
-                move |Pipeline {
-                          applier, migration, ..
-                      }| {
-                    migration.evolve_view(
-                        applier,
-                        &ViewRequest {
-                            name: &name,
-                            sql: &sql,
-                            refresh,
-                            is_deferred: false,
-                            partition_by: &partition_by,
-                        },
-                        functions,
-                        keep,
-                    )?;
-                    Ok(migration.statuses(applier))
-                },
-            )
+            mirror.with_pipeline(move |pipeline| {
+                let request = ViewRequest {
+                    name: &name,
+                    sql: &sql,
+                    refresh,
+                    is_deferred: false,
+                    partition_by: &partition_by,
+                };
+                pipeline
+                    .migration
+                    .evolve_view(&mut pipeline.applier, &request, functions, keep)?;
+                Ok(statuses_of(pipeline))
+            })
         }
         _ => Err(Error::input(
             "give query, and optionally refresh and partition_by, for a view, or the parameters of maniac_map for a table",
         )),
     };
-    evolving.map(rows)
+    Ok(rows(statuses?))
 }
 
 fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
-    mirror
-        .with_pipeline(
-            move |Pipeline {
-                      applier, migration, ..
-                  }| {
-                migration
-                    .roll_back(applier, &table)
-                    .map(|()| migration.statuses(applier))
-            },
-        )
-        .map(rows)
+    let statuses = mirror.with_pipeline(move |pipeline| {
+        pipeline
+            .migration
+            .roll_back(&mut pipeline.applier, &table)?;
+        Ok(statuses_of(pipeline))
+    })?;
+    Ok(rows(statuses))
 }
 
 fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     loop {
-        let all = mirror.with_pipeline(
-            |Pipeline {
-                 applier, migration, ..
-             }| Ok(migration.statuses(applier)),
-        )?;
+        let statuses = mirror.with_pipeline(|pipeline| Ok(statuses_of(pipeline)))?;
         let is_running = matches!(
             mirror.report().state,
             MirrorState::Streaming | MirrorState::CatchingUp
         );
-        if !args.flag("wait")
-            || !is_running
-            || all.iter().all(|one| one.evolution.stage != Stage::Building)
-        {
-            return Ok(rows(all));
+        let is_building = statuses
+            .iter()
+            .any(|status| status.evolution.stage == Stage::Building);
+        if !args.flag("wait") || !is_running || !is_building {
+            return Ok(rows(statuses));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn rows(all: Vec<EvolutionStatus>) -> Rows {
-    let count =
-        |count: Option<u64>| count.map_or(Field::Null, |count| Field::Integer(count as i64));
-    Box::new(all.into_iter().map(
-        move |EvolutionStatus {
-                  evolution,
-                  state,
-                  progress,
-              }| {
-            Ok(vec![
-                Field::text(&evolution.table),
-                Field::text(state),
-                count(
-                    progress
-                        .map(|(version, _)| version.0)
-                        .or(evolution.exchanged.map(|(version, _)| version)),
-                ),
-                count(progress.map(|(_, rows)| rows)),
-                evolution
-                    .kept_until_ms()
-                    .map_or(Field::Null, |ms| Field::Integer(ms.saturating_mul(1000))),
-                if let Stage::Failed(reason) = evolution.stage {
-                    Field::Text(reason)
-                } else {
-                    Field::Null
-                },
-            ])
-        },
-    ))
+fn statuses_of(pipeline: &Pipeline) -> Vec<EvolutionStatus> {
+    pipeline.migration.statuses(&pipeline.applier)
+}
+
+fn rows(statuses: Vec<EvolutionStatus>) -> Rows {
+    Box::new(statuses.into_iter().map(|status| Ok(row(status))))
+}
+
+fn row(status: EvolutionStatus) -> Vec<Field> {
+    let EvolutionStatus {
+        evolution,
+        state,
+        progress,
+    } = status;
+    // The version is that of the shadow while it is built, and that of the swap afterwards.
+    let version = match (progress, evolution.exchanged) {
+        (Some((version, _)), _) => Field::Integer(version.0 as i64),
+        (None, Some((version, _))) => Field::Integer(version as i64),
+        (None, None) => Field::Null,
+    };
+    let rows_read = progress.map_or(Field::Null, |(_, rows)| Field::Integer(rows as i64));
+    let kept_until = evolution
+        .kept_until_ms()
+        .map_or(Field::Null, |ms| Field::Integer(ms.saturating_mul(1000)));
+    let error = match evolution.stage {
+        Stage::Failed(reason) => Field::Text(reason),
+        _ => Field::Null,
+    };
+    vec![
+        Field::text(&evolution.table),
+        Field::text(state),
+        version,
+        rows_read,
+        kept_until,
+        error,
+    ]
 }
 
 /// Returns true if the call has an option of a mapping that a view cannot have.

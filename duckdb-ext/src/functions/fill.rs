@@ -3,12 +3,20 @@
 //! Common combinations of column type and value type have specialized loops. All other values take
 //! the general conversion.
 
-use maniac_sqlite_format::{BlockColumn, BlockFields, Encoding};
-
 use maniac_duckdb_host::Columns;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, fit_into, is_exact, is_utf8, time};
 use maniac_model::source::{BorrowedValue, RowsView, Value};
+use maniac_sqlite_format::{BlockColumn, BlockFields, Encoding};
+
+/// The part of a DuckDB chunk that receives the values of one column.
+pub(crate) struct Destination<'a> {
+    pub out: &'a mut Columns,
+    /// The index of the output column.
+    pub column: usize,
+    /// The output row of the first value.
+    pub first_row: usize,
+}
 
 /// Converts columns, and reuses its buffers between calls.
 #[derive(Default)]
@@ -22,16 +30,21 @@ pub(crate) struct Filler {
 }
 
 impl Filler {
-    /// Converts column `from` of `rows` to the type `column`, and writes it to output column `to`,
-    /// starting at row `first`. `on_mismatch` returns the replacement for each value that does not
-    /// fit.
+    /// Converts column `from` of `rows` to the type `column`, and writes it to `destination`.
+    /// `on_mismatch` returns the replacement for each value that does not fit.
     pub(crate) fn fill(
         &mut self,
-        (rows, from): (&RowsView<'_>, usize),
+        rows: &RowsView<'_>,
+        from: usize,
         column: ColumnType,
-        (out, to, first): (&mut Columns, usize, usize),
+        destination: Destination<'_>,
         on_mismatch: &mut dyn FnMut(usize, &BorrowedValue<'_>) -> Result<Value>,
     ) -> Result<()> {
+        let Destination {
+            out,
+            column: to,
+            first_row: first,
+        } = destination;
         let source = rows.column(from);
         self.skipped.clear();
         match (source, column) {
@@ -40,34 +53,34 @@ impl Filler {
                     .copy_from_slice(rowids);
             }
             (BlockColumn::Fields(fields), ColumnType::BigInt) if !fields.real => {
-                self.each(
+                self.convert_each(
                     |row| fields.integer(row),
                     out.integers(to, first, rows.len())?,
                 );
             }
             (BlockColumn::Fields(fields), ColumnType::Double) => {
-                let real = |row| {
-                    let integer = || {
-                        fields
-                            .integer(row)
-                            .filter(|value| fields.real || is_exact(*value))
-                    };
-                    let real = fields
-                        .get(row)
-                        .and_then(|(serial, bytes)| serial.real(bytes));
-                    real.or_else(|| integer().map(|value| value as f64))
+                let as_double = |row| {
+                    if let Some((serial, bytes)) = fields.get(row)
+                        && let Some(real) = serial.real(bytes)
+                    {
+                        return Some(real);
+                    }
+                    let integer = fields.integer(row)?;
+                    (fields.real || is_exact(integer)).then_some(integer as f64)
                 };
-                self.each(real, out.doubles(to, first, rows.len())?);
+                self.convert_each(as_double, out.doubles(to, first, rows.len())?);
             }
             (BlockColumn::Fields(fields), ColumnType::Timestamp) => {
                 let timestamp = |row| text(&fields, row).and_then(time::plain_timestamp);
-                self.each(timestamp, out.integers(to, first, rows.len())?);
+                self.convert_each(timestamp, out.integers(to, first, rows.len())?);
             }
             (BlockColumn::Fields(fields), ColumnType::Varchar | ColumnType::Untyped) => {
-                self.texts(&fields, rows.len(), (out, to, first))?
+                self.texts(&fields, rows.len(), out, to, first)?
             }
             _ => self.skipped.extend(0..rows.len()),
         }
+
+        // The remaining values take the general conversion.
         for row in &self.skipped {
             let value = source.value(*row);
             match fit_into(&value, column, out.at(to, first + row)) {
@@ -91,7 +104,7 @@ impl Filler {
 
     /// Writes the result of `value` for each row, and skips the rows for which it is `None`.
     #[inline(always)]
-    fn each<T>(&mut self, value: impl Fn(usize) -> Option<T>, out: &mut [T]) {
+    fn convert_each<T>(&mut self, value: impl Fn(usize) -> Option<T>, out: &mut [T]) {
         for (row, slot) in out.iter_mut().enumerate() {
             match value(row) {
                 Some(value) => *slot = value,
@@ -105,7 +118,9 @@ impl Filler {
         &mut self,
         fields: &BlockFields<'_>,
         rows: usize,
-        (out, to, first): (&mut Columns, usize, usize),
+        out: &mut Columns,
+        to: usize,
+        first: usize,
     ) -> Result<()> {
         self.long.clear();
         self.joined.clear();

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use maniac_base::BranchId;
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_history::relations::{self, ChangesOf, EventsOf, LogOf, Point, Relation, Type};
 use maniac_history::{HistoryError, Stream};
-use maniac_store::Store;
-
-use super::store_args::StoreArgs;
-use crate::instance::Instance;
-use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::AlteredColumn;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::ColumnType;
 use maniac_model::source::Source;
 use maniac_source::{LocalSource, StoreRelation};
+use maniac_store::Store;
+
+use super::store_args::StoreArgs;
+use crate::instance::Instance;
 
 const STORE: Parameter = Parameter::Positional("store", Kind::Text);
 const FROM_VERSION: Parameter = Parameter::Named("from_version", Kind::Version);
@@ -45,11 +45,9 @@ pub(crate) static CHANGES: Function<Instance> = relation_function!(
     relations::CHANGES,
     &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE],
     |instance, args| {
-        let [from, to] =
-            ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let of = ChangesOf {
-            from,
-            to,
+            from: args.text("from_version").map(Point::Text),
+            to: args.text("to_version").map(Point::Text),
             ..ChangesOf::default()
         };
         read(instance, args, |store, branch| {
@@ -75,24 +73,19 @@ pub(crate) static EVENTS: Function<Instance> = relation_function!(
         KEYFILE,
     ],
     |instance, args| {
-        let [from, to] =
-            ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
-        let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
-        let [format, on_mismatch] = ["format", "on_mismatch"].map(|name| args.text(name));
-        let [time_unit, replace_by] = ["time_unit", "replace_by"].map(|name| args.text(name));
-        let url = Some(StoreArgs::resolve(instance, args)?.location);
-        let url = url.filter(|text| maniac_base::SourceKind::of(text).is_remote());
+        let location = StoreArgs::resolve(instance, args)?.location;
+        let is_remote = maniac_base::SourceKind::of(&location).is_remote();
         let of = EventsOf {
-            from,
-            to,
-            name,
-            url,
-            tables,
-            snapshot,
-            format,
-            on_mismatch,
-            time_unit,
-            replace_by,
+            from: args.text("from_version").map(Point::Text),
+            to: args.text("to_version").map(Point::Text),
+            name: args.text("name"),
+            url: is_remote.then_some(location),
+            tables: args.text("tables"),
+            snapshot: args.text("snapshot"),
+            format: args.text("format"),
+            on_mismatch: args.text("on_mismatch"),
+            time_unit: args.text("time_unit"),
+            replace_by: args.text("replace_by"),
         };
         read(instance, args, |store, branch| {
             relations::events(&Stream::new(store, branch), of)
@@ -116,10 +109,8 @@ pub(crate) static DIFF: Function<Instance> = relation_function!(
                 "from_version is required: give a branch, version, time or tag",
             ));
         };
-        let (to, table) = (
-            args.text("to_version").map(Point::Text),
-            args.text("table_name"),
-        );
+        let to = args.text("to_version").map(Point::Text);
+        let table = args.text("table_name");
         read(instance, args, |store, branch| {
             let to = match to {
                 Some(to) => to,
@@ -297,14 +288,15 @@ const NOT_STORED: &str =
 /// Lists the source columns, with their types and names in the attached mirrors of the branch.
 fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let source = source_of(instance, args)?;
-    let of = source.identity();
-    let mirrors = instance.mirrors().into_iter().filter(move |mirror| {
-        let other = mirror.source.identity();
-        (other.store, other.branch_id) == (of.store.clone(), of.branch_id)
-    });
-    let differing: Vec<(String, Vec<AlteredColumn>)> = mirrors
-        .map(|mirror| (mirror.name.clone(), mirror.report().altered_columns))
-        .collect();
+    let identity = source.identity();
+    let mut differing: Vec<(String, Vec<AlteredColumn>)> = Vec::new();
+    for mirror in instance.mirrors() {
+        let mirrored = mirror.source.identity();
+        if mirrored.store == identity.store && mirrored.branch_id == identity.branch_id {
+            differing.push((mirror.name.clone(), mirror.report().altered_columns));
+        }
+    }
+
     let columns = source.read(|store, branch| {
         let schema = Stream::new(store, branch).schema(store.branch_head(branch)?)?;
         Ok(relations::tables(&schema))
@@ -314,6 +306,7 @@ fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     ))
 }
 
+/// Appends the `MIRRORED` columns to a row. `differing` has the altered columns of each mirror.
 fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> Vec<Field> {
     let [
         Field::Text(table),
@@ -326,20 +319,26 @@ fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> 
         unreachable!("the columns of maniac_tables")
     };
     let in_key = matches!(key_position, Field::Integer(1..));
-    let describe = |what: fn(&AlteredColumn) -> &Option<String>| {
-        let parts = differing.iter().flat_map(|(mirror, columns)| {
-            let is_it = |known: &&AlteredColumn| {
-                (&known.table, &known.column, known.in_key) == (table, column, in_key)
-            };
-            let known = columns.iter().filter(is_it);
-            known.filter_map(move |known| {
-                what(known).as_ref().map(|what| format!("{mirror}: {what}"))
-            })
-        });
-        Field::optional(
-            Some(parts.collect::<Vec<_>>().join("; ")).filter(|parts| !parts.is_empty()),
-        )
+
+    let describe = |alteration: fn(&AlteredColumn) -> &Option<String>| {
+        let mut parts = Vec::new();
+        for (mirror, columns) in differing {
+            for altered in columns {
+                let is_this_column = altered.table == *table
+                    && altered.column == *column
+                    && altered.in_key == in_key;
+                if is_this_column && let Some(text) = alteration(altered) {
+                    parts.push(format!("{mirror}: {text}"));
+                }
+            }
+        }
+        if parts.is_empty() {
+            Field::Null
+        } else {
+            Field::text(parts.join("; "))
+        }
     };
+
     let more = match position {
         Field::Null => [
             Field::Null,
@@ -351,8 +350,8 @@ fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> 
             let mirror_type = Field::text(ColumnType::of_declared(declared).to_string());
             [
                 mirror_type,
-                describe(|known| &known.steps),
-                describe(|known| &known.name),
+                describe(|altered| &altered.steps),
+                describe(|altered| &altered.name),
                 Field::Null,
             ]
         }

@@ -35,7 +35,7 @@ pub(crate) static SERVE: Function<Instance> = Function {
 
 fn publish(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let Some(lake) = mirror.in_lake().filter(|_| mirror.iceberg().is_some()) else {
+    let Some(lake) = publishing_lake(&mirror) else {
         return Err(Error::input(format!(
             "mirror {} does not publish to Iceberg: detach it, and attach it with lake := '...', iceberg := true",
             mirror.name
@@ -59,14 +59,20 @@ fn publish(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 /// Publishes a mirror that has just been attached. A failure shows in its status, because the
 /// mirror itself is working.
 pub(crate) fn publish_first(mirror: &Mirror) {
-    if let Some(lake) = mirror.in_lake().filter(|_| mirror.iceberg().is_some()) {
+    if let Some(lake) = publishing_lake(mirror) {
         drop(lake.with_pipeline(Pipeline::publish_to_iceberg));
     }
 }
 
+/// Returns the mirror, or its lake tier, if that publishes to Iceberg.
+fn publishing_lake(mirror: &Mirror) -> Option<&Mirror> {
+    mirror.iceberg()?;
+    mirror.in_lake()
+}
+
 fn serve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let weak = Arc::downgrade(instance);
-    listen::listen(instance, args, (SERVE.name, DEFAULT_PORT), move |request| {
+    listen::listen(instance, args, SERVE.name, DEFAULT_PORT, move |request| {
         let mirrors = weak
             .upgrade()
             .map(|instance| instance.mirrors())

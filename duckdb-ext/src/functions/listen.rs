@@ -26,7 +26,8 @@ pub(crate) const COLUMNS: &[(&str, Kind)] = &[("url", Kind::Text)];
 pub(crate) fn listen(
     instance: &Instance,
     args: &Args,
-    (function, default_port): (&'static str, u16),
+    function: &'static str,
+    default_port: u16,
     handler: impl Fn(&Request) -> Response + Send + Sync + 'static,
 ) -> Result<Rows> {
     let url = if args.flag("stop") {
@@ -38,14 +39,12 @@ pub(crate) fn listen(
         let port = port
             .try_into()
             .map_err(|_| Error::input(format!("port must be from 0 to 65535; got {port}")))?;
-        let [token_file, tls_cert, tls_key] =
-            ["token_file", "tls_cert", "tls_key"].map(|name| args.text(name).map(PathBuf::from));
         let options = ListenOptions {
             address: args.text("address"),
             port,
-            token_file,
-            tls_cert,
-            tls_key,
+            token_file: args.text("token_file").map(PathBuf::from),
+            tls_cert: args.text("tls_cert").map(PathBuf::from),
+            tls_key: args.text("tls_key").map(PathBuf::from),
         };
         Some(instance.servers.start(function, options, handler)?)
     };

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::tiers::finish_moves;
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::InventoryTrigger;
 use maniac_model::error::{Error, Result};
 use maniac_sink::{MaintenanceRequest, MaintenanceStep};
+
+use super::tiers::finish_moves;
+use crate::instance::Instance;
 
 pub(crate) static MAINTAIN: Function<Instance> = Function {
     name: "maniac_maintain",
@@ -37,57 +38,60 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             mirror.name
         )));
     };
+
     let steps = match args.text("step") {
         None => MaintenanceStep::ALL.to_vec(),
-        Some(step) => vec![step.parse().map_err(|()| {
-            let known: Vec<String> = MaintenanceStep::ALL
-                .iter()
-                .map(ToString::to_string)
-                .collect();
-            Error::input(format!(
-                "step := '{step}' is not known: give one of {}",
-                known.join(", ")
-            ))
-        })?],
+        Some(step) => vec![parse_step(&step)?],
     };
     let older_than = args.seconds("older_than", Duration::ZERO)?;
-    if older_than.is_some()
-        && !steps
-            .iter()
-            .any(|step| matches!(step, MaintenanceStep::Expire | MaintenanceStep::Clean))
-    {
+    let uses_age =
+        |step: &MaintenanceStep| matches!(step, MaintenanceStep::Expire | MaintenanceStep::Clean);
+    if older_than.is_some() && !steps.iter().any(uses_age) {
         return Err(Error::input(
             "older_than := ... is for the steps expire and clean",
         ));
     }
     let dry_run = args.flag("dry_run");
-    let order = MaintenanceRequest {
+    let request = MaintenanceRequest {
         steps,
         dry_run,
         older_than,
     };
-    let asked = order.clone();
-    let done = lake.with_pipeline(move |pipeline| {
-        let done = pipeline.maintain(&order)?;
-        if order.dry_run {
-            Ok(done)
-        } else {
-            pipeline
-                .publish_inventory(InventoryTrigger::Maintenance)
-                .map(|()| done)
+
+    let worker_request = request.clone();
+    let reports = lake.with_pipeline(move |pipeline| {
+        let reports = pipeline.maintain(&worker_request)?;
+        if !worker_request.dry_run {
+            pipeline.publish_inventory(InventoryTrigger::Maintenance)?;
         }
+        Ok(reports)
     })?;
-    lake.update(|report| report.record_maintenance(&asked));
+    lake.update(|report| report.record_maintenance(&request));
     if mirror.tiers().is_some() {
         finish_moves(&mirror)?;
     }
-    let rows = done.into_iter().map(|done| {
+
+    let rows = reports.into_iter().map(|report| {
         Ok(vec![
-            Field::text(done.step.to_string()),
-            Field::text(done.name),
-            Field::Integer(done.count as i64),
-            Field::text(done.unit),
+            Field::text(report.step.to_string()),
+            Field::text(report.name),
+            Field::Integer(report.count as i64),
+            Field::text(report.unit),
         ])
     });
     Ok(Box::new(rows))
+}
+
+fn parse_step(step: &str) -> Result<MaintenanceStep> {
+    if let Ok(step) = step.parse() {
+        return Ok(step);
+    }
+    let names: Vec<String> = MaintenanceStep::ALL
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    Err(Error::input(format!(
+        "step := '{step}' is not known: give one of {}",
+        names.join(", ")
+    )))
 }

@@ -4,18 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
-use maniac_model::schema::Mappings;
-
-use super::loaded_tables::{COLUMNS, rows};
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
 use maniac_mirror::{
     Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables,
 };
-
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mapping, Pairs};
+use maniac_model::schema::{Mapping, Mappings, Pairs};
 use maniac_model::source::Value;
+
+use super::loaded_tables::{COLUMNS, rows};
+use crate::instance::Instance;
 
 /// The parameters of `maniac_evolve`. `maniac_map` has all except the last three.
 pub(crate) const PARAMETERS: &[Parameter] = &[
@@ -47,6 +45,7 @@ pub(crate) static MAP: Function<Instance> = Function {
     start: map,
 };
 
+/// How long a call waits for the mirror to reach the source's latest schema.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn mapping_of(args: &Args) -> Result<Mapping> {
@@ -83,14 +82,15 @@ pub(crate) fn mapping_request(
         if let Some(reason) = mirror.source.refusal(head, &table)? {
             return Err(Error::input(format!("{}: {reason}", mirror.location)));
         }
-        let known: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
+        let names: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
         return Err(Error::not_found(format!(
             "{} has no table {table}, only {}",
             mirror.location,
-            known.join(", ")
+            names.join(", ")
         )));
     };
     check_deterministic(&instance.sessions.lease()?, source, &mapping)?;
+
     // The mapping was validated against the latest schema, so let the mirror catch up. A paused or
     // failed mirror applies it at its current version.
     if let Err(error) = mirror.wait(head, TIMEOUT) {
@@ -120,7 +120,7 @@ pub(crate) fn configure(
     new_mappings: impl FnOnce(&mut Applier) -> Result<Mappings> + Send + 'static,
 ) -> Result<(Vec<LoadedTable>, Version)> {
     let reporter = mirror.clone();
-    let (reloaded, version, updates) = mirror.with_applier(move |applier| {
+    let (reloaded, version, update_tables, views) = mirror.with_applier(move |applier| {
         let mappings = new_mappings(applier)?;
         let reloaded = applier.configure(mappings, &|table: &str, counter: Arc<CopyProgress>| {
             reporter.copying(table, counter)
@@ -128,11 +128,10 @@ pub(crate) fn configure(
         reporter.update(|report| report.copying = None);
         let reloaded = reloaded?;
         let views = applier.refresh_source_views();
-        Ok((reloaded, applier.version(), (report_tables(applier), views)))
+        Ok((reloaded, applier.version(), report_tables(applier), views))
     })?;
     mirror.update(|report| {
-        let (tables, views) = updates;
-        tables(report);
+        update_tables(report);
         report.views = views.unwrap_or_default();
         for table in reloaded.iter() {
             report.record_mismatches(table.copied);

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
 use maniac_mirror::{Mirror, MirrorState};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
-
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
+
+use crate::instance::Instance;
 
 pub(crate) static VIEW: Function<Instance> = Function {
     name: "maniac_view",
@@ -97,6 +97,7 @@ const MIRROR: &str = "the mirror's name";
 const VIEW_NAME: &str = "the view's name";
 const QUERY: &str = "the view's query";
 
+/// Reads the catalog of DuckDB's functions, with which the query of a view is planned.
 pub(crate) fn functions(instance: &Instance) -> Result<Arc<Functions>> {
     instance
         .sessions
@@ -120,17 +121,20 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         deferred: args.flag("deferred"),
         partition_by: args.texts("partition_by"),
     };
-    let made = make_view(instance, &mirror, &name, &config)?;
-    let made = wait_while(&mirror, made, |view| view.is_awaiting_rows)?;
-    if !made.is_live {
+
+    let view = make_view(instance, &mirror, &name, &config)?;
+    let view = wait_while(&mirror, view, |view| view.is_awaiting_rows)?;
+    if !view.is_live {
+        // Do not leave a new view behind that could not be computed.
         if is_new {
             mirror
                 .with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))?;
             mirror.back_up();
         }
-        return Err(Error::input(format!("view {}: {}", made.name, made.reason)));
+        return Err(Error::input(format!("view {}: {}", view.name, view.reason)));
     }
-    let rows = if made.is_awaiting_rows {
+
+    let rows = if view.is_awaiting_rows {
         Field::Null
     } else {
         let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
@@ -138,14 +142,14 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             instance
                 .sessions
                 .lease()?
-                .count(&mirror.target.table(&made.name))? as i64,
+                .count(&mirror.target.table(&view.name))? as i64,
         )
     };
-    let class = Field::optional(made.class.map(|class| class.name()));
+    let class = Field::optional(view.class.map(|class| class.name()));
     let row = vec![
-        Field::text(made.name),
+        Field::text(view.name),
         class,
-        Field::text(made.reason),
+        Field::text(view.reason),
         rows,
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
@@ -198,7 +202,7 @@ fn wait_while(
             .report()
             .materialized_views
             .into_iter()
-            .find(|known| known.name == view.name);
+            .find(|other| other.name == view.name);
         view =
             current.ok_or_else(|| Error::not_found(format!("view {} was dropped", view.name)))?;
     }
@@ -223,33 +227,31 @@ pub(crate) fn make_view(
     let sql = config.query.clone();
     let functions = functions(instance)?;
     let partition_by = config.partition_by.clone();
-    mirror
-        .with_applier(move |applier| {
-            maniac_mirror::materialized::create(
-                applier,
-                &ViewRequest {
-                    name: &name,
-                    sql: &sql,
-                    refresh,
-                    is_deferred,
-                    partition_by: &partition_by,
-                },
-                functions,
-            )
-        })
-        .inspect(|_| mirror.back_up())
+    let view = mirror.with_applier(move |applier| {
+        let request = ViewRequest {
+            name: &name,
+            sql: &sql,
+            refresh,
+            is_deferred,
+            partition_by: &partition_by,
+        };
+        maniac_mirror::materialized::create(applier, &request, functions)
+    })?;
+    mirror.back_up();
+    Ok(view)
 }
 
 /// Parses the `refresh` option: a duration, or `always`.
 pub(crate) fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
-    let parse = |text| {
-        if text == "always" {
-            Ok(ALWAYS)
-        } else {
-            parse_seconds("refresh", text, Duration::from_secs(1))
-        }
-    };
-    text.map(parse).transpose()
+    match text {
+        None => Ok(None),
+        Some("always") => Ok(Some(ALWAYS)),
+        Some(text) => Ok(Some(parse_seconds(
+            "refresh",
+            text,
+            Duration::from_secs(1),
+        )?)),
+    }
 }
 
 fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
@@ -259,18 +261,17 @@ fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let planned = mirror.with_applier(move |applier| {
         Ok(maniac_mirror::materialized::plan(applier, &sql, functions))
     })?;
+
+    // Each step has a row for each of its statements, or one row if it has none.
     let mut rows = Vec::new();
-    for (
-        PlannedStep {
+    for (step, number) in planned.into_iter().zip(1..) {
+        let PlannedStep {
             class,
             cost,
             reason,
             query,
             statements,
-        },
-        number,
-    ) in planned.into_iter().zip(1..)
-    {
+        } = step;
         let mut statements: Vec<_> = statements
             .into_iter()
             .map(|(runs, sql)| (Some(runs), Some(sql)))
@@ -296,29 +297,29 @@ fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 /// Recomputes views and compares the results with their stored rows.
 fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
-    let wanted = args.text("view");
+    let requested = args.text("view");
     let views: Vec<_> = mirror
         .report()
         .materialized_views
         .into_iter()
         .filter(|view| view.is_live && !view.is_awaiting_rows)
         .collect();
-    let chosen = |name: &str| {
-        wanted
+    let is_chosen = |name: &str| {
+        requested
             .as_ref()
-            .is_none_or(|wanted| wanted.eq_ignore_ascii_case(name))
+            .is_none_or(|requested| requested.eq_ignore_ascii_case(name))
     };
-    if let Some(name) = wanted
-        .as_ref()
-        .filter(|_| !views.iter().any(|view| chosen(&view.name)))
+    if let Some(name) = &requested
+        && !views.iter().any(|view| is_chosen(&view.name))
     {
         return Err(Error::not_found(format!(
             "mirror {} maintains no view {name}: see maniac_views()",
             mirror.name
         )));
     }
+
     let mut rows = Vec::new();
-    for view in views.iter().filter(|view| chosen(&view.name)) {
+    for view in views.iter().filter(|view| is_chosen(&view.name)) {
         let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
         let counts = view
             .compare(&*instance.sessions.lease()?, &mirror.target)

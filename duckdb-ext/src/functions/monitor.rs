@@ -52,7 +52,8 @@ pub(crate) static DASHBOARD: Function<Instance> = Function {
         listen::listen(
             instance,
             args,
-            (DASHBOARD.name, DEFAULT_PORT),
+            DASHBOARD.name,
+            DEFAULT_PORT,
             move |request| dashboard.respond(request),
         )
     },
@@ -66,8 +67,12 @@ pub(crate) struct InstanceObserver {
     storage: Arc<Mutex<Sizes>>,
 }
 
-/// The last result of `storage`, and the time when it was measured.
-type Sizes = (Vec<Value>, Option<Instant>);
+/// The last result of `storage`.
+#[derive(Default)]
+struct Sizes {
+    rows: Vec<Value>,
+    measured_at: Option<Instant>,
+}
 
 impl InstanceObserver {
     pub(crate) fn new(instance: &Arc<Instance>) -> InstanceObserver {
@@ -97,13 +102,15 @@ impl InstanceObserver {
         let _busy = busy()?;
         let instance = self.instance.upgrade()?;
         let session = instance.sessions.lease().ok()?;
-        let rows = targets.into_iter().filter_map(|(name, target)| {
-            let bytes = size(&session, target).ok()?;
-            Some(
-                json!({"database": name, "bytes": bytes, "snapshots": snapshots(&session, target)}),
-            )
-        });
-        Some(rows.collect())
+
+        let mut rows = Vec::new();
+        for (name, target) in targets {
+            if let Ok(bytes) = size(&session, target) {
+                let snapshots = snapshots(&session, target);
+                rows.push(json!({"database": name, "bytes": bytes, "snapshots": snapshots}));
+            }
+        }
+        Some(rows)
     }
 }
 
@@ -143,23 +150,30 @@ impl Observer for InstanceObserver {
     fn storage(&self) -> Vec<Value> {
         // The request that finds the sizes outdated measures them. Others do not wait for it.
         let cache = self.storage.lock();
-        if Arc::strong_count(&self.storage) > 1
-            || cache.1.is_some_and(|time| time.elapsed() < STORAGE_MAX_AGE)
+        let is_being_measured = Arc::strong_count(&self.storage) > 1;
+        if is_being_measured
+            || cache
+                .measured_at
+                .is_some_and(|time| time.elapsed() < STORAGE_MAX_AGE)
         {
-            return cache.0.clone();
+            return cache.rows.clone();
         }
         let observer = self.clone();
         let (pending, done) = mpsc::channel::<()>();
         drop(cache);
+
         // After a failure or a timeout, the previous sizes remain.
         drop(threads::spawn("maniac sizes", move || {
-            for sizes in observer.measure_storage() {
-                *observer.storage.lock() = (sizes, Some(Instant::now()));
+            if let Some(rows) = observer.measure_storage() {
+                *observer.storage.lock() = Sizes {
+                    rows,
+                    measured_at: Some(Instant::now()),
+                };
             }
             drop(pending);
         }));
         _ = done.recv_timeout(STORAGE_TIMEOUT);
-        self.storage.lock().0.clone()
+        self.storage.lock().rows.clone()
     }
 
     fn tiers(&self) -> Vec<Value> {
@@ -195,26 +209,20 @@ impl Observer for InstanceObserver {
 /// Returns the bytes of a database's file and WAL, or of all tables in memory. A lake counts its
 /// current data and delete files, and its catalog if that is a local file.
 fn size(session: &Session, target: &Target) -> Result<u64> {
-    let sum = |query| {
-        Ok::<_, Error>(
-            session
-                .value(&query)?
-                .and_then(|bytes| bytes.parse().ok())
-                .unwrap_or(0),
-        )
-    };
+    // The sum over no rows is NULL.
+    let sum = |query| -> Result<u64> { Ok(session.scalar(&query)?.unwrap_or(0)) };
     let length = |path: String| fs::metadata(path).map_or(0, |metadata| metadata.len());
     let local = target
         .file(session)?
         .map(|path| length(format!("{path}.wal")) + length(path));
+    if target.lake {
+        let tables = target.function("table_info");
+        let files = sum(sql!(
+            "SELECT sum(file_size_bytes + delete_file_size_bytes)::VARCHAR FROM {tables}()"
+        ))?;
+        return Ok(files + local.unwrap_or(0));
+    }
     match local {
-        _ if target.lake => {
-            let tables = target.function("table_info");
-            let files = sum(sql!(
-                "SELECT sum(file_size_bytes + delete_file_size_bytes)::VARCHAR FROM {tables}()"
-            ))?;
-            Ok(files + local.unwrap_or(0))
-        }
         Some(bytes) => Ok(bytes),
         None => sum(sql!(
             "SELECT sum(memory_usage_bytes + temporary_storage_bytes)::VARCHAR FROM duckdb_memory() \
@@ -225,14 +233,11 @@ fn size(session: &Session, target: &Target) -> Result<u64> {
 
 /// Counts a lake's snapshots. DuckLake's `snapshots()` would also parse the changes of each.
 fn snapshots(session: &Session, target: &Target) -> Option<u64> {
-    let catalog = target.lake.then(|| target.metadata())?;
-    session
-        .value(&sql!(
-            "SELECT count(*)::VARCHAR FROM {catalog}.ducklake_snapshot"
-        ))
-        .ok()??
-        .parse()
-        .ok()
+    if !target.lake {
+        return None;
+    }
+    let catalog = target.metadata();
+    session.count(&sql!("{catalog}.ducklake_snapshot")).ok()
 }
 
 fn json(field: Field) -> Value {

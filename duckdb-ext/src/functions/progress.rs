@@ -15,14 +15,14 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const CLEAR: &str = "\r\x1b[K";
 
 /// Updates the progress line until it is dropped.
-pub(crate) struct Progress {
+pub(crate) struct ProgressLine {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Progress {
+impl ProgressLine {
     /// Starts reporting. Returns `None` if standard error is not a terminal.
-    pub(crate) fn of(mirror: &Arc<Mirror>) -> Option<Progress> {
+    pub(crate) fn of(mirror: &Arc<Mirror>) -> Option<ProgressLine> {
         if !std::io::stderr().is_terminal() {
             return None;
         }
@@ -32,7 +32,8 @@ impl Progress {
             let mut printed = false;
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if let Some(progress) = describe(&mirror) {
-                    // DuckDB's C API does not tell a table function that its query was interrupted.
+                    // DuckDB's C API does not tell a table function that its query was interrupted,
+                    // so the line says how to stop.
                     write(&format!(
                         "{CLEAR}maniac: {progress} (to stop, end DuckDB: Ctrl-C waits)"
                     ));
@@ -45,7 +46,7 @@ impl Progress {
         };
         // If the thread cannot start, the load runs without progress output.
         let thread = threads::spawn("maniac-progress", report).ok()?;
-        Some(Progress {
+        Some(ProgressLine {
             stop: Some(stop),
             thread: Some(thread),
         })
@@ -57,26 +58,29 @@ fn describe(mirror: &Mirror) -> Option<String> {
     if let Some((table, counter)) = report.copying {
         return Some(format!("copying {table}: {} rows", counter.rows()));
     }
-    // The lake tier follows the hot tier, so it is the later of the two.
+    // The lake tier follows the hot tier, so show the lake's version if there is one.
     let applied = match mirror.tiers() {
         Some((_, lake)) => lake.report().applied,
         None => report.applied,
     };
     let head = mirror.source.known_heads()?.branch;
-    (report.state != MirrorState::Copying && applied < head)
-        .then(|| format!("at version {applied} of {head}"))
+    if report.state == MirrorState::Copying || applied >= head {
+        return None;
+    }
+    Some(format!("at version {applied} of {head}"))
 }
 
 /// Writes to the terminal, ignoring errors.
 fn write(text: &str) {
     let mut terminal = std::io::stderr().lock();
-    let _ = terminal
-        .write_all(text.as_bytes())
-        .and_then(|()| terminal.flush());
+    if terminal.write_all(text.as_bytes()).is_ok() {
+        let _ = terminal.flush();
+    }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
+        // Closing the channel ends the thread.
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
             // A panic in the progress thread must not fail the load.

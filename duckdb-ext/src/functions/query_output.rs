@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::thread;
 
 use maniac_disk::os::path_of_pipe;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use maniac_route::protocol::Format;
@@ -36,22 +36,22 @@ pub(crate) fn write(
     }
 }
 
-/// DuckDB would write a HUGEINT, such as a sum of integers, to Parquet as a DOUBLE.
+/// Casts the HUGEINT columns, such as sums of integers, to DECIMAL. DuckDB would write them to
+/// Parquet as DOUBLE.
 fn with_exact_integers(session: &Session, from: &Sql) -> Result<Sql> {
     let wide = session.query(&sql!(
         "SELECT column_name FROM (DESCRIBE {from}) WHERE suffix(column_type, 'HUGEINT')"
     ))?;
+    if wide.is_empty() {
+        return Ok(from.clone());
+    }
     let casts = wide
         .iter()
         .flatten()
         .flatten()
         .map(|name| sql!("{0}::DECIMAL(38, 0) AS {0}", ident(name)))
         .joined(", ");
-    Ok(if wide.is_empty() {
-        from.clone()
-    } else {
-        sql!("SELECT * REPLACE ({casts}) {from}")
-    })
+    Ok(sql!("SELECT * REPLACE ({casts}) {from}"))
 }
 
 /// Runs COPY into a pipe, so that the rows of an encrypted store reach no disk.
@@ -61,9 +61,12 @@ fn copy(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> Result<
     // A table load may have turned this off for the connection. ORDER BY works without it.
     drop(session.set("preserve_insertion_order", true));
     thread::scope(|scope| {
-        // Closing the pipe early would send SIGPIPE to the shell.
-        let relay = scope
-            .spawn(move || io::copy(&mut reader, out).and(io::copy(&mut reader, &mut io::sink())));
+        let relay = scope.spawn(move || {
+            let relayed = io::copy(&mut reader, out);
+            // Closing the pipe early would send SIGPIPE to the shell, so drain it after a failure.
+            let drained = io::copy(&mut reader, &mut io::sink());
+            relayed.and(drained)
+        });
         let copied = session.run(&sql!(
             "COPY ({from}) TO {path} (FORMAT {}, USE_TMP_FILE false)",
             literal(format)
@@ -72,8 +75,22 @@ fn copy(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> Result<
         let relayed = relay
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        copied.and(relayed.map_err(Error::source)).map(drop)
+        copied?;
+        relayed.map_err(Error::source)?;
+        Ok(())
     })
+}
+
+/// How a format arranges the rows of a result.
+struct Framing {
+    /// The text before the first row.
+    header: String,
+    /// The arguments of `concat` that format one row.
+    line: Sql,
+    /// The text between two rows.
+    separator: &'static str,
+    /// The text after the last row.
+    footer: &'static str,
 }
 
 /// Formats each row with an expression. COPY would write NaN and long decimals as inexact JSON.
@@ -81,63 +98,67 @@ fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -
     let columns = session.query(&sql!(
         "SELECT column_name, column_type FROM (DESCRIBE {from})"
     ))?;
-    let [names, types] = [0, 1].map(|index| {
-        Vec::from_iter(
-            columns
-                .iter()
-                .map(|row| row[index].as_deref().unwrap_or("")),
-        )
-    });
+    let mut names: Vec<String> = Vec::new();
+    let mut types: Vec<String> = Vec::new();
+    for mut row in columns.into_iter().map(Row::from) {
+        names.push(row.optional()?.unwrap_or_default());
+        types.push(row.optional()?.unwrap_or_default());
+    }
+
     let field = |index: usize| {
         let column = sql!("#{}", index + 1);
         match format {
             Format::Csv => csv_field(&sql!("{column}::VARCHAR")),
             Format::Json => {
-                sql!(
-                    "{}, {}",
-                    literal(&format!("{}:", Value::from(names[index]))),
-                    json_value(&column, types[index])
-                )
+                let key = literal(&format!("{}:", Value::from(names[index].as_str())));
+                sql!("{key}, {}", json_value(&column, &types[index]))
             }
-            _ => json_value(&column, types[index]),
+            _ => json_value(&column, &types[index]),
         }
     };
     let fields = (0..names.len()).map(field).joined(", ',', ");
-    let (mut prefix, line, separator, end) = match format {
+    let Framing {
+        mut header,
+        line,
+        separator,
+        footer,
+    } = match format {
         Format::Csv => {
             let header = names
                 .iter()
                 .map(|name| csv_field(&literal(name)))
                 .joined(", ',', ");
-            (
-                session
-                    .value(&sql!("SELECT concat({header}, chr(10))"))?
-                    .unwrap_or_default(),
-                sql!("{fields}, chr(10)"),
-                "",
-                "",
-            )
+            let header = session.value(&sql!("SELECT concat({header}, chr(10))"))?;
+            Framing {
+                header: header.unwrap_or_default(),
+                line: sql!("{fields}, chr(10)"),
+                separator: "",
+                footer: "",
+            }
         }
-        Format::Json => ("[".into(), sql!("'{{', {fields}, '}}'"), ",\n", "]\n"),
-        _ => (
-            format!("{}\n", Value::from(names.clone())),
-            sql!("'[', {fields}, ']', chr(10)"),
-            "",
-            "",
-        ),
+        Format::Json => Framing {
+            header: "[".into(),
+            line: sql!("'{{', {fields}, '}}'"),
+            separator: ",\n",
+            footer: "]\n",
+        },
+        _ => Framing {
+            header: format!("{}\n", Value::from(names.clone())),
+            line: sql!("'[', {fields}, ']', chr(10)"),
+            separator: "",
+            footer: "",
+        },
     };
+
+    // The header goes out with the first row, so that a query which fails at once writes nothing.
     let mut before = "";
     session.for_each_row(&sql!("SELECT concat({line}) {from}"), &mut |row| {
-        let prefix = std::mem::take(&mut prefix);
+        let header = std::mem::take(&mut header);
         let before = std::mem::replace(&mut before, separator);
-        write!(
-            out,
-            "{prefix}{before}{}",
-            row[0].as_deref().unwrap_or_default()
-        )
-        .map_err(Error::source)
+        let text = row[0].as_deref().unwrap_or_default();
+        write!(out, "{header}{before}{text}").map_err(Error::source)
     })?;
-    write!(out, "{prefix}{end}").map_err(Error::source)
+    write!(out, "{header}{footer}").map_err(Error::source)
 }
 
 /// As in COPY, NULL is empty, and an empty text is quoted.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::instance::Instance;
 use maniac_duckdb_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, fit};
 use maniac_sink::RowsJob;
+
+use crate::instance::Instance;
 
 pub(crate) static ROWS: ScanFunction<Instance> = ScanFunction {
     name: "_maniac_rows",
@@ -27,17 +28,17 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     // Look up the handle on each execution, because a cached plan is reused with other rows.
     let start = move |projection: &[usize]| {
         let job = job()?;
-        let projection = projection.to_vec();
-        match job.table.scanned() == bound {
-            // A batch is too small for a parallel scan.
-            true => Ok(Scan::new(1, move || {
-                producer(job.clone(), projection.clone())
-            })),
-            false => Err(Error::input(format!(
+        if job.table.scanned() != bound {
+            return Err(Error::input(format!(
                 "the columns of table {} have changed since the statement was prepared",
                 job.table.name
-            ))),
+            )));
         }
+        let projection = projection.to_vec();
+        // A batch is too small for a parallel scan, so it has one part.
+        Ok(Scan::new(1, move || {
+            producer(job.clone(), projection.clone())
+        }))
     };
     Ok(ScanPlan {
         columns,
@@ -53,6 +54,7 @@ fn producer(job: Arc<RowsJob>, projection: Vec<usize>) -> Producer {
         for (to, row) in rows.iter().enumerate() {
             for (at, index) in projection.iter().enumerate() {
                 match (table.columns.get(*index), row.get(*index)) {
+                    // The output column after the table's own has the row's key as text.
                     (None, _) => {
                         let key = table.key_text(table.key.iter().map(|key| row[*key].clone()));
                         out.put(at, to, &Cell::Bytes(key.as_bytes()))?;

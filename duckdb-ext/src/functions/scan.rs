@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use super::fill::Filler;
-use super::store_args::StoreArgs;
-use crate::instance::Instance;
+use maniac_base::Version;
 use maniac_duckdb_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, ValueProfile, show};
-use maniac_model::source::{BorrowedValue, Reader};
+use maniac_model::source::{BorrowedValue, Reader, Source, SourceTable};
+
+use super::fill::{Destination, Filler};
+use super::store_args::StoreArgs;
+use crate::instance::Instance;
 
 pub(crate) static SCAN: ScanFunction<Instance> = ScanFunction {
     name: "maniac_scan",
@@ -34,35 +36,16 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let name = args.text_at(1, "the table to read")?;
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
     instance.keep_open(&source);
-    let at = args
-        .text("at")
-        .map(|version_ref| source.resolve(&version_ref))
-        .transpose()?;
-    let version = at.map_or_else(|| source.head(), Ok)?;
-    let tables = source.tables(version)?;
-    let Some(table) = tables
-        .iter()
-        .find(|table| table.name.eq_ignore_ascii_case(&name))
-        .cloned()
-    else {
-        if let Some(reason) = source.refusal(version, &name)? {
-            return Err(Error::input(format!("{location}: {reason}")));
-        }
-        let wanted = name.clone();
-        source.check_readable(
-            version,
-            Arc::new(move |table, _| table.eq_ignore_ascii_case(&wanted)),
-        )?;
-        let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-        let known = if known.is_empty() {
-            "none".to_string()
-        } else {
-            known.join(", ")
-        };
-        return Err(Error::not_found(format!(
-            "{location} has no table {name} at version {version} (tables: {known})"
-        )));
+    let at = match args.text("at") {
+        Some(version_ref) => Some(source.resolve(&version_ref)?),
+        None => None,
     };
+    let version = match at {
+        Some(version) => version,
+        None => source.head()?,
+    };
+    let table = find_table(&*source, &location, version, &name)?;
+
     let all_varchar = args.flag("all_varchar");
     let key = args.values("key").map(<[_]>::to_vec);
     let mut names = Names::default();
@@ -86,6 +69,8 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             None => source.scan(version, &name),
         }
     };
+
+    // A column without a declared type gets the type that its values have.
     let untyped: Vec<usize> = (0..columns.len())
         .filter(|index| columns[*index].1 == ColumnType::Untyped)
         .collect();
@@ -99,22 +84,25 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             columns[*index].1 = profile.inferred_type();
         }
     }
+
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
     let start = move |projection: &[usize]| {
         // Without `at`, each execution of a prepared statement reads the latest version.
-        let version = at.map_or_else(|| source.head(), Ok)?;
-        if at.is_none()
-            && source
-                .tables(version)?
-                .iter()
-                .find(|now| now.name == table.name)
-                != Some(&table)
-        {
-            return Err(Error::input(format!(
-                "table {} has changed since the query was prepared",
-                table.name
-            )));
+        let version = match at {
+            Some(version) => version,
+            None => source.head()?,
+        };
+        if at.is_none() {
+            let tables = source.tables(version)?;
+            let current = tables.iter().find(|current| current.name == table.name);
+            if current != Some(&table) {
+                return Err(Error::input(format!(
+                    "table {} has changed since the query was prepared",
+                    table.name
+                )));
+            }
         }
+
         let columns = Vec::from_iter(projection.iter().map(|index| described[*index].clone()));
         let scan = rows(version)?;
         let name = table.name.clone();
@@ -133,6 +121,40 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     })
 }
 
+/// Returns the table with this name, or the most specific reason why it cannot be read.
+fn find_table(
+    source: &dyn Source,
+    location: &str,
+    version: Version,
+    name: &str,
+) -> Result<SourceTable> {
+    let tables = source.tables(version)?;
+    if let Some(table) = tables
+        .iter()
+        .find(|table| table.name.eq_ignore_ascii_case(name))
+    {
+        return Ok(table.clone());
+    }
+
+    if let Some(reason) = source.refusal(version, name)? {
+        return Err(Error::input(format!("{location}: {reason}")));
+    }
+    let missing_name = name.to_string();
+    source.check_readable(
+        version,
+        Arc::new(move |table, _| table.eq_ignore_ascii_case(&missing_name)),
+    )?;
+    let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+    let names = if names.is_empty() {
+        "none".to_string()
+    } else {
+        names.join(", ")
+    };
+    Err(Error::not_found(format!(
+        "{location} has no table {name} at version {version} (tables: {names})"
+    )))
+}
+
 /// `columns` are the names and types of the reader's columns.
 fn producer(
     mut reader: Box<dyn Reader>,
@@ -146,7 +168,12 @@ fn producer(
                 let mut refuse = |_: usize, value: &BorrowedValue<'_>| {
                     Err(mismatch_error(&table, name, *column, value))
                 };
-                filler.fill((rows, index), *column, (out, index, first), &mut refuse)?;
+                let destination = Destination {
+                    out,
+                    column: index,
+                    first_row: first,
+                };
+                filler.fill(rows, index, *column, destination, &mut refuse)?;
             }
             Ok(())
         })

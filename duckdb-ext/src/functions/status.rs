@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use super::stored_status;
-use crate::instance::Instance;
 use maniac_disk::threads;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, MirrorState};
 use maniac_model::error::Result;
+
+use super::stored_status;
+use crate::instance::Instance;
 
 pub(crate) static STATUS: Function<Instance> = Function {
     name: "maniac_status",
@@ -133,7 +134,8 @@ fn stale_statistics_warning(instance: &Instance) -> Option<&'static str> {
         SET disabled_optimizers = 'statistics_propagation', which can slow joins by half";
     const IS_AFFECTED: &str = "SELECT (starts_with(version(), 'v1.5.') \
         AND NOT contains(current_setting('disabled_optimizers'), 'statistics_propagation'))::VARCHAR";
-    // The status must also work while DuckDB has no memory or connection to spare.
+    // The status must also work while DuckDB has no memory or connection to spare, so a failure
+    // only omits the warning.
     let is_affected = instance.sessions.lease().ok()?.value(IS_AFFECTED).ok()?;
     (is_affected.as_deref() == Some("true")).then_some(WARNING)
 }
@@ -144,19 +146,20 @@ const MAX_OVERDUE: std::time::Duration = std::time::Duration::from_secs(30);
 /// The cap on `lag_transactions`, which bounds the cost of counting.
 const MAX_COUNTED_LAG: usize = 10_000;
 
+/// Returns the row of a running mirror, in the order of `STATUS.columns`.
 pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
     let report = mirror.report();
     let (mut state, mut retry_ms) = report.visible_state();
     let mut last_error = report.last_error_kind.zip(report.last_error.clone());
+
     // An error of the lake tier is reported for the mirror, even while the hot tier keeps running.
     let lake = mirror.tiers().map(|(link, lake)| (link, lake.report()));
     if let Some((_, lake)) = &lake {
         last_error = last_error.or_else(|| lake.last_error_kind.zip(lake.last_error.clone()));
-        if let ((MirrorState::Error, at_ms), MirrorState::Streaming | MirrorState::CatchingUp) =
-            (lake.visible_state(), state)
-        {
+        let (lake_state, lake_retry_ms) = lake.visible_state();
+        if lake_state == MirrorState::Error && is_advancing(state) {
             state = MirrorState::Error;
-            retry_ms = at_ms;
+            retry_ms = lake_retry_ms;
             last_error = lake.last_error_kind.zip(lake.last_error.clone());
         }
     }
@@ -164,22 +167,26 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
         Some((_, lake)) => lake.starvation(),
         None => report.starvation(),
     };
+
     // An unreadable store is reported as the mirror's error, and does not fail this call.
     let committed = mirror.source.head();
     let contact = mirror.source.check_contact();
     let failure = committed.as_ref().err().or(contact.as_ref().err());
-    if let (Some(error), MirrorState::Streaming | MirrorState::CatchingUp) = (failure, state) {
+    if let Some(error) = failure
+        && is_advancing(state)
+    {
         // The mirror's thread will notice at its next poll, or the source is already retrying.
         state = MirrorState::Error;
         last_error = Some((error.kind(), error.to_string()));
         retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
-    last_error = last_error.or_else(|| {
-        Some((
-            maniac_base::Kind::Internal,
-            threads::first_panic()?.to_owned(),
-        ))
-    });
+    if last_error.is_none()
+        && let Some(panic) = threads::first_panic()
+    {
+        last_error = Some((maniac_base::Kind::Internal, panic.to_owned()));
+    }
+
+    // Measure the lag, and describe the views and the load that are stopped or running.
     let (pending, since) = match report.state {
         MirrorState::Copying => (0, None),
         _ => mirror
@@ -208,6 +215,7 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
         .copying
         .as_ref()
         .map(|(table, counter)| format!("{table}: {} rows", counter.rows()));
+
     vec![
         Field::text(mirror.name.clone()),
         Field::text(mirror.location.clone()),
@@ -264,6 +272,10 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
     ]
 }
 
+fn is_advancing(state: MirrorState) -> bool {
+    matches!(state, MirrorState::Streaming | MirrorState::CatchingUp)
+}
+
 /// Describes the backlog, if there is one. Writers are never blocked, because the backlog stays in
 /// the store's log.
 fn back_pressure(
@@ -281,26 +293,26 @@ fn back_pressure(
             "a commit is overdue: the mirror is busy, or waits for its storage".to_string(),
         );
     }
+
     let (link, _) = mirror.tiers()?;
     let (rows, since) = link.unflushed();
     let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_interval * 2);
-    (is_late || rows > 2 * link.rules.flush_rows)
-        .then(|| "more than two flushes wait for the lake".to_string())
+    if is_late || rows > 2 * link.rules.flush_rows {
+        return Some("more than two flushes wait for the lake".to_string());
+    }
+    None
 }
 
 /// Describes the type changes of all widened columns, if there are any.
 fn widened(columns: &[AlteredColumn]) -> Option<String> {
-    let steps = columns.iter().filter_map(
-        |AlteredColumn {
-             table,
-             column,
-             steps,
-             ..
-         }| {
-            steps
-                .as_ref()
-                .map(|steps| format!("{table}.{column}: {steps}"))
-        },
-    );
-    Some(steps.collect::<Vec<_>>().join("; ")).filter(|steps| !steps.is_empty())
+    let mut descriptions = Vec::new();
+    for altered in columns {
+        if let Some(steps) = &altered.steps {
+            descriptions.push(format!("{}.{}: {steps}", altered.table, altered.column));
+        }
+    }
+    if descriptions.is_empty() {
+        return None;
+    }
+    Some(descriptions.join("; "))
 }

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use maniac_duckdb_host::Args;
+use maniac_model::error::{Error, Result};
 use maniac_store::Store;
 
 use super::access;
 use crate::instance::Instance;
-use maniac_duckdb_host::Args;
-use maniac_model::error::{Error, Result};
 
 /// The store, branch and key file that a call refers to.
 pub(crate) struct StoreArgs {
@@ -46,17 +46,15 @@ impl StoreArgs {
         let store = StoreArgs::resolve(instance, args)?;
         if file != store.location && maniac_source::store_of(file.clone()) == store.location {
             access::check(instance, &file)?;
-            maniac_source::follow(&file, &store.location, store.keyfile.as_deref()).map_err(
-                |error| {
-                    Error::with_kind(
-                        error.kind(),
-                        format!(
-                            "{error}. To use the store as it is, name {}",
-                            store.location
-                        ),
-                    )
-                },
-            )?;
+            if let Err(error) =
+                maniac_source::follow(&file, &store.location, store.keyfile.as_deref())
+            {
+                let message = format!(
+                    "{error}. To use the store as it is, name {}",
+                    store.location
+                );
+                return Err(Error::with_kind(error.kind(), message));
+            }
         }
         Ok(store)
     }

@@ -62,11 +62,12 @@ pub(crate) fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
     StoredStatus { rows, omission }
 }
 
+/// Returns a mirror's stored source and options, or empty ones if they are unreadable.
 fn attachment_of(mirror: &StoredMirror) -> Attachment {
-    let state = mirror.state.as_ref().ok();
-    state
-        .and_then(|state| state.attachment().ok())
-        .unwrap_or_default()
+    match &mirror.state {
+        Ok(state) => state.attachment().unwrap_or_default(),
+        Err(_) => Attachment::default(),
+    }
 }
 
 /// Returns the highest number of moves for each lower-case name.
@@ -149,7 +150,8 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
     row
 }
 
-/// Only a lake can be written by another process. One on another machine cannot be checked.
+/// Only a lake can be written by another process. An owner on another machine cannot be checked, so
+/// it is assumed to be running.
 fn may_run_elsewhere(mirror: &StoredMirror, state: &StateRow) -> bool {
     let Some(owner) = Owner::parse(&state.owner) else {
         return false;

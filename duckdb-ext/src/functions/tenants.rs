@@ -55,77 +55,68 @@ fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 pub(crate) fn rows(sets: &[Arc<TenantSet>]) -> Rows {
     let mut rows = Vec::new();
     for set in sets {
-        let mut push = |names: [Option<&String>; 3],
-                        Status {
-                            state,
-                            version,
-                            error,
-                        },
-                        warnings: Option<String>| {
-            let mut row = vec![Field::text(set.name())];
-            row.extend(names.map(Field::optional));
-            row.push(Field::text(state.to_string()));
-            row.push(version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));
-            row.push(Field::optional(
-                error.as_ref().map(|(kind, _)| kind.codes().name),
-            ));
-            row.push(Field::optional(error.map(|(_, message)| message)));
-            row.push(Field::optional(warnings));
-            rows.push(Ok(row));
-        };
-        if let error @ Some(_) = set.error() {
-            push(
-                [None; 3],
-                Status {
-                    state: MirrorState::Error,
-                    version: None,
-                    error,
-                },
-                None,
-            );
-        }
-        for Tenant {
-            address,
-            mirror_name,
-            mirror,
-            ..
-        } in &set.tenants()
-        {
-            let warnings = if let TenantMirror::Attached(mirror) = mirror {
-                mirror.report().warnings_of(None)
-            } else {
-                None
+        if let Some(error) = set.error() {
+            let status = TenantStatus {
+                state: MirrorState::Error,
+                version: None,
+                error: Some(error),
             };
-            push(
-                [&address.name, mirror_name, &address.location].map(Some),
-                Status::of(mirror),
-                warnings,
-            );
+            rows.push(Ok(row(set, None, status, None)));
+        }
+        for tenant in &set.tenants() {
+            let warnings = match &tenant.mirror {
+                TenantMirror::Attached(mirror) => mirror.report().warnings_of(None),
+                _ => None,
+            };
+            let status = TenantStatus::of(&tenant.mirror);
+            rows.push(Ok(row(set, Some(tenant), status, warnings)));
         }
     }
     Box::new(rows.into_iter())
 }
 
-struct Status {
+fn row(
+    set: &TenantSet,
+    tenant: Option<&Tenant>,
+    status: TenantStatus,
+    warnings: Option<String>,
+) -> Vec<Field> {
+    let (error_kind, error) = status.error.unzip();
+    vec![
+        Field::text(set.name()),
+        Field::optional(tenant.map(|tenant| &tenant.address.name)),
+        Field::optional(tenant.map(|tenant| &tenant.mirror_name)),
+        Field::optional(tenant.map(|tenant| &tenant.address.location)),
+        Field::text(status.state.to_string()),
+        status
+            .version
+            .map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
+        Field::optional(error_kind.map(|kind| kind.codes().name)),
+        Field::optional(error),
+        Field::optional(warnings),
+    ]
+}
+
+struct TenantStatus {
     state: MirrorState,
     version: Option<Version>,
     /// The reason for the state `Error`.
     error: Option<(maniac_base::Kind, String)>,
 }
 
-impl Status {
-    fn of(mirror: &TenantMirror) -> Status {
+impl TenantStatus {
+    fn of(mirror: &TenantMirror) -> TenantStatus {
         let mirror = match mirror {
             TenantMirror::Attached(mirror) => mirror,
             TenantMirror::Pending => {
-                return Status {
+                return TenantStatus {
                     state: MirrorState::Copying,
                     version: None,
                     error: None,
                 };
             }
             TenantMirror::Failed(kind, message) => {
-                return Status {
+                return TenantStatus {
                     state: MirrorState::Error,
                     version: None,
                     error: Some((*kind, message.clone())),
@@ -138,16 +129,16 @@ impl Status {
         let error = match state {
             MirrorState::Error => report.last_error_kind.zip(report.last_error),
             MirrorState::Streaming | MirrorState::CatchingUp => {
-                let outcome = mirror
-                    .source
-                    .head()
-                    .and_then(|_| mirror.source.check_contact());
-                let outcome = outcome.and_then(|()| report.check_tables());
-                outcome.err().map(|error| (error.kind(), error.to_string()))
+                let check = || {
+                    mirror.source.head()?;
+                    mirror.source.check_contact()?;
+                    report.check_tables()
+                };
+                check().err().map(|error| (error.kind(), error.to_string()))
             }
             MirrorState::Copying | MirrorState::Paused | MirrorState::Detached => None,
         };
-        Status {
+        TenantStatus {
             state: if error.is_some() {
                 MirrorState::Error
             } else {
@@ -176,23 +167,19 @@ pub(crate) fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
         };
         STATUS.columns.iter().map(field).collect()
     };
-    let failed = set
-        .tenants()
-        .into_iter()
-        .filter_map(|tenant| match tenant.mirror {
-            TenantMirror::Failed(kind, message) => Some(row(
-                &tenant.mirror_name,
-                Some(tenant.address.location),
-                kind,
-                message,
-            )),
-            TenantMirror::Pending | TenantMirror::Attached(_) => None,
-        });
-    set.error()
-        .map(|(kind, message)| row(set.name(), None, kind, message))
-        .into_iter()
-        .chain(failed)
-        .collect()
+
+    let mut rows = Vec::new();
+    let tenants = set.tenants();
+    if let Some((kind, message)) = set.error() {
+        rows.push(row(set.name(), None, kind, message));
+    }
+    for tenant in tenants {
+        if let TenantMirror::Failed(kind, message) = tenant.mirror {
+            let source = Some(tenant.address.location);
+            rows.push(row(&tenant.mirror_name, source, kind, message));
+        }
+    }
+    rows
 }
 
 /// Returns the mirrors of a set that have not been detached.
@@ -218,7 +205,7 @@ pub(crate) fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()
             mirror.wait_while_advancing(mirror.source.head()?, timeout)
         };
         if let Err(error) = wait() {
-            let status = Status::of(&TenantMirror::Attached(mirror.clone()));
+            let status = TenantStatus::of(&TenantMirror::Attached(mirror.clone()));
             if matches!(
                 status.state,
                 MirrorState::Streaming | MirrorState::CatchingUp
@@ -235,6 +222,7 @@ pub(crate) fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()
 pub(crate) fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     set.scan(Scan::Until(deadline))?;
+
     let wait_for = |mirror: &Mirror| {
         let remaining = || deadline.saturating_duration_since(Instant::now());
         // Tenants with a URL are branches of one store, which the scan has brought up to date.
@@ -244,23 +232,28 @@ pub(crate) fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
         mirror.wait(mirror.source.head()?, remaining())?;
         check_tables(mirror)
     };
-    let failure = |tenant: Tenant| match &tenant.mirror {
-        TenantMirror::Failed(kind, message) => {
-            Some((*kind, format!("{}: {message}", tenant.address.name)))
+    let mut failures = Vec::new();
+    for tenant in set.tenants() {
+        let name = &tenant.address.name;
+        match &tenant.mirror {
+            TenantMirror::Failed(kind, message) => {
+                failures.push((*kind, format!("{name}: {message}")))
+            }
+            TenantMirror::Attached(mirror) => {
+                if mirror.report().state != MirrorState::Detached
+                    && let Err(error) = wait_for(mirror)
+                {
+                    failures.push((error.kind(), format!("{name}: {error}")));
+                }
+            }
+            TenantMirror::Pending => {
+                let message = format!("{name}: it is not attached yet");
+                failures.push((maniac_base::Kind::Busy, message));
+            }
         }
-        TenantMirror::Attached(mirror) if mirror.report().state != MirrorState::Detached => {
-            wait_for(mirror)
-                .err()
-                .map(|error| (error.kind(), format!("{}: {error}", tenant.address.name)))
-        }
-        TenantMirror::Attached(_) => None,
-        TenantMirror::Pending => Some((
-            maniac_base::Kind::Busy,
-            format!("{}: it is not attached yet", tenant.address.name),
-        )),
-    };
-    let failures: Vec<_> = set.tenants().into_iter().filter_map(failure).collect();
+    }
     set.refresh_views()?;
+
     let Some((kind, _)) = failures.first() else {
         return Ok(());
     };

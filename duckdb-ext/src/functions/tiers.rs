@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::instance::Instance;
 use maniac_duckdb_host::{
-    Args, Field, Function, Kind, Parameter, Rows, Scan, ScanFunction, ScanPlan, Session,
+    Args, Field, Function, Kind, Parameter, Row, Rows, Scan, ScanFunction, ScanPlan, Session,
 };
 use maniac_mirror::{InventoryTrigger, Mirror};
 use maniac_model::error::{Error, Result};
@@ -15,6 +14,8 @@ use maniac_model::source::now_ms;
 use maniac_model::sql::{Joined, ident, sql};
 use maniac_sink::tiered::{AccessStats, DataFile, LakeTable, ReadCounter, TierLink, TieringKey};
 use maniac_sink::{PROBE, Target};
+
+use crate::instance::Instance;
 
 /// This is long because a flush may have to load a large table.
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -84,19 +85,17 @@ pub(crate) static PROBING: ScanFunction<Instance> = ScanFunction {
     bind: probe,
 };
 
-/// Returns the tiered mirror that a call names, the link between its tiers, and its lake tier.
-fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink>, Arc<Mirror>)> {
+/// Returns the tiered mirror that a call names, and the link between its tiers.
+fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink>)> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let Some((link, lake)) = mirror
-        .tiers()
-        .map(|(link, lake)| (link.clone(), lake.clone()))
-    else {
+    let Some((link, _)) = mirror.tiers() else {
         let name = &mirror.name;
         return Err(Error::input(format!(
             "mirror {name} has no tiers: attach it with lake := '...' and tiered := true"
         )));
     };
-    Ok((mirror, link, lake))
+    let link = link.clone();
+    Ok((mirror, link))
 }
 
 /// Waits until the mirror has its source's head. A tiered mirror then flushes it to its lake.
@@ -130,15 +129,14 @@ fn flush_lake_tier(mirror: &Mirror, timeout: Duration) -> Result<()> {
     link.set_mappings(&mappings, version);
     lake.wait_while_advancing(version, timeout)?;
     lake.with_pipeline(|pipeline| {
-        pipeline
-            .sync_tiers()
-            .and_then(|()| pipeline.back_up_hot_tier())
-            .and_then(|()| pipeline.publish_inventory(InventoryTrigger::Call))
+        pipeline.sync_tiers()?;
+        pipeline.back_up_hot_tier()?;
+        pipeline.publish_inventory(InventoryTrigger::Call)
     })
 }
 
 fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, link, _) = tiered(instance, args)?;
+    let (mirror, link) = tiered(instance, args)?;
     catch_up(&mirror)?;
     let inventory = link
         .inventory()
@@ -155,19 +153,23 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 /// Runs the pending moves of rows into and out of the hot tier. Batches continue between moves.
 pub(crate) fn finish_moves(mirror: &Mirror) -> Result<()> {
-    while mirror.with_pipeline(|pipeline| {
-        pipeline
-            .sync_tiers()
-            .map(|()| maniac_mirror::tiers::has_move(&pipeline.applier))
-    })? {}
-    Ok(())
+    loop {
+        let has_move = mirror.with_pipeline(|pipeline| {
+            pipeline.sync_tiers()?;
+            Ok(maniac_mirror::tiers::has_move(&pipeline.applier))
+        })?;
+        if !has_move {
+            return Ok(());
+        }
+    }
 }
 
 fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, link, _) = tiered(instance, args)?;
+    let (mirror, link) = tiered(instance, args)?;
     let mut tables =
         mirror.with_applier(|applier| Ok(maniac_mirror::tiers::native_parts(applier)))?;
-    tables.sort_by(|one, other| one.0.name.cmp(&other.0.name));
+    tables.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+
     let session = instance.sessions.lease()?;
     let inventory = link.inventory();
     let mut rows = Vec::new();
@@ -186,6 +188,7 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 native_stats(&session, &mirror.target, &table, &part, age)?,
             ));
         }
+
         let Some(lake) = inventory
             .as_ref()
             .and_then(|inventory| inventory.table(&table.source))
@@ -194,7 +197,9 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         };
         let (cold, warm) = cold_and_warm(&link, lake);
         rows.push(row(&table, "warm", file_stats(&warm, Some(lake))));
-        rows.extend((!cold.is_empty()).then(|| row(&table, "cold", file_stats(&cold, None))));
+        if !cold.is_empty() {
+            rows.push(row(&table, "cold", file_stats(&cold, None)));
+        }
     }
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
@@ -212,15 +217,35 @@ pub(crate) fn cold_and_warm<'t>(
     })
 }
 
-/// The values of `maniac_tiers`, from the column `rows` on.
-type TierStats = [Option<i64>; 9];
+/// The size and the ranges of one table in one tier. Times are in microseconds since 1970.
+#[derive(Default)]
+struct TierStats {
+    rows: Option<i64>,
+    bytes: Option<i64>,
+    files: Option<i64>,
+    min_key: Option<i64>,
+    max_key: Option<i64>,
+    min_time: Option<i64>,
+    max_time: Option<i64>,
+    flushed_bytes: Option<i64>,
+    compacted_bytes: Option<i64>,
+}
 
 fn row(table: &MirrorTable, tier: &str, stats: TierStats) -> Vec<Field> {
-    let stats = stats.map(|value| value.map_or(Field::Null, Field::Integer));
-    [Field::text(table.name.clone()), Field::text(tier)]
-        .into_iter()
-        .chain(stats)
-        .collect()
+    let number = |value: Option<i64>| value.map_or(Field::Null, Field::Integer);
+    vec![
+        Field::text(table.name.clone()),
+        Field::text(tier),
+        number(stats.rows),
+        number(stats.bytes),
+        number(stats.files),
+        number(stats.min_key),
+        number(stats.max_key),
+        number(stats.min_time),
+        number(stats.max_time),
+        number(stats.flushed_bytes),
+        number(stats.compacted_bytes),
+    ]
 }
 
 /// Measures a native table. Bytes are uncompressed, and count 8 for each value other than text or a
@@ -249,15 +274,23 @@ fn native_stats(
         "epoch_us(TRY_CAST({} AS TIMESTAMP))",
         age.map_or("NULL".into(), ident)
     );
-    let found = session.query(&sql!(
+    let result = session.query(&sql!(
         "SELECT count(*)::VARCHAR, ({})::VARCHAR, NULL::VARCHAR, min({key})::VARCHAR, max({key})::VARCHAR, \
          min({age})::VARCHAR, max({age})::VARCHAR FROM {}",
         bytes.joined(" + "),
         target.table(part)
     ))?;
-    Ok(std::array::from_fn(|index| {
-        found.first()?.get(index)?.as_ref()?.parse().ok()
-    }))
+    let mut row = Row::from(result.concat());
+    Ok(TierStats {
+        rows: row.optional()?,
+        bytes: row.optional()?,
+        files: row.optional()?,
+        min_key: row.optional()?,
+        max_key: row.optional()?,
+        min_time: row.optional()?,
+        max_time: row.optional()?,
+        ..TierStats::default()
+    })
 }
 
 /// Measures lake files. If `table` is given, includes the bytes that were written for it.
@@ -266,68 +299,68 @@ fn file_stats(files: &[&DataFile], table: Option<&LakeTable>) -> TierStats {
         |of: fn(&DataFile) -> u64| Some(files.iter().map(|file| of(file)).sum::<u64>() as i64);
     let keys = files.iter().filter_map(|file| file.keys);
     let times = files.iter().filter_map(|file| file.times);
-    [
-        sum(DataFile::live),
-        sum(|file| file.bytes),
-        Some(files.len() as i64),
-        keys.clone().map(|(min, _)| min).min(),
-        keys.map(|(_, max)| max).max(),
-        times
+    TierStats {
+        rows: sum(DataFile::live),
+        bytes: sum(|file| file.bytes),
+        files: Some(files.len() as i64),
+        min_key: keys.clone().map(|(min, _)| min).min(),
+        max_key: keys.map(|(_, max)| max).max(),
+        min_time: times
             .clone()
             .map(|(oldest, _)| oldest.saturating_mul(1000))
             .min(),
-        times.map(|(_, newest)| newest.saturating_mul(1000)).max(),
-        table.map(|table| table.written.by_flushes as i64),
-        table.map(|table| table.written.by_compactions as i64),
-    ]
+        max_time: times.map(|(_, newest)| newest.saturating_mul(1000)).max(),
+        flushed_bytes: table.map(|table| table.written.by_flushes as i64),
+        compacted_bytes: table.map(|table| table.written.by_compactions as i64),
+    }
 }
 
 fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, link, _) = tiered(instance, args)?;
+    let (mirror, link) = tiered(instance, args)?;
     let Some(tracker) = &link.tracker else {
         return Err(Error::input(format!(
             "mirror {} does not track temperature: attach it with temperature_half_life := '1 hour'",
             mirror.name
         )));
     };
-    let (readings, inventory) = (tracker.lock().stats(now_ms()), link.inventory());
-    let rows = readings.into_iter().map(
-        move |AccessStats {
-                  table,
-                  column,
-                  slice,
-                  reads,
-                  changes,
-                  last_ms,
-                  temperature,
-                  is_hot,
-              }| {
-            let name = inventory
-                .as_ref()
-                .and_then(|inventory| inventory.table(&table))
-                .map(|lake| lake.table.name.clone());
-            let (keys, times) = match slice {
-                Some((TieringKey::Rowid, keys)) => (Some(keys), None),
-                Some((TieringKey::Time(_), (oldest, newest))) => {
-                    (None, oldest.checked_mul(1000).zip(newest.checked_mul(1000)))
-                }
-                Some((TieringKey::Whole, _)) | None => (None, None),
-            };
-            Ok(vec![
-                Field::text(name.unwrap_or(table)),
-                Field::optional(column),
-                keys.map_or(Field::Null, |(min, _)| Field::Integer(min)),
-                keys.map_or(Field::Null, |(_, max)| Field::Integer(max)),
-                Field::Integer(reads as i64),
-                Field::Integer(changes as i64),
-                Field::Integer(last_ms * 1000),
-                Field::Double(temperature),
-                slice.map_or(Field::Null, |_| Field::Boolean(is_hot)),
-                times.map_or(Field::Null, |(oldest, _)| Field::Integer(oldest)),
-                times.map_or(Field::Null, |(_, newest)| Field::Integer(newest)),
-            ])
-        },
-    );
+    let readings = tracker.lock().stats(now_ms());
+    let inventory = link.inventory();
+    let rows = readings.into_iter().map(move |reading| {
+        let AccessStats {
+            table,
+            column,
+            slice,
+            reads,
+            changes,
+            last_ms,
+            temperature,
+            is_hot,
+        } = reading;
+        let name = inventory
+            .as_ref()
+            .and_then(|inventory| inventory.table(&table))
+            .map(|lake| lake.table.name.clone());
+        let (keys, times) = match slice {
+            Some((TieringKey::Rowid, keys)) => (Some(keys), None),
+            Some((TieringKey::Time(_), (oldest, newest))) => {
+                (None, oldest.checked_mul(1000).zip(newest.checked_mul(1000)))
+            }
+            Some((TieringKey::Whole, _)) | None => (None, None),
+        };
+        Ok(vec![
+            Field::text(name.unwrap_or(table)),
+            Field::optional(column),
+            keys.map_or(Field::Null, |(min, _)| Field::Integer(min)),
+            keys.map_or(Field::Null, |(_, max)| Field::Integer(max)),
+            Field::Integer(reads as i64),
+            Field::Integer(changes as i64),
+            Field::Integer(last_ms * 1000),
+            Field::Double(temperature),
+            slice.map_or(Field::Null, |_| Field::Boolean(is_hot)),
+            times.map_or(Field::Null, |(oldest, _)| Field::Integer(oldest)),
+            times.map_or(Field::Null, |(_, newest)| Field::Integer(newest)),
+        ])
+    });
     Ok(Box::new(rows))
 }
 

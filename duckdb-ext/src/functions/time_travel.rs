@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Presence, Version};
+use maniac_duckdb_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
+use maniac_mirror::{Mirror, PastQuery};
+use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 use maniac_sink::{history, own_snapshot_filter};
 
 use crate::instance::Instance;
-use maniac_duckdb_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
-use maniac_mirror::{Mirror, PastQuery};
-use maniac_model::error::{Error, Result};
 
 pub(crate) static QUERY_AT: QueryFunction<Instance> = QueryFunction {
     name: "maniac_query_at",
@@ -36,7 +36,9 @@ pub(crate) static AT_OR_BEFORE: LookupFunction<Instance> = LookupFunction {
     parameters: ["mirror", "at"],
     find: |instance, name, at| {
         let mirror = instance.mirror(name)?;
-        snapshot_of(instance, &mirror, resolve(&mirror, at)?.0 as i64).map(|(snapshot, _)| snapshot)
+        let version = resolve(&mirror, at)?;
+        let (snapshot, _) = snapshot_of(instance, &mirror, version.0 as i64)?;
+        Ok(snapshot)
     },
 };
 
@@ -53,25 +55,28 @@ fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64>
     let version = resolve(&mirror, at)?;
     let (snapshot, applied) = snapshot_of(instance, &mirror, version.0 as i64)?;
     let applied = Version(applied as u64);
-    // The versions in between may belong to other branches. Pruned history proves nothing.
-    let is_exact = applied == version
-        || match mirror.source.pending(applied, 1) {
-            Ok((0, _)) => true,
-            Ok((_, Some(_))) => {
-                let next = mirror
-                    .source
-                    .commits(applied, Arc::new(|_, _| false))?
-                    .next(&mut |_, _, _| false)?;
-                next.is_none_or(|commit| commit.version > version)
-            }
-            _ => false,
-        };
-    is_exact.then_some(snapshot).ok_or_else(|| {
-        Error::not_found(format!(
+    if applied != version && !has_no_commit_between(&mirror, applied, version)? {
+        return Err(Error::not_found(format!(
             "no snapshot of mirror {name} shows exactly version {version}, and the one before it shows version \
              {applied}: use maniac_query_at for the exact version, or maniac_at_or_before for that snapshot"
-        ))
-    })
+        )));
+    }
+    Ok(snapshot)
+}
+
+/// Returns true if the branch is known to have no commit after `applied` and up to `version`. Those
+/// versions then belong to other branches. Pruned history proves nothing, so it gives false.
+fn has_no_commit_between(mirror: &Mirror, applied: Version, version: Version) -> Result<bool> {
+    match mirror.source.pending(applied, 1) {
+        Ok((0, _)) => Ok(true),
+        Ok((_, Some(_))) => {
+            // Only the version of the next commit matters, so decode none of its tables.
+            let mut commits = mirror.source.commits(applied, Arc::new(|_, _| false))?;
+            let next = commits.next(&mut |_, _, _| false)?;
+            Ok(next.is_none_or(|commit| commit.version > version))
+        }
+        _ => Ok(false),
+    }
 }
 
 fn query_at(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
@@ -99,7 +104,8 @@ fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i6
         )));
     };
     let identity = mirror.source.identity();
-    // The applier stores JSON with each snapshot. Other writers may store any text.
+    // The applier stores JSON with each snapshot. Other writers may store any text, so neither the
+    // query nor the code below fails on a value that it cannot read.
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let session = instance.sessions.lease()?;
     let rows = session.query(&sql!(
@@ -119,18 +125,18 @@ fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i6
             mirror.target.catalog, mirror.name
         )));
     };
-    // A snapshot from before a resync may show a version that the restored store has replaced.
-    match number(&rows[0][2])
-        .map(|time| {
-            mirror
-                .source
-                .find_commit(Version(applied as u64), Some(time))
-        })
-        .transpose()?
-    {
-        Some(maniac_base::Presence::Absent { common }) if (common.0 as i64) < applied => {
-            snapshot_of(instance, mirror, common.0 as i64)
+
+    // A snapshot from before a resync may show a version that the restored store has replaced. In
+    // that case, look again from the last version that both have.
+    if let Some(time_ms) = number(&rows[0][2]) {
+        let presence = mirror
+            .source
+            .find_commit(Version(applied as u64), Some(time_ms))?;
+        if let Presence::Absent { common } = presence
+            && (common.0 as i64) < applied
+        {
+            return snapshot_of(instance, mirror, common.0 as i64);
         }
-        _ => Ok((snapshot, applied)),
     }
+    Ok((snapshot, applied))
 }

@@ -2,9 +2,10 @@
 
 use std::sync::OnceLock;
 
-use crate::instance::Instance;
-use maniac_duckdb_host::{Caller, Field, Function, Kind};
+use maniac_duckdb_host::{Caller, Field, Function, Kind, Row};
 use maniac_model::error::Result;
+
+use crate::instance::Instance;
 
 pub(crate) static FLAGS: Function<Instance> = Function {
     name: "_maniac_flags",
@@ -17,7 +18,9 @@ pub(crate) static FLAGS: Function<Instance> = Function {
             return Ok(Box::new(std::iter::empty()));
         };
         let flags = caller.flag_offsets().filter_map(move |offset| {
-            Some((offset, caller.byte_at(offset).filter(|byte| *byte <= 1)?))
+            let byte = caller.byte_at(offset)?;
+            let is_boolean = byte <= 1;
+            is_boolean.then_some((offset, byte))
         });
         Ok(Box::new(flags.map(|(offset, flag)| {
             Ok(vec![
@@ -33,7 +36,10 @@ pub(crate) fn is_open(instance: &Instance, caller: Caller) -> Result<bool> {
     static AUTO_COMMIT: OnceLock<Option<usize>> = OnceLock::new();
     let offset = match AUTO_COMMIT.get() {
         Some(offset) => *offset,
-        None => locate_flag(instance).map(|offset| *AUTO_COMMIT.get_or_init(|| offset))?,
+        None => {
+            let offset = locate_flag(instance)?;
+            *AUTO_COMMIT.get_or_init(|| offset)
+        }
     };
     Ok(offset.is_some_and(|offset| caller.byte_at(offset) == Some(0)))
 }
@@ -44,11 +50,12 @@ fn locate_flag(instance: &Instance) -> Result<Option<usize>> {
     let mut flags = session.query("SELECT byte::VARCHAR FROM _maniac_flags() WHERE is_set")?;
     session.run("BEGIN")?;
     let cleared = session.query("SELECT byte::VARCHAR FROM _maniac_flags() WHERE NOT is_set");
-    let cleared = session.run("ROLLBACK").and(cleared)?;
+    session.run("ROLLBACK")?;
+    let cleared = cleared?;
+
     flags.retain(|flag| cleared.contains(flag));
-    Ok(if let [Some(offset)] = flags.concat().as_slice() {
-        offset.parse().ok()
-    } else {
-        None
-    })
+    match flags.as_slice() {
+        [flag] => Row::from(flag.clone()).optional(),
+        _ => Ok(None),
+    }
 }

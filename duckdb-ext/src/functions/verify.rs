@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::Verified;
 use maniac_model::error::Result;
 
 use crate::instance::Instance;
@@ -25,32 +24,23 @@ pub(crate) static VERIFY: Function<Instance> = Function {
 
 fn verify(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let mut rows = Vec::new();
     // The lake tier comes first, because the hot tier reads it.
-    for tier in mirror
-        .tiers()
-        .map(|(_, lake)| lake)
-        .into_iter()
-        .chain([&mirror])
-    {
-        rows.extend(maniac_mirror::verify(tier)?.into_iter().map(
-            |Verified {
-                 name,
-                 version,
-                 rows,
-                 result,
-             }| {
-                let version = Field::Integer(version.0 as i64);
-                let rows = rows.map_or(Field::Null, Field::Integer);
-                Ok(vec![
-                    Field::text(tier.target.catalog.clone()),
-                    Field::text(name),
-                    version,
-                    rows,
-                    Field::text(result),
-                ])
-            },
-        ));
+    let tiers = match mirror.tiers() {
+        Some((_, lake)) => vec![lake, &mirror],
+        None => vec![&mirror],
+    };
+
+    let mut rows = Vec::new();
+    for tier in tiers {
+        for verified in maniac_mirror::verify(tier)? {
+            rows.push(Ok(vec![
+                Field::text(tier.target.catalog.clone()),
+                Field::text(verified.name),
+                Field::Integer(verified.version.0 as i64),
+                verified.rows.map_or(Field::Null, Field::Integer),
+                Field::text(verified.result),
+            ]));
+        }
     }
     Ok(Box::new(rows.into_iter()))
 }

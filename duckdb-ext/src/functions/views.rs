@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::instance::Instance;
 use maniac_base::Version;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_model::error::Result;
+
+use crate::instance::Instance;
 
 pub(crate) static VIEWS: Function<Instance> = Function {
     name: "maniac_views",
@@ -31,53 +32,45 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mut rows = Vec::new();
     for mirror in instance.select_mirrors(args.text("mirror").as_deref())? {
         let report = mirror.report();
-        let row = |view: String,
-                   (kind, class): (&str, Option<&str>),
-                   reason: Option<String>,
-                   sql: String,
-                   version: Option<Version>,
-                   counts: Option<[u64; 2]>| {
-            let count = |index: usize| {
-                counts.map_or(Field::Null, |counts| Field::Integer(counts[index] as i64))
-            };
-            vec![
-                Field::text(mirror.name.clone()),
-                Field::text(view),
-                Field::text(kind),
-                Field::optional(class),
-                Field::Boolean(version.is_some()),
-                Field::optional(reason),
-                Field::text(sql),
-                version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
-                count(0),
-                count(1),
-            ]
-        };
         let current = report.complete.max(report.applied);
-        rows.extend(report.views.into_iter().map(|view| {
-            let version = view.reason.is_none().then_some(current);
-            row(
-                view.name,
-                ("source", None),
-                view.reason,
-                view.sql,
-                version,
-                None,
-            )
-        }));
-        rows.extend(report.materialized_views.into_iter().map(|view| {
-            let version =
-                (view.is_live && !view.is_awaiting_rows).then(|| view.version.unwrap_or(current));
-            let counts = Some([view.incremental_updates, view.recomputations]);
-            row(
-                view.name,
-                ("maintained", view.class.map(|class| class.name())),
-                Some(view.reason),
-                view.sql,
-                version,
-                counts,
-            )
-        }));
+        for view in report.views {
+            let is_available = view.reason.is_none();
+            rows.push(vec![
+                Field::text(mirror.name.clone()),
+                Field::text(view.name),
+                Field::text("source"),
+                Field::Null,
+                Field::Boolean(is_available),
+                Field::optional(view.reason),
+                Field::text(view.sql),
+                version_field(is_available, current),
+                Field::Null,
+                Field::Null,
+            ]);
+        }
+        for view in report.materialized_views {
+            let is_available = view.is_live && !view.is_awaiting_rows;
+            rows.push(vec![
+                Field::text(mirror.name.clone()),
+                Field::text(view.name),
+                Field::text("maintained"),
+                Field::optional(view.class.map(|class| class.name())),
+                Field::Boolean(is_available),
+                Field::text(view.reason),
+                Field::text(view.sql),
+                version_field(is_available, view.version.unwrap_or(current)),
+                Field::Integer(view.incremental_updates as i64),
+                Field::Integer(view.recomputations as i64),
+            ]);
+        }
     }
     Ok(Box::new(rows.into_iter().map(Ok)))
+}
+
+fn version_field(is_available: bool, version: Version) -> Field {
+    if is_available {
+        Field::Integer(version.0 as i64)
+    } else {
+        Field::Null
+    }
 }

@@ -6,8 +6,7 @@ use std::sync::{Arc, LazyLock, Weak};
 
 use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
-use maniac_mirror::stored::find_mirrors;
-use maniac_mirror::stored::mark_moved_sets;
+use maniac_mirror::stored::{find_mirrors, mark_moved_sets};
 use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool};
 use maniac_model::config::{Arguments, Difference, Document, Options, Scope, TenantDefinition};
@@ -73,35 +72,39 @@ struct SetPlan {
 impl SetPlan {
     fn of_call(instance: &Instance, call: Call) -> Result<SetPlan> {
         let given = call.options();
-        let known = KnownSets::read(instance)?;
-        let (pattern, mut existing) = known.find(&call, &given)?;
+        let known_sets = KnownSets::read(instance)?;
+        let (pattern, mut existing) = known_sets.find(&call, &given)?;
         if existing.is_none() && given.mirror.schema.is_none() {
             // A set with the default name may have been attached with another pattern.
             if let Some(name) = listing_of(instance, &pattern, &given)?.default_name() {
-                existing = known.by_name(&name, &given)?;
+                existing = known_sets.by_name(&name, &given)?;
             }
         }
 
         // The options of the configuration stay apart, because `tenant_config` replaces them.
-        let mut own = call.arguments.options.clone();
-        own.mirror.schema.clone_from(&given.mirror.schema);
+        let mut set_options = call.arguments.options.clone();
+        set_options.mirror.schema.clone_from(&given.mirror.schema);
         let mut config = None;
         if let Some(set) = &mut existing {
             set.prepare_for(&call)?;
-            own = resume_options(&call, &pattern, &own, &set.existing);
+            set_options = resume_options(&call, &pattern, &set_options, &set.existing);
             config = stored_config(set)?;
         }
         if let Some(file) = &call.config {
             config = Some(stored_set::config_text(&file.config)?);
         }
+
         let configured = Document::stored(config.as_deref().unwrap_or_default())
             .read()?
             .options;
-        let mut options = own.or(&configured);
+        let mut options = set_options.or(&configured);
         // The set's own options choose the target. Each tenant checks that its configuration
         // agrees.
-        options.mirror.lake.clone_from(&own.mirror.lake);
-        options.mirror.database.clone_from(&own.mirror.database);
+        options.mirror.lake.clone_from(&set_options.mirror.lake);
+        options
+            .mirror
+            .database
+            .clone_from(&set_options.mirror.database);
 
         options
             .validate_tenants()
@@ -123,23 +126,16 @@ impl SetPlan {
 
         let session = instance.sessions.lease()?;
         let plan = Plan::new(&session, call, pattern, options, Scope::Tenants)?;
+
+        // Store only the set's own options, together with the name and the databases it resolved
+        // to.
         let mut attachment = plan.attachment;
-        attachment.options = own.with_absolute_paths()?;
-        attachment
-            .options
-            .mirror
-            .schema
-            .clone_from(&plan.options.mirror.schema);
-        attachment
-            .options
-            .mirror
-            .lake
-            .clone_from(&plan.options.mirror.lake);
-        attachment
-            .options
-            .mirror
-            .database
-            .clone_from(&plan.options.mirror.database);
+        attachment.options = set_options.with_absolute_paths()?;
+        let stored = &mut attachment.options.mirror;
+        let resolved = &plan.options.mirror;
+        stored.schema.clone_from(&resolved.schema);
+        stored.lake.clone_from(&resolved.lake);
+        stored.database.clone_from(&resolved.database);
         if let Some(set) = existing {
             attachment.generation = set
                 .existing
@@ -189,6 +185,7 @@ fn attach_again(set: Arc<TenantSet>, requested: &TenantDefinition) -> Result<Arc
     if current.config != requested.config {
         differences.push("the configurations differ".to_owned());
     }
+
     if !differences.is_empty() {
         let name = set.name();
         return Err(Error::with_kind(
@@ -236,18 +233,18 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
         CombinedViews::drop_all(&instance.sessions, &native)?;
     }
 
+    let workers = WorkerPool::start(&instance.sessions, options.tenant_threads() as usize)?;
+    // The branches of one store share its files and its index, so it stays open and needs no cache.
+    let sources = match options.tenants.branches {
+        Some(_) => None,
+        None => Some(SourceCache::start()?),
+    };
     let resources = SharedResources {
-        workers: WorkerPool::start(&instance.sessions, options.tenant_threads() as usize)?,
-        // The branches of one store share its files and its index, so it stays open.
-        sources: options
-            .tenants
-            .branches
-            .is_none()
-            .then(SourceCache::start)
-            .transpose()?,
+        workers,
+        sources,
         target: target.clone(),
     };
-    let host = Host {
+    let host = InstanceHost {
         instance: Arc::downgrade(instance),
         listing,
         definition: definition.clone(),
@@ -259,6 +256,7 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
     };
     let set = Arc::new(TenantSet::new(target, definition, Box::new(host), views));
     instance.add_tenant_set(&set)?;
+
     let start = || {
         set.scan(Scan::Complete)?;
         set.refresh_views()?;
@@ -272,7 +270,7 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
 }
 
 /// Attaches tenants as `maniac_attach` would.
-struct Host {
+struct InstanceHost {
     instance: Weak<Instance>,
     listing: TenantListing,
     definition: TenantDefinition,
@@ -284,7 +282,7 @@ struct Host {
     is_closed: AtomicBool,
 }
 
-impl Host {
+impl InstanceHost {
     fn attach_tenant(
         &self,
         tenant: &TenantAddress,
@@ -292,11 +290,10 @@ impl Host {
         resync: bool,
         cache: &CatalogCache,
     ) -> Result<Arc<Mirror>> {
-        let instance = self
-            .instance
-            .upgrade()
-            .filter(|_| !self.is_closed.load(Ordering::SeqCst));
-        let instance = instance.ok_or_else(|| Error::input("the tenants have been detached"))?;
+        let instance = match self.instance.upgrade() {
+            Some(instance) if !self.is_closed.load(Ordering::SeqCst) => instance,
+            _ => return Err(Error::input("the tenants have been detached")),
+        };
         let call = self.call_for(&instance, tenant, name, resync)?;
 
         let mut options = call.options();
@@ -345,18 +342,16 @@ impl Host {
         arguments.call.resync = Some(resync);
 
         let mut config = None;
-        if let Some(given) = self
-            .own_config(tenant)?
-            .as_ref()
-            .or(self.given_config.as_ref())
-        {
+        let own_config = self.own_config(tenant)?;
+        if let Some(given) = own_config.as_ref().or(self.given_config.as_ref()) {
             config = Some(ConfigFile::read(instance, given)?);
         } else if let Some(text) = &self.definition.config {
             let stored = ConfigFile::parse(Document::stored(text))?;
             if find_mirrors(&instance.sessions.lease()?, name)?.is_empty() {
                 config = Some(stored);
             } else {
-                // The tenant has these mappings already, or later ones that may exclude more.
+                // The tenant has these mappings already, or later ones that may exclude more. So
+                // take only the options from the configuration.
                 arguments.options = arguments.options.or(&stored.config.options);
             }
         }
@@ -386,7 +381,7 @@ impl Host {
     }
 }
 
-impl TenantHost for Host {
+impl TenantHost for InstanceHost {
     fn list(&self, is_linearizable: bool) -> Result<Vec<TenantAddress>> {
         if is_linearizable {
             self.listing.catch_up()?;
@@ -409,9 +404,9 @@ impl TenantHost for Host {
 
     fn detach(&self, mirror: &Arc<Mirror>) {
         mirror.interrupting(None, || mirror.stop());
-        self.instance
-            .upgrade()
-            .inspect(|instance| instance.remove(mirror));
+        if let Some(instance) = self.instance.upgrade() {
+            instance.remove(mirror);
+        }
     }
 
     fn close(&self) {

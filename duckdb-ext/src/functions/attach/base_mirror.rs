@@ -2,39 +2,40 @@
 
 use std::sync::Arc;
 
-use crate::instance::Instance;
 use maniac_mirror::ForkTables;
 use maniac_model::error::Error;
 use maniac_model::source::Identity;
 use maniac_sink::Target;
 
+use crate::instance::Instance;
+
 /// Returns a closure that validates the base mirror and forks its tables.
 pub(crate) fn fork_of(
     instance: &Arc<Instance>,
     base_name: String,
-    of: &Identity,
+    branch: &Identity,
     target: &Target,
 ) -> ForkTables {
     let instance = instance.clone();
-    let identity = of.clone();
+    let identity = branch.clone();
     let target = target.clone();
     Box::new(move |selection| {
         let base = instance.mirror(&base_name)?;
-        let of = base.source.identity();
+        let base_identity = base.source.identity();
         let refuse = |why: String| {
             Err(Error::input(format!(
                 "base_mirror := '{base_name}' cannot be used: {why}"
             )))
         };
         const ADVICE: &str = "Leave base_mirror out, which copies the tables";
-        if !of.is_same_store(&identity) {
+        if !base_identity.is_same_store(&identity) {
             return refuse(format!(
                 "it mirrors {}, and not {}. {ADVICE}",
-                of.location, identity.location
+                base_identity.location, identity.location
             ));
         }
-        if of.branch_id == identity.branch_id {
-            return refuse(format!("it mirrors branch {} itself", of.branch));
+        if base_identity.branch_id == identity.branch_id {
+            return refuse(format!("it mirrors branch {} itself", base_identity.branch));
         }
         if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
             let catalog = &base.target.catalog;
@@ -43,6 +44,7 @@ pub(crate) fn fork_of(
                 "it is in another database, {catalog}. {ADVICE}, or give {parameter} := '{catalog}'"
             ));
         }
+
         let reader = target.schema.clone();
         let selection = selection.clone();
         base.with_applier(move |applier| maniac_mirror::fork(applier, &reader, &selection))

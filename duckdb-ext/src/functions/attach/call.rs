@@ -77,8 +77,10 @@ impl Call {
     /// Returns how long the wait for earlier commits may make no progress, or `None` for no wait.
     pub(crate) fn wait_timeout(&self) -> Option<Duration> {
         let call = &self.arguments.call;
-        let timeout = call.timeout.map_or(DEFAULT_TIMEOUT, |interval| interval.0);
-        (call.wait != Some(false)).then_some(timeout)
+        if call.wait == Some(false) {
+            return None;
+        }
+        Some(call.timeout.map_or(DEFAULT_TIMEOUT, |interval| interval.0))
     }
 
     pub(crate) fn is_resync(&self) -> bool {

@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
-
-use crate::functions::map::configure;
-use crate::functions::materialized_views::make_view;
-use crate::instance::Instance;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_mirror::{Mirror, check_deterministic};
 use maniac_model::config::{Config, Document, OptionError, ViewConfig};
 use maniac_model::error::{Error, Result};
-
 use maniac_model::source::{Source, SourceTable};
+
+use crate::functions::map::configure;
+use crate::functions::materialized_views::make_view;
+use crate::instance::Instance;
 
 /// How long to wait for a mirror to reach the source's latest schema.
 const TIMEOUT: Duration = Duration::from_secs(3600);
@@ -48,6 +47,7 @@ impl ConfigFile {
         self.document.error_at(&error.key, &error.message)
     }
 
+    /// Adds the line number to the error of a mapping. Other errors are returned unchanged.
     pub(crate) fn locate(&self, error: Error) -> Error {
         match error {
             Error::Mapping {
@@ -70,9 +70,9 @@ impl ConfigFile {
                 .iter()
                 .find(|table| table.name.eq_ignore_ascii_case(name))
             else {
-                let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+                let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
                 let message = source.refusal(source.head()?, name)?.unwrap_or_else(|| {
-                    format!("the source has no such table, only {}", known.join(", "))
+                    format!("the source has no such table, only {}", names.join(", "))
                 });
                 return Err(self.document.error_at(&format!("tables.{name}"), &message));
             };
@@ -89,11 +89,15 @@ impl ConfigFile {
         let mappings = self.config.tables.clone();
         let head = source.head()?;
         let is_behind = source.tables(began).ok().as_ref() != Some(&self.schema);
-        if !is_behind || mirror.wait(head, TIMEOUT).is_err() || mirror.report().mappings == mappings
-        {
+        if !is_behind {
             return Ok(());
         }
-        // A table that was renamed since would lose its mapping.
+        let has_caught_up = mirror.wait(head, TIMEOUT).is_ok();
+        if !has_caught_up || mirror.report().mappings == mappings {
+            return Ok(());
+        }
+
+        // A table that was renamed since would lose its mapping, so refuse a changed schema.
         if source.tables(source.head()?)? != self.schema {
             return Err(Error::input(
                 "the source's schema has changed while the mirror caught up: attach it again",
@@ -106,9 +110,9 @@ impl ConfigFile {
     /// Creates or replaces the configured views. An unchanged view that has stopped is not an
     /// error.
     pub(crate) fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
-        let known = mirror.report().materialized_views;
+        let existing_views = mirror.report().materialized_views;
         for (name, config @ ViewConfig { query, .. }) in &self.config.views.0 {
-            let has_stopped = known.iter().any(|view| {
+            let has_stopped = existing_views.iter().any(|view| {
                 view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live
             });
             match make_view(instance, mirror, name, config) {
@@ -116,7 +120,8 @@ impl ConfigFile {
                 Err(Error::Input(message)) => {
                     return Err(self.document.error_at(&format!("views.{name}"), &message));
                 }
-                made => drop(made?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
         Ok(())

@@ -34,15 +34,16 @@ impl Candidate {
     /// Reads the options of a stored mirror. With `resync`, invalid ones count as lost.
     pub(crate) fn of_mirror(stored: StoredMirror, is_resync: bool) -> Result<Candidate> {
         // The attach itself repairs an unreadable state row, or explains what is lost.
-        let attachment = match stored.state.ok().map(|state| state.attachment()) {
-            Some(Err(error)) if !is_resync => {
+        let attachment = match stored.state.map(|state| state.attachment()) {
+            Ok(Ok(attachment)) => Some(attachment),
+            Ok(Err(error)) if !is_resync => {
                 return Err(Error::input(format!(
                     "the options that {}.{} has stored are not valid ({error}): give the source and all options, \
                      with resync := true",
                     stored.database.name, stored.name
                 )));
             }
-            parsed => parsed.and_then(std::result::Result::ok),
+            Ok(Err(_)) | Err(_) => None,
         };
         Ok(Candidate {
             database: stored.database,
@@ -107,7 +108,7 @@ impl Existing {
         let Some(last_generation) = candidates.iter().map(Candidate::generation).max() else {
             return Ok(None);
         };
-        // A move leaves the old tables behind.
+        // A move leaves the old tables behind, so ignore the schemas of earlier generations.
         candidates.retain(|candidate| {
             candidate.attachment.is_none() || candidate.generation() == last_generation
         });
@@ -166,7 +167,8 @@ impl Existing {
         }
         if let Some(successor) = &self.attachment.moved_to {
             if may_move {
-                // The successor has the next generation, and must lose if it is attached again.
+                // The successor has the next generation and must lose if it is attached again, so
+                // skip that generation.
                 return Ok(self.last_generation.saturating_add(2));
             }
             return Err(Error::not_found(format!(
@@ -182,7 +184,7 @@ impl Existing {
                 .cloned(),
         );
         let is_kept = |home: &&String| chosen.iter().any(|name| name.eq_ignore_ascii_case(home));
-        let Some(left) = self.homes.iter().find(|home| !is_kept(home)) else {
+        let Some(abandoned) = self.homes.iter().find(|home| !is_kept(home)) else {
             return Ok(self.last_generation);
         };
         if may_move {
@@ -191,9 +193,9 @@ impl Existing {
         Err(Error::with_kind(
             Kind::Exists,
             format!(
-                "the mirror {name} is in {left}, and this call would continue it only in {}. To resume it, leave \
+                "the mirror {name} is in {abandoned}, and this call would continue it only in {}. To resume it, leave \
                  lake, database and tiered out. To move it, detach it if it runs, and add \
-                 move := true, after which the tables of {left}.{name} stop changing. For a second \
+                 move := true, after which the tables of {abandoned}.{name} stop changing. For a second \
                  mirror, choose another name with schema := '...'",
                 chosen.join(" and ")
             ),

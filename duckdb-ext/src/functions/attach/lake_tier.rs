@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use maniac_mirror::{
+    BatchOptions, CopyProgress, InventoryTrigger, LoadedTable, Mirror, MirrorOptions, Pipeline,
+};
+use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mappings;
+use maniac_sink::tiered::TierLink;
 use parking_lot::Mutex;
 
 use crate::instance::Instance;
-use maniac_mirror::{
-    BatchOptions, CopyProgress, InventoryTrigger, Mirror, MirrorOptions, Pipeline,
-};
-
-use maniac_model::error::{Error, Result};
-use maniac_sink::tiered::TierLink;
 
 /// A flush applies all pending transactions in one batch, as far as memory allows.
 pub(crate) const SETTINGS: BatchOptions = BatchOptions {
@@ -42,7 +41,6 @@ impl LakeTier {
         &mut self,
         instance: &Instance,
         link: &TierLink,
-
         options: &mut MirrorOptions,
         progress: &dyn Fn(&str, Arc<CopyProgress>),
     ) -> Result<()> {
@@ -50,7 +48,7 @@ impl LakeTier {
             source, lake_lock, ..
         } = &*self.mirror;
         let session = instance.sessions.lease()?;
-        let own = MirrorOptions {
+        let lake_options = MirrorOptions {
             attachment: options.attachment.clone(),
             selection: options.selection.clone(),
             mappings: options.mappings.as_ref().map(Mappings::without_histories),
@@ -58,40 +56,26 @@ impl LakeTier {
             link: options.link.clone(),
             ..*options
         };
-        let (pipeline, attached) = maniac_mirror::attach(session, &self.mirror, own, progress)?;
+        let (pipeline, tables) =
+            maniac_mirror::attach(session, &self.mirror, lake_options, progress)?;
         let pipeline = self.pipeline.insert(pipeline);
+
         // If the lake's schema is outdated, the rules may name tables that it does not have yet.
         // The next flush validates them.
         let is_outdated =
             source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
-        let named = link
-            .rules
-            .age_column
-            .0
-            .iter()
-            .map(|(table, _)| ("age_column", table));
-        for (parameter, table) in named.chain(
-            link.rules
-                .warm_up
-                .0
-                .iter()
-                .map(|(table, _)| ("keep_hot", table)),
-        ) {
-            if !is_outdated
-                && !attached
-                    .iter()
-                    .any(|known| known.table.eq_ignore_ascii_case(table))
-            {
-                let known: Vec<&str> = attached.iter().map(|known| known.table.as_str()).collect();
-                return Err(Error::input(format!(
-                    "{parameter}: the mirror has no table {table}, only {}. The mirror remembers this \
-                     option, so give another value, or {parameter} := NULL",
-                    known.join(", ")
-                )));
+        if !is_outdated {
+            for (table, _) in &link.rules.age_column.0 {
+                check_is_mirrored(&tables, "age_column", table)?;
+            }
+            for (table, _) in &link.rules.warm_up.0 {
+                check_is_mirrored(&tables, "keep_hot", table)?;
             }
         }
+
         options.selection = pipeline.applier.options().selection.clone();
         options.on_mismatch = Some(pipeline.applier.options().on_mismatch);
+
         let _lake = lake_lock.as_deref().map(Mutex::lock);
         let inventory = pipeline.publish_inventory(InventoryTrigger::Call);
         if is_outdated && link.inventory().is_some() {
@@ -102,12 +86,25 @@ impl LakeTier {
     }
 
     pub(crate) fn start(mut self, instance: &Instance) -> Result<()> {
-        self.pipeline.take().map_or(Ok(()), |pipeline| {
-            maniac_mirror::start(&instance.sessions, &self.mirror, pipeline)
-        })?;
+        if let Some(pipeline) = self.pipeline.take() {
+            maniac_mirror::start(&instance.sessions, &self.mirror, pipeline)?;
+        }
         self.is_started = true;
         Ok(())
     }
+}
+
+/// Fails unless the mirror has the table that the option `parameter` names.
+fn check_is_mirrored(tables: &[LoadedTable], parameter: &str, table: &str) -> Result<()> {
+    let names: Vec<&str> = tables.iter().map(|loaded| loaded.table.as_str()).collect();
+    if names.iter().any(|name| name.eq_ignore_ascii_case(table)) {
+        return Ok(());
+    }
+    Err(Error::input(format!(
+        "{parameter}: the mirror has no table {table}, only {}. The mirror remembers this \
+         option, so give another value, or {parameter} := NULL",
+        names.join(", ")
+    )))
 }
 
 impl Drop for LakeTier {
@@ -115,7 +112,9 @@ impl Drop for LakeTier {
         if !self.is_started {
             let _lake = self.mirror.lake_lock.as_deref().map(Mutex::lock);
             // If this fails, the next applier takes over from this one anyway.
-            if let Some(Err(error)) = self.pipeline.take().map(|mut pipeline| pipeline.detach()) {
+            if let Some(mut pipeline) = self.pipeline.take()
+                && let Err(error) = pipeline.detach()
+            {
                 tracing::warn!(mirror = self.mirror.name, kind = ?error.kind(), "cannot detach the lake tier");
             }
             self.mirror.mark_detached();

@@ -16,39 +16,38 @@ pub(crate) fn lower(session: &Lease, limits: &Limits) -> std::result::Result<(),
         session.run(&sql!("SET GLOBAL {name} = {value}")).map(drop)
     };
     if let Some(threads) = limits.threads {
-        let lower = sql!("{threads} < current_setting('threads')");
+        let is_lower = sql!("{threads} < current_setting('threads')");
         // Setting `threads` joins DuckDB's workers, which deadlocks if one of them is reading a
-        // lake.
+        // lake. So pause the mirrors meanwhile.
         let set = || session.with_writers_paused(|_| set("threads", &sql!("{threads}")));
-        locate_key("threads", when(session, &lower, set))?;
+        locate_key("threads", when(session, &is_lower, set))?;
     }
     if let Some(limit) = &limits.memory_limit {
         let limit = literal(limit);
-        let lower = sql!(
+        let is_lower = sql!(
             "parse_formatted_bytes({limit}) < parse_formatted_bytes(current_setting('memory_limit')::VARCHAR)"
         );
         locate_key(
             "memory_limit",
-            when(session, &lower, || set("memory_limit", &limit)),
+            when(session, &is_lower, || set("memory_limit", &limit)),
         )?;
     }
     if let Some(directory) = &limits.temp_directory {
         let directory = literal(directory);
-        let other = sql!("{directory} <> current_setting('temp_directory')");
+        let is_different = sql!("{directory} <> current_setting('temp_directory')");
         locate_key(
             "temp_directory",
-            when(session, &other, || set("temp_directory", &directory)),
+            when(session, &is_different, || set("temp_directory", &directory)),
         )?;
     }
     Ok(())
 }
 
+/// Calls `set` if DuckDB evaluates `condition` to true.
 fn when(session: &Session, condition: &Sql, set: impl FnOnce() -> Result<()>) -> Result<()> {
-    match session
-        .value(&sql!("SELECT ({condition})::VARCHAR"))?
-        .as_deref()
-    {
-        Some("true") => set(),
-        _ => Ok(()),
+    let holds = session.value(&sql!("SELECT ({condition})::VARCHAR"))?;
+    if holds.as_deref() == Some("true") {
+        set()?;
     }
+    Ok(())
 }

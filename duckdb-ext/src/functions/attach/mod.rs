@@ -32,7 +32,7 @@ use maniac_model::error::{Error, Result};
 pub(crate) use self::all::ATTACH_ALL;
 use self::call::Call;
 use self::plan::Plan;
-use super::progress::Progress;
+use super::progress::ProgressLine;
 use super::{loaded_tables, tiers};
 use crate::instance::Instance;
 
@@ -74,11 +74,12 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     }
 
     if let Some(timeout) = wait {
-        let _progress = Progress::of(mirror);
+        let _progress = ProgressLine::of(mirror);
         tiers::wait_for_both_tiers(mirror, timeout)?;
     }
     match attached.loaded {
-        // Counting the rows again takes a query for each table.
+        // Counting the rows again takes a query for each table, so reuse the load's counts if they
+        // are still current.
         Some(loaded) if mirror.report().applied == loaded.version => Ok(
             loaded_tables::with_stopped(mirror, loaded.tables, loaded.version),
         ),

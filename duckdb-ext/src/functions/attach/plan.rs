@@ -41,7 +41,7 @@ impl Plan {
         let session = instance.sessions.lease()?;
         instance.directory.scan_new_files(&session)?;
         let mut options = call.options();
-        let finder = Finder {
+        let finder = MirrorFinder {
             instance,
             session: &session,
             call: &call,
@@ -98,14 +98,14 @@ impl Plan {
 }
 
 /// Finds the mirror that a call names, by its name or by its source.
-struct Finder<'a> {
+struct MirrorFinder<'a> {
     instance: &'a Instance,
     session: &'a Lease,
     call: &'a Call,
     given: &'a Options,
 }
 
-impl Finder<'_> {
+impl MirrorFinder<'_> {
     fn source_and_mirror(&self) -> Result<(String, Option<Existing>)> {
         let first = &self.call.first;
         let schema = self.given.mirror.schema.as_ref();
@@ -205,12 +205,16 @@ impl Finder<'_> {
 fn followed_file(source: &str, existing: &Existing) -> Option<String> {
     let file = &existing.attachment.source;
     let store = match &existing.attachment.options.mirror.store_dir {
-        // A lake may name only the file that the call's own source implies.
+        // Others may write to a lake, so its `store_dir` is ignored in favour of the default store.
         Some(directory) if !existing.is_from_lake => PathBuf::from(directory),
         _ => default_store(Path::new(file)),
     };
     let is_its_store = store.canonicalize().ok()? == Path::new(source).canonicalize().ok()?;
-    (is_its_store && is_plain_file(Path::new(file))).then(|| file.clone())
+    if is_its_store && is_plain_file(Path::new(file)) {
+        Some(file.clone())
+    } else {
+        None
+    }
 }
 
 /// Returns true if a mirror has this source. A plain file and its default store are one source.
@@ -367,7 +371,9 @@ fn resolve_target(
     options
         .validate(scope)
         .map_err(|error| call.refusal(&error))?;
-    if let Some(target) = database.filter(|target| !(target.lake && options.is_tiered())) {
+    if let Some(target) = database
+        && !(target.lake && options.is_tiered())
+    {
         return Ok((target, None));
     }
 

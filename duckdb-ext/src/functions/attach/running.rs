@@ -44,17 +44,21 @@ pub(crate) fn check_matches(
         "detach it with CALL maniac_detach('{name}'), or choose another name with schema := '...'"
     );
 
-    let own = mirror.source.identity();
-    if (&own.store, own.branch_id) != (&source.store, source.branch_id) {
-        let own_branch = format!("branch {} of {}", own.branch, own.location);
+    let mirrored = mirror.source.identity();
+    if mirrored.store != source.store || mirrored.branch_id != source.branch_id {
+        let mirrored_branch = format!("branch {} of {}", mirrored.branch, mirrored.location);
         let other_branch = format!("branch {} of {}", source.branch, source.location);
-        if own_branch == other_branch {
+        if mirrored_branch == other_branch {
             return refuse(&format!(
-                ", of a {own_branch} that has since been replaced: {advice}"
+                ", of a {mirrored_branch} that has since been replaced: {advice}"
             ));
         }
-        return refuse(&format!(", of {own_branch}, not {other_branch}: {advice}"));
+        return refuse(&format!(
+            ", of {mirrored_branch}, not {other_branch}: {advice}"
+        ));
     }
+
+    // Reading the head fails if the running mirror's store has been replaced.
     mirror.source.head()?;
     if mirror.report().state == MirrorState::Copying {
         return refuse(
@@ -79,7 +83,8 @@ fn differences(instance: &Instance, mirror: &Mirror, plan: &Plan) -> Result<Vec<
     stored.maintenance.iceberg = mirror.in_lake().map(|_| mirror.iceberg().is_some());
     let current = mirror.attachment.options.or(&stored);
 
-    // These options have opened the source, which is known to be the same.
+    // These options have opened the source, which is known to be the same, so they do not count as
+    // differences.
     let mut requested = plan
         .attachment
         .options

@@ -46,14 +46,14 @@ impl SharedResources {
 
     /// Fails if a configuration file has chosen another database.
     pub(crate) fn check_configured_target(&self, configured: &Options) -> Result<()> {
-        let own = &self.target.catalog;
+        let catalog = &self.target.catalog;
         let mut named = [&configured.mirror.lake, &configured.mirror.database]
             .into_iter()
             .flatten();
-        match named.find(|name| !name.eq_ignore_ascii_case(own)) {
+        match named.find(|name| !name.eq_ignore_ascii_case(catalog)) {
             None => Ok(()),
             Some(other) => Err(Error::input(format!(
-                "the configuration names the database {other}, and the tenants are in {own}: give lake := or \
+                "the configuration names the database {other}, and the tenants are in {catalog}: give lake := or \
                  database := to maniac_attach_all instead"
             ))),
         }

@@ -20,7 +20,7 @@ use super::lake_tier::{self, LakeTier};
 use super::plan::Plan;
 use super::shared_resources::SharedResources;
 use super::{limits, running};
-use crate::functions::progress::Progress;
+use crate::functions::progress::ProgressLine;
 use crate::functions::{access, iceberg};
 use crate::instance::Instance;
 
@@ -122,7 +122,7 @@ impl<'a> SourceOpener<'a> {
             keyfile: section.keyfile.clone(),
             capture: None,
         };
-        // A set of tenants follows a file only while it changes.
+        // A set of tenants follows a file only while it changes, so start no capture here.
         if tenancy.is_some() {
             return Ok(opener);
         }
@@ -171,7 +171,11 @@ fn new_mirror(
     opener: &SourceOpener<'_>,
 ) -> Result<Arc<Mirror>> {
     let new = |target: &Target, settings, source, tier_role| {
-        let lake_lock = target.lake.then(|| instance.sessions.lake(&target.catalog));
+        let lake_lock = if target.lake {
+            Some(instance.sessions.lake(&target.catalog))
+        } else {
+            None
+        };
         let attachment = plan.attachment.clone();
         Arc::new(Mirror::new(
             attachment,
@@ -243,7 +247,7 @@ fn load_and_start(
     // Load the tables, the lake tier first.
     let mut options = mirror_options(instance, plan, &mirror.source.identity());
     let progress = |table: &str, counter: Arc<CopyProgress>| mirror.copying(table, counter);
-    let progress_line = Progress::of(mirror);
+    let progress_line = ProgressLine::of(mirror);
     let locate = |error| match &plan.call.config {
         Some(file) => file.locate(error),
         None => error,
@@ -259,9 +263,9 @@ fn load_and_start(
     drop(progress_line);
     let version = pipeline.applier.version();
     mirror.update(|report| {
-        tables
-            .iter()
-            .for_each(|table| report.record_mismatches(table.copied))
+        for table in &tables {
+            report.record_mismatches(table.copied);
+        }
     });
 
     // Start the worker. From here on, a failure must stop it again.

@@ -187,11 +187,9 @@ pub(crate) fn write(session: &Lease, target: &Target, definition: &TenantDefinit
     let mut stored = definition.clone();
     if target.lake {
         stored.attachment.options.mirror.keyfile = None;
-        stored.config = definition
-            .config
-            .as_deref()
-            .map(without_keyfile)
-            .transpose()?;
+        if let Some(config) = &definition.config {
+            stored.config = Some(without_keyfile(config)?);
+        }
     }
     write_tenants(session, target, &stored)
 }
