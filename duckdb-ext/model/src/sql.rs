@@ -181,9 +181,10 @@ pub struct Ident<'a>(pub &'a str);
 impl fmt::Display for Ident<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Quoting each piece doubles the quotes between the pieces.
-        self.0
-            .split('"')
-            .try_for_each(|piece| write!(f, "\"{piece}\""))
+        for piece in self.0.split('"') {
+            write!(f, "\"{piece}\"")?;
+        }
+        Ok(())
     }
 }
 

@@ -65,7 +65,7 @@ impl Attachment {
         let Some((base, _)) = source.split_once('?') else {
             return Ok(source.to_owned());
         };
-        // Every setting of a URL is a path: that of a cache, or of a file for TLS.
+        // Every setting of a URL is the path of a cache or of a file for TLS, so make it absolute.
         let mut settings = Vec::new();
         for (setting, path) in &name.settings {
             let escaped = absolute(path)?.replace('%', "%25").replace('&', "%26");
@@ -77,15 +77,15 @@ impl Attachment {
     /// Returns true if `source`, in its stored form, names this source, also through a symbolic
     /// link. The settings of a URL do not count.
     pub fn has_source(&self, source: &str) -> bool {
-        match (SourceName::parse(&self.source), SourceName::parse(source)) {
-            (Ok(own), Ok(other)) if own.location == other.location => true,
-            (Ok(own), Ok(other))
-                if own.kind == SourceKind::Path && other.kind == SourceKind::Path =>
-            {
-                is_same_file(Path::new(&self.source), Path::new(source))
-            }
-            _ => false,
+        let (Ok(stored), Ok(other)) = (SourceName::parse(&self.source), SourceName::parse(source))
+        else {
+            return false;
+        };
+        if stored.location == other.location {
+            return true;
         }
+        let are_paths = stored.kind == SourceKind::Path && other.kind == SourceKind::Path;
+        are_paths && is_same_file(Path::new(&self.source), Path::new(source))
     }
 }
 

@@ -63,6 +63,7 @@ impl Document {
     /// Fails on invalid TOML, an unknown key, a missing variable, or a value of the wrong type.
     pub fn read(&self) -> Result<Config> {
         let Definitions { tables, views } = self.parse()?;
+
         let mut options = Options::default();
         for (section, fields) in self.parse::<Table>()? {
             if section == "tables" || section == "views" {
@@ -117,30 +118,28 @@ impl Document {
 
     /// Returns an error at the line of a dotted key, or of its nearest ancestor in the text.
     pub fn error_at(&self, key: &str, message: &str) -> Error {
-        let mut parent = Some(key);
-        while let Some(known) = parent {
-            if let Some((_, at)) = self.find(&|other, _| other.eq_ignore_ascii_case(known)) {
+        let mut next = Some(key);
+        while let Some(ancestor) = next {
+            if let Some((_, at)) = self.find(&|other, _| other.eq_ignore_ascii_case(ancestor)) {
                 return self.error(Some(at), Some(key.to_string()), message);
             }
-            parent = known.rsplit_once('.').map(|(parent, _)| parent);
+            next = ancestor.rsplit_once('.').map(|(parent, _)| parent);
         }
         self.error(None, Some(key.to_string()), message)
     }
 
+    /// Returns an error that names the document, the line of the byte offset `at`, and the key.
     fn error(&self, at: Option<usize>, key: Option<String>, message: &str) -> Error {
-        let line = at.map(|at| {
-            format!(
-                ", line {}",
-                self.text[..at.min(self.text.len())].matches('\n').count() + 1
-            )
-        });
-        let key = key.map(|key| format!(", {key}"));
-        Error::input(format!(
-            "{}{}{}: {message}",
-            self.name,
-            line.unwrap_or_default(),
-            key.unwrap_or_default()
-        ))
+        let mut location = self.name.clone();
+        if let Some(at) = at {
+            let preceding = &self.text[..at.min(self.text.len())];
+            let line = preceding.matches('\n').count() + 1;
+            location += &format!(", line {line}");
+        }
+        if let Some(key) = key {
+            location += &format!(", {key}");
+        }
+        Error::input(format!("{location}: {message}"))
     }
 
     /// Returns the first matching key and its byte offset.
@@ -172,21 +171,25 @@ fn unknown_section() -> String {
     format!("unknown section, expected one of {}", sections.join(", "))
 }
 
+/// Searches a table depth first. `is_wanted` gets each dotted key with its span, and an empty key
+/// with the span of each value.
 fn find_in(
     table: &DeTable<'_>,
     parent: &str,
     is_wanted: &dyn Fn(&str, std::ops::Range<usize>) -> bool,
 ) -> Option<(String, usize)> {
-    table.iter().find_map(|(key, value)| {
+    for (key, value) in table.iter() {
         let name = format!("{parent}{}", key.get_ref());
-        if is_wanted(&name, key.span())
-            || (is_wanted("", value.span()) && !matches!(value.get_ref(), DeValue::Table(_)))
-        {
+        if is_wanted(&name, key.span()) {
             return Some((name, key.span().start));
         }
-        match value.get_ref() {
-            DeValue::Table(inner) => find_in(inner, &format!("{name}."), is_wanted),
-            _ => None,
+        if let DeValue::Table(inner) = value.get_ref() {
+            if let Some(nested) = find_in(inner, &format!("{name}."), is_wanted) {
+                return Some(nested);
+            }
+        } else if is_wanted("", value.span()) {
+            return Some((name, key.span().start));
         }
-    })
+    }
+    None
 }

@@ -56,10 +56,10 @@ impl Options {
 
     /// Returns true if the option with this key, such as `ingestion.mode`, is given.
     pub fn has(&self, key: &str) -> bool {
-        let wanted = key.split_once('.');
+        let parts = key.split_once('.');
         self.entries()
             .keys()
-            .any(|(section, name)| wanted == Some((section, name)))
+            .any(|(section, name)| parts == Some((section, name)))
     }
 
     /// Returns the keys of the options that are given.
@@ -93,7 +93,8 @@ impl Options {
     pub fn resuming(&self, stored: &Options, reset: &[String]) -> Options {
         let mut inherited = stored.without(reset);
 
-        // The name has selected this mirror, so another one would start a second mirror.
+        // The name has selected this mirror, and another one would start a second mirror. So it
+        // cannot be reset.
         inherited.mirror.schema.clone_from(&stored.mirror.schema);
 
         let is_tiered = self.tiers.tiered.or(inherited.tiers.tiered) == Some(true);
@@ -110,7 +111,7 @@ impl Options {
             inherited.maintenance = Maintenance::default();
         }
         if self.ingestion.batch_interval.is_some() {
-            // A stored mode `streaming` would override the new interval.
+            // A stored mode `streaming` would override the new interval, so forget the mode.
             inherited.ingestion.mode = None;
         }
         self.or(&inherited)

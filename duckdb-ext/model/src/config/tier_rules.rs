@@ -140,14 +140,14 @@ fn temperature_policy(tiers: &Tiers) -> Result<Option<TemperaturePolicy>, Option
         .iter()
         .flat_map(|weights| &weights.0)
     {
-        let Some(known) = weights
+        let Some((_, slot)) = weights
             .iter_mut()
-            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .find(|(factor, _)| factor.eq_ignore_ascii_case(name))
         else {
             let message = format!("there is no weight {name}, only frequency, recency and size");
             return Err(refusal("temperature_weights", message));
         };
-        known.1 = *weight;
+        *slot = *weight;
     }
     if let [(_, 0), (_, 0), _] = weights {
         return Err(refusal(
@@ -180,7 +180,7 @@ pub struct TemperaturePolicy {
 /// ahead: year(d) = year(now()) - 1`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WarmUpRule {
-    every: Every,
+    every: Season,
     /// How long before the season its rows become hot.
     lead: Duration,
     /// The SQL predicate, as the user wrote it.
@@ -188,7 +188,8 @@ pub struct WarmUpRule {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Every {
+/// The days on which a warm-up rule is active.
+enum Season {
     Day,
     /// Months count from January = 0, and weekdays from Monday = 0.
     Month(usize),
@@ -215,11 +216,12 @@ impl WarmUpRule {
         let Some((when, condition)) = scheduled.filter(|(when, _)| when.starts_with("every "))
         else {
             return Ok(WarmUpRule {
-                every: Every::Day,
+                every: Season::Day,
                 lead: Duration::ZERO,
                 condition: text.to_string(),
             });
         };
+
         let (season, lead) = when.split_once(',').unwrap_or((&when, "0 days ahead"));
         let lead = lead
             .trim()
@@ -229,13 +231,16 @@ impl WarmUpRule {
             format!("'{when}' has no valid lead time: write '{season}, 3 days ahead'")
         })?;
         let name = season["every ".len()..].trim();
-        let among = |names: &str| names.split(' ').position(|known| known == name);
-        let every = among(MONTHS)
-            .map(Every::Month)
-            .or_else(|| among(WEEKDAYS).map(Every::Weekday));
-        let every = every.ok_or_else(|| {
-            format!("'{when}' is not a valid schedule: name a month or a day of the week")
-        })?;
+        let position_in = |names: &str| names.split(' ').position(|other| other == name);
+        let every = if let Some(month) = position_in(MONTHS) {
+            Season::Month(month)
+        } else if let Some(weekday) = position_in(WEEKDAYS) {
+            Season::Weekday(weekday)
+        } else {
+            return Err(format!(
+                "'{when}' is not a valid schedule: name a month or a day of the week"
+            ));
+        };
         Ok(WarmUpRule {
             every,
             lead,
@@ -246,6 +251,7 @@ impl WarmUpRule {
     /// Returns `now_ms` during the season, the season's start during the lead time, and otherwise
     /// `None`. Times are Unix times in milliseconds, and schedules use UTC.
     pub fn time_in_season(&self, now_ms: i64) -> Option<i64> {
+        // Try the present, and then the start of each following day within the lead time.
         let times = (now_ms.div_euclid(DAY_MS)..).map(|day| now_ms.max(day * DAY_MS));
         times
             .take_while(|time| Duration::from_millis(time.abs_diff(now_ms)) <= self.lead)
@@ -255,12 +261,13 @@ impl WarmUpRule {
     fn has(&self, time_ms: i64) -> bool {
         let day = time_ms.div_euclid(DAY_MS);
         match self.every {
-            Every::Day => true,
-            Every::Month(month) => {
+            Season::Day => true,
+            Season::Month(month) => {
+                // The text has the form YYYY-MM-DD.
                 date_text(day).is_some_and(|date| date[5..7].parse() == Ok(month + 1))
             }
-            // 1970-01-01 was a Thursday.
-            Every::Weekday(weekday) => (day + 3).rem_euclid(7) as usize == weekday,
+            // Day 0 is 1970-01-01, a Thursday, which is weekday 3.
+            Season::Weekday(weekday) => (day + 3).rem_euclid(7) as usize == weekday,
         }
     }
 }

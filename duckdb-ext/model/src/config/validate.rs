@@ -33,8 +33,12 @@ impl Options {
     /// Returns the first key of a section that is given, apart from a switch that is off.
     fn first_key_in(&self, section: &str) -> Option<String> {
         let mut given = self.clone();
-        given.tiers.tiered.take_if(|is_on| !*is_on);
-        given.maintenance.iceberg.take_if(|is_on| !*is_on);
+        if given.tiers.tiered == Some(false) {
+            given.tiers.tiered = None;
+        }
+        if given.maintenance.iceberg == Some(false) {
+            given.maintenance.iceberg = None;
+        }
         given
             .keys()
             .into_iter()

@@ -38,9 +38,10 @@ fn expand(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Strin
         let Some((name, remainder)) = after.split_once('}') else {
             return Err(format!("{text} has a ${{ without a }}"));
         };
-        let (name, default) = name
-            .split_once(":-")
-            .map_or((name, None), |(name, default)| (name, Some(default)));
+        let (name, default) = match name.split_once(":-") {
+            Some((name, default)) => (name, Some(default)),
+            None => (name, None),
+        };
         let value = variable(name).or(default.map(str::to_string));
         let value = value.ok_or_else(|| {
             format!(

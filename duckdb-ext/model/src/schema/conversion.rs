@@ -31,8 +31,10 @@ const MAX_PARENTHESES: usize = 64;
 pub(crate) fn is_conversion(expression: &str, column: &str) -> bool {
     let expression = expression.to_ascii_lowercase();
     let column = column.to_ascii_lowercase();
-    expression.matches('(').count() <= MAX_PARENTHESES
-        && value(&expression, &column).is_some_and(|rest| rest.trim().is_empty())
+    if expression.matches('(').count() > MAX_PARENTHESES {
+        return false;
+    }
+    value(&expression, &column).is_some_and(|rest| rest.trim().is_empty())
 }
 
 /// Like the functions below, this returns the text after the construct that it is named for.
@@ -47,8 +49,8 @@ fn value<'t>(text: &'t str, column: &str) -> Option<&'t str> {
 fn operand<'t>(text: &'t str, column: &str) -> Option<&'t str> {
     let (name, rest) = word(text);
     let Some(inner) = sign(rest, "(") else {
-        return keyword(text, column)
-            .or_else(|| sign(text, &format!("\"{}\"", column.replace('"', "\"\""))));
+        let quoted = format!("\"{}\"", column.replace('"', "\"\""));
+        return keyword(text, column).or_else(|| sign(text, &quoted));
     };
     let rest = value(inner, column)?;
     let rest = match name {
@@ -56,14 +58,17 @@ fn operand<'t>(text: &'t str, column: &str) -> Option<&'t str> {
         "cast" | "try_cast" => data_type(keyword(rest, "as")?)?,
         // A slice removes a header, because no other part of a blob is valid WKB.
         "st_geomfromwkb" => slice(rest).unwrap_or(rest),
-        _ if FUNCTIONS.contains(&name) => sign(rest, ",").map_or(Some(rest), string)?,
+        _ if FUNCTIONS.contains(&name) => match sign(rest, ",") {
+            Some(argument) => string(argument)?,
+            None => rest,
+        },
         _ => return None,
     };
     sign(rest, ")")
 }
 
 fn data_type(text: &str) -> Option<&str> {
-    let mut rest = word(text).1;
+    let (_, mut rest) = word(text);
     for suffix in ["precision", "with", "without", "time", "zone"] {
         rest = keyword(rest, suffix).unwrap_or(rest);
     }
@@ -87,7 +92,9 @@ fn slice(text: &str) -> Option<&str> {
 }
 
 fn string(text: &str) -> Option<&str> {
-    Some(sign(text, "'")?.split_once('\'')?.1)
+    let inner = sign(text, "'")?;
+    let (_, rest) = inner.split_once('\'')?;
+    Some(rest)
 }
 
 fn sign<'t>(text: &'t str, sign: &str) -> Option<&'t str> {
@@ -95,15 +102,15 @@ fn sign<'t>(text: &'t str, sign: &str) -> Option<&'t str> {
 }
 
 fn keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
-    let (found, rest) = word(text);
-    (found == keyword).then_some(rest)
+    let (first_word, rest) = word(text);
+    (first_word == keyword).then_some(rest)
 }
 
 /// Splits the text after its first unquoted name, which may be empty.
 fn word(text: &str) -> (&str, &str) {
     let text = text.trim_start();
-    text.split_at(
-        text.find(|c: char| !c.is_alphanumeric() && c != '_')
-            .unwrap_or(text.len()),
-    )
+    let end = text
+        .find(|c: char| !c.is_alphanumeric() && c != '_')
+        .unwrap_or(text.len());
+    text.split_at(end)
 }

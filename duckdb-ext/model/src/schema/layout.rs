@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use super::mapping::{Mapping, MappingError};
 use crate::sql::{Joined, Sql, ident, sql};
 
+/// How a mapped table is stored. Its terms refer to the output columns by position.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Layout {
     /// The partition keys, which apply only in lakes.
     pub partitions: Vec<Term>,
+    /// The sort keys.
     pub order: Vec<Term>,
     /// The positions of the columns that have a secondary index.
     pub indexes: BTreeSet<usize>,
@@ -28,33 +30,38 @@ const PARTS: [&str; 4] = ["year", "month", "day", "hour"];
 const UNINDEXABLE: [&str; 6] = ["STRUCT", "TUPLE", "MAP", "UNION", "VARIANT", "INTERVAL"];
 
 impl Layout {
+    /// Resolves a mapping's partition keys, sort keys and indexes against the output columns.
+    ///
+    /// # Errors
+    /// Fails if a term is malformed, or names a column that is not among `names`.
     pub fn of(mapping: &Mapping, names: &[&str]) -> Result<Layout, MappingError> {
-        let partitions = mapping
-            .partition_by
-            .iter()
-            .map(|text| partition(text.trim(), names));
-        let order = mapping
-            .sort_by
-            .iter()
-            .map(|text| ordered(text.trim(), names));
-        let indexes = mapping.indexes.iter().map(|text| indexed(text, names));
-        let of_key = |key: &'static str| move |message| MappingError::new(key, message);
-        Ok(Layout {
-            partitions: partitions
-                .collect::<Result<_, _>>()
-                .map_err(of_key("partition_by"))?,
-            order: order.collect::<Result<_, _>>().map_err(of_key("sort_by"))?,
-            indexes: indexes
-                .collect::<Result<_, _>>()
-                .map_err(of_key("indexes"))?,
-        })
+        let mut layout = Layout::default();
+        for text in &mapping.partition_by {
+            let term = partition(text.trim(), names)
+                .map_err(|message| MappingError::new("partition_by", message))?;
+            layout.partitions.push(term);
+        }
+        for text in &mapping.sort_by {
+            let term = ordered(text.trim(), names)
+                .map_err(|message| MappingError::new("sort_by", message))?;
+            layout.order.push(term);
+        }
+        for text in &mapping.indexes {
+            let column =
+                indexed(text, names).map_err(|message| MappingError::new("indexes", message))?;
+            layout.indexes.insert(column);
+        }
+        Ok(layout)
     }
 
-    /// Fails if a time transform is applied to a column of another type. DuckLake would report that
-    /// only when it writes a file. Also fails if an indexed column has a type without indexes.
-    pub fn check_types(&self, shown: &[(&str, Sql)]) -> Result<(), MappingError> {
+    /// Checks the layout against the names and types of the output columns.
+    ///
+    /// # Errors
+    /// Fails if a time transform is applied to a column of another type, which DuckLake would
+    /// report only when it writes a file. Also fails if DuckDB cannot index an indexed column.
+    pub fn check_types(&self, outputs: &[(&str, Sql)]) -> Result<(), MappingError> {
         for Term { before, column, .. } in &self.partitions {
-            let (name, data_type) = &shown[*column];
+            let (name, data_type) = &outputs[*column];
             let is_time = ["DATE", "TIMESTAMP"]
                 .iter()
                 .any(|time| data_type.starts_with(time));
@@ -65,8 +72,10 @@ impl Layout {
                 return Err(MappingError::new("partition_by", message));
             }
         }
-        for (name, data_type) in self.indexes.iter().map(|column| &shown[*column]) {
-            if data_type.ends_with(']')
+
+        for (name, data_type) in self.indexes.iter().map(|column| &outputs[*column]) {
+            let is_list = data_type.ends_with(']');
+            if is_list
                 || UNINDEXABLE
                     .iter()
                     .any(|prefix| data_type.starts_with(prefix))
@@ -179,7 +188,7 @@ fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
 fn position(name: &str, names: &[&str]) -> Option<usize> {
     names
         .iter()
-        .position(|known| known.eq_ignore_ascii_case(name))
+        .position(|other| other.eq_ignore_ascii_case(name))
 }
 
 fn unknown(name: &str, names: &[&str]) -> String {

@@ -46,33 +46,36 @@ impl Lineage {
 
     /// Returns a column, as `table.column`, that `strict` conceals and `lax` shows.
     pub fn revealed(&self, strict: &Mappings, lax: &Mappings) -> Option<String> {
-        self.tables.iter().find_map(|(table, columns)| {
-            let column = columns.iter().find(|column| {
-                !shows(strict.get(table), column) && shows(lax.get(table), column)
-            })?;
-            Some(format!("{table}.{column}"))
-        })
+        for (table, columns) in &self.tables {
+            for column in columns {
+                if !shows(strict.get(table), column) && shows(lax.get(table), column) {
+                    return Some(format!("{table}.{column}"));
+                }
+            }
+        }
+        None
     }
 
     /// Returns the tables that were dropped and created, for a mirror that has missed the commits.
     pub fn changes_to(&self, tables: &[SourceTable]) -> Vec<TableChange> {
-        let dropped = self
-            .tables
-            .keys()
-            .filter(|name| tables.iter().all(|table| lower(&table.name) != **name));
-        let created = tables
-            .iter()
-            .filter(|table| !self.tables.contains_key(&lower(&table.name)));
-        let dropped = dropped.map(|name| TableChange {
-            before: Some(name.clone()),
-            after: None,
-        });
-        dropped
-            .chain(created.map(|table| TableChange {
-                before: None,
-                after: Some(table.clone()),
-            }))
-            .collect()
+        let mut changes = Vec::new();
+        for name in self.tables.keys() {
+            if tables.iter().all(|table| lower(&table.name) != *name) {
+                changes.push(TableChange {
+                    before: Some(name.clone()),
+                    after: None,
+                });
+            }
+        }
+        for table in tables {
+            if !self.tables.contains_key(&lower(&table.name)) {
+                changes.push(TableChange {
+                    before: None,
+                    after: Some(table.clone()),
+                });
+            }
+        }
+        changes
     }
 
     /// Moves mappings to the tables that succeed theirs. Returns the old and the new table of each
@@ -82,6 +85,7 @@ impl Lineage {
         mappings: &mut Mappings,
         changes: &[TableChange],
     ) -> Vec<(String, String)> {
+        // Forget the dropped tables that have no mapping, and follow plain renames.
         let is_created = |name: &str| {
             changes
                 .iter()
@@ -101,6 +105,8 @@ impl Lineage {
         self.types.retain(|name, _| self.tables.contains_key(name));
         self.rename(mappings, changes);
 
+        // An unmapped new table inherits the mapping of a table that was renamed away from its
+        // name, or of the one dropped table that had the same columns.
         let mut moves = Vec::new();
         for TableChange { before, after } in changes {
             let is_new = |table: &&SourceTable| {
@@ -124,11 +130,12 @@ impl Lineage {
                 .iter()
                 .filter(|old| self.tables.get(*old) == Some(&columns))
                 .collect();
-            let replaced = (twins == 1 && replaced.len() == 1).then(|| replaced[0]);
-            if let Some(old) = renamed_away
-                .or(replaced)
-                .filter(|old| mappings.get(old).is_some())
-                .cloned()
+            let replaced = match replaced[..] {
+                [old] if twins == 1 => Some(old),
+                _ => None,
+            };
+            if let Some(old) = renamed_away.or(replaced).cloned()
+                && mappings.get(&old).is_some()
             {
                 self.rename(
                     mappings,
@@ -141,6 +148,8 @@ impl Lineage {
                 moves.push((old, table.name.clone()));
             }
         }
+
+        // If a table with concealed columns has disappeared, any new table may have its values.
         let conceals = |name: &&String| {
             self.tables.get(*name).is_some_and(|columns| {
                 columns
@@ -160,6 +169,7 @@ impl Lineage {
         moves
     }
 
+    /// Moves the records and the mappings of renamed tables to their new names.
     fn rename(&mut self, mappings: &mut Mappings, changes: &[TableChange]) {
         let pairs = changes.iter().filter_map(|change| {
             Some((
@@ -167,27 +177,25 @@ impl Lineage {
                 lower(&change.after.as_ref()?.name),
             ))
         });
+
         // All names are released first, because tables may exchange them.
-        let release = |(from, to): (String, String)| {
-            (
-                self.tables.remove(&from),
-                self.types.remove(&from),
-                from,
-                to,
-            )
-        };
-        let moved: Vec<_> = pairs.filter(|(from, to)| from != to).map(release).collect();
+        let mut moved = Vec::new();
+        for (from, to) in pairs {
+            if from != to {
+                let columns = self.tables.remove(&from);
+                let types = self.types.remove(&from);
+                moved.push((columns, types, from, to));
+            }
+        }
         for (columns, types, from, to) in moved {
             if let Some(lost) = self.suspects.remove(&from) {
                 self.suspects.insert(to.clone(), lost);
             }
             if mappings.get(&from).is_some() {
-                for current in self
-                    .renamed
-                    .values_mut()
-                    .filter(|current| **current == from)
-                {
-                    current.clone_from(&to);
+                for current in self.renamed.values_mut() {
+                    if *current == from {
+                        current.clone_from(&to);
+                    }
                 }
                 self.renamed.remove(&to);
                 self.renamed.insert(from, to.clone());
@@ -207,22 +215,28 @@ impl Lineage {
     /// Returns why a table must be held back, if it might reveal a column that a mapping conceals.
     pub fn leak(&self, mappings: &Mappings, table: &SourceTable) -> Option<String> {
         let name = lower(&table.name);
-        let own = mappings.get(&name);
-        let known = self.tables.get(&name);
-        // A mapping without a record was written for this very table.
-        let known = known.map(Vec::as_slice).or(own.is_none().then_some(&[]))?;
+        let table_mapping = mappings.get(&name);
+        let former_columns: &[String] = match self.tables.get(&name) {
+            Some(columns) => columns,
+            // A mapping without a record was written for this very table, so it is trusted.
+            None if table_mapping.is_some() => return None,
+            None => &[],
+        };
         let is_listed = |column: &str| {
-            own.is_some_and(|own| {
-                own.columns
+            table_mapping.is_some_and(|mapping| {
+                mapping
+                    .columns
                     .iter()
                     .any(|listed| listed.eq_ignore_ascii_case(column))
             })
         };
-        let is_new =
-            |column: &String| !known.contains(column) && shows(own, column) && !is_listed(column);
+        // True for a column that the mirror would start to show, although no mapping lists it.
+        let is_new = |column: &String| {
+            !former_columns.contains(column) && shows(table_mapping, column) && !is_listed(column)
+        };
         let columns = columns_of(table);
         let reason = |column: &str, hidden: &str, of: &str| {
-            let advice = match own {
+            let advice = match table_mapping {
                 Some(_) => format!(
                     "Repeat its whole mapping with '{column}' added to exclude_columns, or else to columns (after '*' for all)"
                 ),
@@ -234,44 +248,49 @@ impl Lineage {
                 "its column {column} may hold the values of {of}.{hidden}, which a mapping conceals. {advice}"
             )
         };
-        if let Some(of) = self.suspects.get(&name).filter(|_| own.is_none()) {
+
+        if let Some(of) = self.suspects.get(&name)
+            && table_mapping.is_none()
+        {
             return Some(format!(
                 "it appeared when the mapped table {of} disappeared. To mirror it, give it a mapping"
             ));
         }
+
+        // A concealed column may have been renamed: a new column stands at its position.
         let has_stayed = |hidden: &String| {
-            known
+            former_columns
                 .iter()
                 .zip(&columns)
                 .any(|pair| pair == (hidden, hidden))
         };
-        let remaining = known
+        let remaining = former_columns
             .iter()
-            .filter(|column| !shows(own, column) || columns.contains(column));
-        if let Some((hidden, column)) = remaining
+            .filter(|column| !shows(table_mapping, column) || columns.contains(column));
+        let pairs_without_dropped = remaining.zip(&columns);
+        let pairs_in_place = former_columns
+            .iter()
             .zip(&columns)
-            .chain(
-                known
-                    .iter()
-                    .zip(&columns)
-                    .filter(|(old, _)| !columns.contains(old)),
-            )
-            .find(|(old, new)| !shows(own, old) && !has_stayed(old) && is_new(new))
-        {
-            return Some(reason(column, hidden, &table.name));
+            .filter(|(old, _)| !columns.contains(old));
+        for (old, new) in pairs_without_dropped.chain(pairs_in_place) {
+            if !shows(table_mapping, old) && !has_stayed(old) && is_new(new) {
+                return Some(reason(new, old, &table.name));
+            }
         }
+
+        // A concealed column may have moved, to another position or into the key.
         let position = |column: &String| columns.iter().position(|other| other == column);
-        for (index, hidden) in known
+        for (index, hidden) in former_columns
             .iter()
             .enumerate()
-            .filter(|(_, column)| !shows(own, column))
+            .filter(|(_, column)| !shows(table_mapping, column))
         {
             let Some(now) = position(hidden) else {
-                if table
+                let is_in_key = table
                     .key
                     .iter()
-                    .any(|key| lower(&table.columns[*key].name) == *hidden)
-                {
+                    .any(|key| lower(&table.columns[*key].name) == *hidden);
+                if is_in_key {
                     return Some(format!(
                         "its column {hidden}, which a mapping conceals, has become part of the key, and a mirror \
                          always shows the key. Repeat its whole mapping with '{hidden}' shown, or exclude the table"
@@ -280,7 +299,7 @@ impl Lineage {
                 continue;
             };
             // A column that has moved towards the end may be a new one under the old name.
-            let has_moved = known[index + 1..]
+            let has_moved = former_columns[index + 1..]
                 .iter()
                 .filter_map(position)
                 .any(|other| other < now);
@@ -289,8 +308,8 @@ impl Lineage {
                 self.types
                     .get(&name)
                     .is_none_or(|types| types.get(index) == types_of(table).get(index))
-                    && known.get(now) == Some(column)
-                    && shows(own, column)
+                    && former_columns.get(now) == Some(column)
+                    && shows(table_mapping, column)
                     && !is_listed(column)
             });
             if let Some(column) =
@@ -299,57 +318,64 @@ impl Lineage {
                 return Some(reason(column, hidden, &table.name));
             }
         }
-        // Renaming a column that was mirrored reveals nothing.
-        if known.len() > 1
-            && known.len() == columns.len()
-            && shared(known, &columns) + 1 == known.len()
+
+        // Renaming one column that was mirrored reveals nothing, so accept such a table.
+        if former_columns.len() > 1
+            && former_columns.len() == columns.len()
+            && shared(former_columns, &columns) + 1 == former_columns.len()
         {
             return None;
         }
-        let keys = table
-            .key
-            .iter()
-            .filter(|_| !self.tables.contains_key(&name))
-            .map(|key| lower(&table.columns[*key].name));
-        let new: Vec<String> = columns.iter().cloned().chain(keys).filter(is_new).collect();
-        mappings
-            .iter()
-            .filter(|(other, _)| lower(other) != name)
-            .find_map(|(other, mapping)| {
-                let original = self.tables.get(&lower(other))?;
-                let is_common = |column| {
-                    self.tables.iter().any(|(name, columns)| {
-                        columns.contains(column) && shows(mappings.get(name), column)
-                    })
-                };
-                if let Some(column) = new.iter().find(|column| {
-                    original.contains(column)
-                        && !shows(Some(mapping), column)
-                        && !is_common(*column)
-                }) {
+
+        // The table may be a copy of another one, whose mapping conceals columns.
+        let mut candidates = columns.clone();
+        if !self.tables.contains_key(&name) {
+            candidates.extend(table.key.iter().map(|key| lower(&table.columns[*key].name)));
+        }
+        candidates.retain(|column| is_new(column));
+        let is_shown_anywhere = |column: &String| {
+            self.tables.iter().any(|(name, columns)| {
+                columns.contains(column) && shows(mappings.get(name), column)
+            })
+        };
+        for (other, mapping) in mappings.iter() {
+            if lower(other) == name {
+                continue;
+            }
+            let Some(original) = self.tables.get(&lower(other)) else {
+                continue;
+            };
+            let is_concealed = |column: &String| !shows(Some(mapping), column);
+
+            // The name of a concealed column is suspicious unless some table shows such a column.
+            for column in &candidates {
+                if original.contains(column) && is_concealed(column) && !is_shown_anywhere(column) {
                     return Some(reason(column, column, other));
                 }
-                let conceals = |column: &&String| !shows(Some(mapping), column);
-                let is_copy = |columns: &[String]| {
-                    resembles(original, columns)
-                        || (name.contains(&lower(other))
-                            && !columns.is_empty()
-                            && shares_half(original, columns))
-                };
-                let mut concealed = original
-                    .iter()
-                    .filter(conceals)
-                    .filter(|_| is_copy(&columns) && !is_copy(known));
-                concealed.find_map(|hidden| {
-                    let column = columns
-                        .iter()
-                        .find(|column| *column == hidden)
-                        .or_else(|| columns.iter().find(|column| !original.contains(column)));
-                    column
-                        .filter(|column| is_new(column))
-                        .map(|column| reason(column, hidden, other))
-                })
-            })
+            }
+
+            // In a table that has just come to resemble the other, a column under any new name may
+            // hold the concealed values.
+            let is_copy = |columns: &[String]| {
+                resembles(original, columns)
+                    || (name.contains(&lower(other))
+                        && !columns.is_empty()
+                        && shares_half(original, columns))
+            };
+            if !is_copy(&columns) || is_copy(former_columns) {
+                continue;
+            }
+            for hidden in original.iter().filter(|column| is_concealed(column)) {
+                let same_name = columns.iter().find(|column| *column == hidden);
+                let new_name = || columns.iter().find(|column| !original.contains(column));
+                if let Some(column) = same_name.or_else(new_name)
+                    && is_new(column)
+                {
+                    return Some(reason(column, hidden, other));
+                }
+            }
+        }
+        None
     }
 }
 
@@ -357,6 +383,7 @@ fn lower(name: &str) -> String {
     name.to_ascii_lowercase()
 }
 
+/// Returns the lower-case names of a table's non-key columns.
 fn columns_of(table: &SourceTable) -> Vec<String> {
     let columns = table
         .columns
@@ -366,6 +393,7 @@ fn columns_of(table: &SourceTable) -> Vec<String> {
     columns.map(|(_, column)| lower(&column.name)).collect()
 }
 
+/// Returns the lower-case declared types of a table's non-key columns.
 fn types_of(table: &SourceTable) -> Vec<String> {
     let columns = table
         .columns
@@ -397,7 +425,8 @@ fn shares_half(original: &[String], columns: &[String]) -> bool {
     2 * shared(original, columns) >= original.len() || (original.len() == 1 && columns.len() == 1)
 }
 
-/// A migration may drop or rename one column, or up to a quarter of them.
+/// Returns true if `columns` may be the result of a migration of `original`. A migration may drop
+/// or rename one column, or up to a quarter of them.
 fn resembles(original: &[String], columns: &[String]) -> bool {
     let shared = shared(original, columns);
     shared > 0 && original.len() - shared <= (original.len() / 4).max(1)

@@ -15,10 +15,11 @@ use super::{ColumnType, MirrorColumn, MirrorTable};
 use crate::sql::{Sql, ident};
 
 /// An output column whose name is not final yet.
-struct Column {
+struct DraftColumn {
     name: String,
     /// The mapping option that gave the column its name.
     named_by: Option<String>,
+    /// The index of the source column, or `None` for a computed column.
     index: Option<usize>,
     expression: Sql,
 }
@@ -59,6 +60,7 @@ pub fn map_table(
             column.narrower = Vec::new();
         }
     }
+
     let outputs = columns.into_iter().map(|column| OutputColumn {
         name: column.name,
         expression: column.expression,
@@ -99,10 +101,10 @@ impl MirrorTable {
                 .filter(|(input, ..)| projection.needed.contains(input))
                 .collect()
         };
-        let names =
-            self.name.eq_ignore_ascii_case(&other.name) && self.key_is_rowid == other.key_is_rowid;
-        names
-            && (&one.outputs, &one.condition) == (&two.outputs, &two.condition)
+        self.name.eq_ignore_ascii_case(&other.name)
+            && self.key_is_rowid == other.key_is_rowid
+            && one.outputs == two.outputs
+            && one.condition == two.condition
             && needed(self, one) == needed(other, two)
     }
 }
@@ -117,10 +119,11 @@ fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError>
         let message = "the table has no primary key, so VACUUM may renumber its rows: declare one, or use history";
         return Err(MappingError::new("soft_delete_table", message));
     }
-    match table
+
+    let untyped_key = table
         .key_columns()
-        .find(|column| column.declared.trim().is_empty())
-    {
+        .find(|column| column.declared.trim().is_empty());
+    match untyped_key {
         Some(MirrorColumn { source, .. }) if mapping.condition.is_some() && !table.key_is_rowid => {
             let message = format!(
                 "the key's column {source} has no type, so that 1 and '1' are two rows in SQLite and one here: leave filter out"
@@ -134,32 +137,28 @@ fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError>
 /// Checks that all names other than patterns exist. Otherwise a renamed column would escape its
 /// exclusion.
 fn check_names(mapping: &Mapping, table: &str, inputs: &[String]) -> Result<(), MappingError> {
-    let is_known = |name: &str| inputs.iter().any(|input| input.eq_ignore_ascii_case(name));
-    let lists = [
+    let check = |key: &str, name: &str| {
+        if inputs.iter().any(|input| input.eq_ignore_ascii_case(name)) {
+            return Ok(());
+        }
+        let message = format!("{table} has no column {name}, only {}", inputs.join(", "));
+        Err(MappingError::new(key, message))
+    };
+    for (key, names) in [
         ("columns", &mapping.columns),
         ("exclude_columns", &mapping.exclude),
-    ];
-    let listed = lists
-        .into_iter()
-        .flat_map(|(key, names)| names.iter().map(move |name| (key.to_string(), name)));
-    let listed = listed.filter(|(_, name)| !name.contains(['*', '?']));
-    let mut named = listed.chain(
-        mapping
-            .rename
-            .0
-            .iter()
-            .map(|(from, _)| (format!("rename.{from}"), from)),
-    );
-    match named.find(|(_, name)| !is_known(name)) {
-        None => Ok(()),
-        Some((key, name)) => {
-            let known = inputs.join(", ");
-            Err(MappingError::new(
-                key,
-                format!("{table} has no column {name}, only {known}"),
-            ))
+    ] {
+        for name in names {
+            let is_pattern = name.contains(['*', '?']);
+            if !is_pattern {
+                check(key, name)?;
+            }
         }
     }
+    for (from, _) in &mapping.rename.0 {
+        check(&format!("rename.{from}"), from)?;
+    }
+    Ok(())
 }
 
 /// The columns that a mapping chooses and computes.
@@ -167,18 +166,17 @@ fn columns(
     mapping: &Mapping,
     table: &MirrorTable,
     inputs: &[String],
-) -> Result<Vec<Column>, MappingError> {
+) -> Result<Vec<DraftColumn>, MappingError> {
     let chosen = mapping.chosen();
     let mut columns = Vec::new();
     for (index, input) in inputs.iter().enumerate() {
         let renamed = mapping.rename.get(input);
         let named_by = renamed.map(|_| format!("rename.{input}"));
-        if table.in_key(index)
-            && mapping
-                .exclude
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(input))
-        {
+        let is_excluded = mapping
+            .exclude
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(input));
+        if table.in_key(index) && is_excluded {
             let message = format!(
                 "{input} is part of the key, which a mirror always shows: exclude the table instead"
             );
@@ -186,7 +184,7 @@ fn columns(
         }
         if table.in_key(index) || chosen.has(input) {
             let name = renamed.unwrap_or(input).to_string();
-            columns.push(Column {
+            columns.push(DraftColumn {
                 name,
                 named_by,
                 index: Some(index),
@@ -201,9 +199,11 @@ fn columns(
             ));
         }
     }
+
+    // A computed column replaces the source column that has its name, and is appended otherwise.
     for (name, expression) in &mapping.computed.0 {
         let named_by = Some(format!("computed.{name}"));
-        let column = Column {
+        let column = DraftColumn {
             name: name.clone(),
             named_by,
             index: None,
@@ -229,24 +229,28 @@ fn columns(
 }
 
 /// Makes the column names unique. A name that the user chose is kept or rejected, never altered.
-fn name_columns(mut columns: Vec<Column>, reserved: &Names) -> Result<Vec<Column>, MappingError> {
+fn name_columns(
+    mut columns: Vec<DraftColumn>,
+    reserved: &Names,
+) -> Result<Vec<DraftColumn>, MappingError> {
     let mut names = reserved.clone();
     for column in columns.iter().filter(|column| column.named_by.is_some()) {
-        let others = columns
+        let uses = columns
             .iter()
             .filter(|other| other.name.eq_ignore_ascii_case(&column.name))
             .count();
-        if others > 1 || names.claim(&column.name) != column.name {
+        if uses > 1 || names.claim(&column.name) != column.name {
             let key = column.named_by.clone().unwrap_or_default();
-            let message = match others {
-                ..=1 => format!(
-                    "a column can't be called '{}' here: choose another name",
-                    column.name
-                ),
-                _ => format!(
+            let message = if uses > 1 {
+                format!(
                     "there is another column {}: rename or exclude it",
                     column.name
-                ),
+                )
+            } else {
+                format!(
+                    "a column can't be called '{}' here: choose another name",
+                    column.name
+                )
             };
             return Err(MappingError::new(key, message));
         }

@@ -205,24 +205,33 @@ impl Mappings {
     /// Returns the mappings under the new names of their tables, or `None` if no mapped table was
     /// renamed.
     pub(crate) fn renamed(&self, changes: &[TableChange]) -> Option<Mappings> {
-        let renamed = changes.iter().filter_map(|change| {
-            let before = change.before.as_deref()?;
-            let after = &change.after.as_ref()?.name;
-            (before != after && self.get(before).is_some()).then_some((before, after))
-        });
-        let renamed: Vec<(&str, &String)> = renamed.collect();
-        let mut mappings = self.clone();
+        let mut renames: Vec<(&str, &str)> = Vec::new();
+        for change in changes {
+            if let (Some(before), Some(after)) = (&change.before, &change.after)
+                && *before != after.name
+                && self.get(before).is_some()
+            {
+                renames.push((before, &after.name));
+            }
+        }
+        if renames.is_empty() {
+            return None;
+        }
+
         // All mappings are removed first, because tables may swap names.
-        let taken: Vec<Option<Mapping>> = renamed
-            .iter()
-            .map(|(before, _)| mappings.take(before))
-            .collect();
-        for ((_, after), mapping) in renamed.iter().zip(taken) {
-            if let Some(mapping) = mapping.filter(|_| mappings.get(after).is_none()) {
+        let mut mappings = self.clone();
+        let mut moved = Vec::new();
+        for (before, after) in renames {
+            if let Some(mapping) = mappings.take(before) {
+                moved.push((after, mapping));
+            }
+        }
+        for (after, mapping) in moved {
+            if mappings.get(after).is_none() {
                 mappings.set(after, mapping);
             }
         }
-        (!renamed.is_empty()).then_some(mappings)
+        Some(mappings)
     }
 }
 
@@ -248,7 +257,7 @@ impl Pairs {
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0
             .iter()
-            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
             .map(|(_, text)| text.as_str())
     }
 }

@@ -61,8 +61,8 @@ impl MirrorColumn {
 
     /// Changes the type, and records the previous one.
     pub fn widen(&mut self, column_type: ColumnType) {
-        self.narrower
-            .push(std::mem::replace(&mut self.column_type, column_type));
+        self.narrower.push(self.column_type);
+        self.column_type = column_type;
     }
 
     /// Returns true if the values decide the type, because the declaration names none.
@@ -127,16 +127,12 @@ impl MirrorTable {
                 ..MirrorColumn::default()
             })
             .collect();
-        let key = table.key.clone();
-        let key_is_rowid = table.key_is_rowid;
-        let source = table.name.clone();
-        let name = names.claim(&table.name);
         MirrorTable {
-            source,
-            name,
+            source: table.name.clone(),
+            name: names.claim(&table.name),
             columns,
-            key,
-            key_is_rowid,
+            key: table.key.clone(),
+            key_is_rowid: table.key_is_rowid,
             projection: None,
         }
     }
@@ -176,13 +172,10 @@ impl MirrorTable {
 
     /// Returns an unmapped table that consists of the key columns.
     pub fn key_table(&self) -> MirrorTable {
-        let source = self.source.clone();
-        let name = self.name.clone();
-        let columns = self.key_columns().cloned().collect();
         MirrorTable {
-            source,
-            name,
-            columns,
+            source: self.source.clone(),
+            name: self.name.clone(),
+            columns: self.key_columns().cloned().collect(),
             key: (0..self.key.len()).collect(),
             key_is_rowid: self.key_is_rowid,
             projection: None,
@@ -248,9 +241,10 @@ impl MirrorTable {
 
     /// Returns a FROM item with the table's rows, given a source scan.
     pub fn rows_of(&self, from: &Sql) -> Sql {
-        self.projection
-            .as_ref()
-            .map_or_else(|| from.clone(), |projection| projection.rows_of(from))
+        match &self.projection {
+            Some(projection) => projection.rows_of(from),
+            None => from.clone(),
+        }
     }
 
     /// Returns true if the column with this index is part of the key.
@@ -273,8 +267,8 @@ impl MirrorTable {
             let name = &self.columns[*index].name;
             match (&value, super::fit(&value, ColumnType::Varchar)) {
                 // Invalid UTF-8 is written in the mirror's escaped notation.
-                (BorrowedValue::Text(_), Some(Fitted::Made(shown))) => {
-                    object.add(name, &BorrowedValue::text(&shown))
+                (BorrowedValue::Text(_), Some(Fitted::Made(escaped))) => {
+                    object.add(name, &BorrowedValue::text(&escaped))
                 }
                 _ => object.add(name, &value),
             }

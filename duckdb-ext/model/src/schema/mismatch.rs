@@ -46,12 +46,8 @@ impl OnMismatch {
             OnMismatch::Error => false,
             // `sqlite3` imports an empty cell as an empty text, which must not make numbers texts.
             OnMismatch::Widen | OnMismatch::Round => {
-                is_empty_text(value)
-                    && column
-                        .narrower
-                        .first()
-                        .unwrap_or(&column.column_type)
-                        .is_number()
+                let first_type = column.narrower.first().unwrap_or(&column.column_type);
+                is_empty_text(value) && first_type.is_number()
             }
         };
         is_rejected && !table.in_key(index)
@@ -79,9 +75,8 @@ impl OnMismatch {
     ) -> Option<crate::source::Value> {
         let scale = self.rounds(column, in_key)?;
         let rounded = Value::Real(Decimal::of(value)?.rounded(scale).to_real());
-        fit(&rounded, column.column_type)
-            .is_some()
-            .then_some(rounded)
+        fit(&rounded, column.column_type)?;
+        Some(rounded)
     }
 }
 

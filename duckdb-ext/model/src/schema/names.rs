@@ -40,7 +40,7 @@ impl Names {
 
     /// Claims and returns the name, with a numeric suffix if it is taken or reserved.
     pub fn claim(&mut self, name: &str) -> String {
-        // DuckDB has no empty identifiers.
+        // DuckDB has no empty identifiers, so an empty name becomes an underscore.
         let base = if name.is_empty() { "_" } else { name };
         let base = if self.in_lake && has_lake_prefix(base) {
             base.trim_start_matches('_')

@@ -64,7 +64,10 @@ impl Step {
 
     /// Returns the table if the step changes or removes existing columns. Adding a column does not.
     pub fn changed(&self) -> Option<&str> {
-        (!matches!(self, Step::AddColumn { .. })).then(|| self.table())
+        match self {
+            Step::AddColumn { .. } => None,
+            _ => Some(self.table()),
+        }
     }
 }
 
@@ -85,26 +88,21 @@ pub fn plan(
     reserved: &Names,
 ) -> Vec<Step> {
     let mut steps = Vec::new();
+
     // All tables are removed first, because they may swap names.
-    let before: Vec<Option<Before>> = changes
-        .iter()
-        .map(|change| {
-            let table = tables.take(change.before.as_deref()?)?;
-            Some(Before {
-                in_target: !copies.remove(&table.source.to_ascii_lowercase()),
-                table,
-            })
-        })
-        .collect();
-    for (before, _) in before
-        .iter()
-        .zip(changes)
-        .filter(|(_, change)| change.after.is_none())
-    {
-        for before in before.iter() {
+    let mut before: Vec<Option<FormerTable>> = Vec::new();
+    for change in changes {
+        before.push(FormerTable::take(tables, copies, change));
+    }
+    for (before, change) in before.iter().zip(changes) {
+        if let Some(before) = before
+            && change.after.is_none()
+        {
             before.drop(tables, &mut steps);
         }
     }
+
+    // Alter each remaining table if possible. Otherwise drop it, so that it is loaded again.
     let mut copied = Vec::new();
     for (before, change) in before.iter().zip(changes) {
         let Some(after) = &change.after else { continue };
@@ -117,11 +115,11 @@ pub fn plan(
             (None, table) if table.projection.is_none() => {
                 follow(table, after, tables.names(), reserved)
             }
-            (Some(form), table) if form.has_same_output(table) => Some((
+            (Some(mapped_table), table) if mapped_table.has_same_output(table) => Some((
                 Vec::new(),
                 MirrorTable {
                     name: table.name.clone(),
-                    ..form.clone()
+                    ..mapped_table.clone()
                 },
             )),
             _ => None,
@@ -141,20 +139,23 @@ pub fn plan(
             }
         }
     }
+
     // New names are claimed after all old ones are released. Names that the user chose come first.
     copied.sort_by_key(|(_, after)| !mapped.contains_key(&after.name.to_ascii_lowercase()));
     for (before, after) in copied {
         let key = after.name.to_ascii_lowercase();
         let table = match mapped.get(&key) {
-            Some(form) => MirrorTable {
-                name: tables.names().claim(&form.name),
-                ..form.clone()
+            Some(mapped_table) => MirrorTable {
+                name: tables.names().claim(&mapped_table.name),
+                ..mapped_table.clone()
             },
             None => {
                 let mut table = MirrorTable::of_source(after, tables.names(), reserved);
                 // A mapped table's unused columns are VARCHAR, which must not be inherited as a
                 // widening.
-                if let Some(before) = before.filter(|before| before.projection.is_none()) {
+                if let Some(before) = before
+                    && before.projection.is_none()
+                {
                     keep_widened(before, &mut table);
                 }
                 table
@@ -166,14 +167,28 @@ pub fn plan(
     steps
 }
 
-/// A table that a commit changed.
-struct Before {
+/// A table as it was before the commit that changed it.
+struct FormerTable {
     table: Arc<MirrorTable>,
     /// False if the table is still waiting to be loaded.
     in_target: bool,
 }
 
-impl Before {
+impl FormerTable {
+    /// Removes the changed table from `tables` and from `copies`, if the mirror has it.
+    fn take(
+        tables: &mut Tables,
+        copies: &mut HashSet<String>,
+        change: &TableChange,
+    ) -> Option<FormerTable> {
+        let table = tables.take(change.before.as_deref()?)?;
+        let awaits_load = copies.remove(&table.source.to_ascii_lowercase());
+        Some(FormerTable {
+            table,
+            in_target: !awaits_load,
+        })
+    }
+
     fn drop(&self, tables: &mut Tables, steps: &mut Vec<Step>) {
         tables.names().release(&self.table.name);
         if self.in_target {
@@ -196,11 +211,13 @@ fn follow(
     }
     let mut after = before.clone();
     let mut steps = Vec::new();
+
+    // Follow a rename of the table.
     if before.source != table.name {
         after.source.clone_from(&table.name);
         if !same(&before.name, &table.name) {
             if !names.is_free(&table.name) {
-                // Another table still has the name, as in a swap.
+                // Another table still has the name, as in a swap, so reload this one.
                 return None;
             }
             after.name.clone_from(&table.name);
@@ -210,8 +227,10 @@ fn follow(
             });
         }
     }
+
+    // Follow renamed, added or dropped columns. A mixture of those needs a reload.
     let name = after.name.clone();
-    let is = |column: &MirrorColumn, index: usize| {
+    let is_at = |column: &MirrorColumn, index: usize| {
         table
             .columns
             .get(index)
@@ -221,7 +240,7 @@ fn follow(
         .columns
         .iter()
         .enumerate()
-        .take_while(|(index, column)| is(column, *index))
+        .take_while(|(index, column)| is_at(column, *index))
         .count();
     if table.columns.len() == after.columns.len() {
         for (index, new) in table.columns.iter().enumerate().skip(same_prefix) {
@@ -231,10 +250,11 @@ fn follow(
             if new.name == after.columns[index].source {
                 continue;
             }
-            // The name belonged to another column, so the columns were reordered.
-            if before.columns.iter().any(|column| {
+            // If the name belonged to another column, the columns were reordered.
+            let is_reordered = before.columns.iter().any(|column| {
                 same(&column.source, &new.name) && column.source != after.columns[index].source
-            }) {
+            });
+            if is_reordered {
                 return None;
             }
             let mut column_names = after.column_names(reserved);
@@ -259,6 +279,7 @@ fn follow(
                 column_type: ColumnType::of_declared(&new.declared),
                 ..MirrorColumn::default()
             };
+            // The existing rows get the default, so reload unless that is known and fits the type.
             let default = new.default.clone()?;
             super::typed_literal(&default, column.column_type)?;
             column.has_numeric_times = column.is_numeric_time(&default);
@@ -272,11 +293,11 @@ fn follow(
     } else {
         // The only remaining case is that columns were dropped.
         let mut index = 0;
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for column in &after.columns {
-            if is(column, index) {
+            if is_at(column, index) {
                 index += 1;
-                left.push(column.clone());
+                remaining.push(column.clone());
             } else {
                 steps.push(Step::DropColumn {
                     table: name.clone(),
@@ -287,8 +308,10 @@ fn follow(
         if index != table.columns.len() {
             return None;
         }
-        after.columns = left;
+        after.columns = remaining;
     }
+
+    // The key must consist of the same columns as before.
     let key_names = |table: &MirrorTable, key: &[usize]| -> Vec<Option<String>> {
         key.iter()
             .map(|index| table.columns.get(*index).map(|column| column.name.clone()))

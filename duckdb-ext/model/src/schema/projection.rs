@@ -52,18 +52,19 @@ impl Projection {
     /// Returns a FROM item that projects the source rows `from` to the columns `c0`, `c1` and so
     /// on.
     pub fn rows_of(&self, from: &Sql) -> Sql {
-        self.named(
-            from,
-            (0..self.outputs.len())
-                .map(|index| sql!("c{index}"))
-                .collect(),
-        )
+        let names = (0..self.outputs.len())
+            .map(|index| sql!("c{index}"))
+            .collect();
+        self.named(from, names)
     }
 
     /// Returns the ORDER BY clause of a native table, which refers to columns by position.
     pub fn order(&self) -> Option<Sql> {
         let order = listed(&self.layout.order, |index| sql!("{}", index + 1));
-        (!order.is_empty()).then(|| sql!(" ORDER BY {order}"))
+        if order.is_empty() {
+            return None;
+        }
+        Some(sql!(" ORDER BY {order}"))
     }
 
     /// Returns the ALTER TABLE clauses that set the partitioning and sort order in a lake.
@@ -71,17 +72,14 @@ impl Projection {
         let Layout {
             partitions, order, ..
         } = &self.layout;
-        let terms = [("PARTITIONED", partitions), ("SORTED", order)]
-            .into_iter()
-            .filter(|(_, terms)| !terms.is_empty());
-        terms
-            .map(|(what, terms)| {
-                sql!(
-                    "SET {what} BY ({})",
-                    listed(terms, |index| ident(&self.outputs[index].name))
-                )
-            })
-            .collect()
+        let mut clauses = Vec::new();
+        for (keyword, terms) in [("PARTITIONED", partitions), ("SORTED", order)] {
+            if !terms.is_empty() {
+                let terms = listed(terms, |index| ident(&self.outputs[index].name));
+                clauses.push(sql!("SET {keyword} BY ({terms})"));
+            }
+        }
+        clauses
     }
 
     /// Like `rows_of`, with the real names of the output columns.
@@ -95,9 +93,9 @@ impl Projection {
     }
 
     fn named(&self, from: &Sql, names: Vec<Sql>) -> Sql {
-        // DuckDB 1.5 hoists common subexpressions out of TRY, but not out of CASE. The key provides
-        // an uncomputed column for a condition that is always true.
-        let known = self
+        // DuckDB 1.5 hoists common subexpressions out of TRY, but not out of CASE. So each computed
+        // value stands in a CASE, whose condition on an uncomputed column is always true.
+        let uncomputed = self
             .outputs
             .iter()
             .find(|column| !column.is_computed)
@@ -105,7 +103,7 @@ impl Projection {
         let values = self.outputs.iter().map(|column| {
             if column.is_computed {
                 sql!(
-                    "CASE WHEN ({known} IS NULL) IS NOT NULL THEN {} END",
+                    "CASE WHEN ({uncomputed} IS NULL) IS NOT NULL THEN {} END",
                     null_on_error(&column.expression)
                 )
             } else {
@@ -138,29 +136,40 @@ impl Projection {
             .as_ref()
             .map_or("true".into(), null_on_error);
         let computed = self.outputs.iter().filter(|column| column.is_computed);
-        let mut failures: Vec<(Sql, Sql, Sql)> = computed
-            .map(|column| {
-                let reason = format!("{} fails on this row", column.expression.trim());
-                (
-                    sql!("{} AND {is_included}", failed(&column.expression)),
-                    literal(&column.name),
-                    literal(&reason),
-                )
-            })
-            .collect();
+        let mut failures = Vec::new();
+        for column in computed {
+            let reason = format!("{} fails on this row", column.expression.trim());
+            failures.push(FailureCheck {
+                condition: sql!("{} AND {is_included}", failed(&column.expression)),
+                column: literal(&column.name),
+                reason: literal(&reason),
+            });
+        }
         if let (Some(written), Some(condition)) = (&self.condition, self.condition()) {
             let reason = format!("{} fails on this row, which is left out", written.trim());
-            failures.push((failed(&condition), "NULL".into(), literal(&reason)));
+            failures.push(FailureCheck {
+                condition: failed(&condition),
+                column: "NULL".into(),
+                reason: literal(&reason),
+            });
         }
         if failures.is_empty() {
             return None;
         }
+
         let any = failures
             .iter()
-            .map(|(failed, ..)| sql!("({failed})"))
+            .map(|check| sql!("({})", check.condition))
             .joined(" OR ");
-        let failure = failures.iter().map(|(failed, column, reason)| {
-            sql!("CASE WHEN {failed} THEN {{'column': {column}::VARCHAR, 'reason': {reason}}} END")
+        let failure = failures.iter().map(|check| {
+            let FailureCheck {
+                condition,
+                column,
+                reason,
+            } = check;
+            sql!(
+                "CASE WHEN {condition} THEN {{'column': {column}::VARCHAR, 'reason': {reason}}} END"
+            )
         });
         let failure = failure.joined(", ");
         Some(sql!(
@@ -168,6 +177,15 @@ impl Projection {
              FROM (SELECT {KEY_COLUMN} AS key, unnest([{failure}]) AS failure FROM {from} WHERE {any}) WHERE failure IS NOT NULL"
         ))
     }
+}
+
+/// The SQL that detects and describes the failure of one expression.
+struct FailureCheck {
+    /// Is true for a row on which the expression fails.
+    condition: Sql,
+    /// The name of the computed column as a literal, or NULL for the filter.
+    column: Sql,
+    reason: Sql,
 }
 
 /// Wraps an expression so that it yields NULL instead of an error. Its text may end in a comment.

@@ -20,12 +20,12 @@ impl Selection {
     /// Returns true if a table is selected. No pattern selects a virtual table, because a search
     /// table often copies text that the mirror conceals elsewhere.
     pub fn has_table(&self, table: &str, is_virtual: bool) -> bool {
-        self.has(table)
-            && (!is_virtual
-                || self
-                    .tables
-                    .iter()
-                    .any(|name| name.eq_ignore_ascii_case(table)))
+        let is_named = || {
+            self.tables
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(table))
+        };
+        self.has(table) && (!is_virtual || is_named())
     }
 
     /// Returns true if there are no patterns.
@@ -49,30 +49,32 @@ impl Selection {
 fn matches(pattern: &str, name: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
-    let mut p = 0;
-    let mut n = 0;
+    let mut in_pattern = 0;
+    let mut in_name = 0;
+    // The position of the last `*`, and the end of the part of the name that it has matched.
     let mut star: Option<(usize, usize)> = None;
-    while n < name.len() {
-        match pattern.get(p) {
+    while in_name < name.len() {
+        match pattern.get(in_pattern) {
             Some('*') => {
-                star = Some((p, n));
-                p += 1;
+                star = Some((in_pattern, in_name));
+                in_pattern += 1;
             }
-            Some(c) if *c == '?' || c.eq_ignore_ascii_case(&name[n]) => {
-                p += 1;
-                n += 1;
+            Some(c) if *c == '?' || c.eq_ignore_ascii_case(&name[in_name]) => {
+                in_pattern += 1;
+                in_name += 1;
             }
             _ => match &mut star {
+                // Let the last `*` match one more character, and continue after it.
                 Some((at, taken)) => {
                     *taken += 1;
-                    p = *at + 1;
-                    n = *taken;
+                    in_pattern = *at + 1;
+                    in_name = *taken;
                 }
                 None => return false,
             },
         }
     }
-    pattern[p..].iter().all(|c| *c == '*')
+    pattern[in_pattern..].iter().all(|c| *c == '*')
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use super::{MirrorTable, Names};
 /// A copy-on-write set of tables. They are unordered, and a removal may change the indexes of
 /// others.
 #[derive(Clone, Debug)]
-pub struct Tables(Arc<Inner>);
+pub struct Tables(Arc<TableSet>);
 
 #[derive(Clone, Debug)]
-struct Inner {
+struct TableSet {
     list: Vec<Arc<MirrorTable>>,
     /// Indexes into `list`, keyed by the lower-case source name.
     indexes: HashMap<String, usize>,
@@ -22,7 +22,7 @@ struct Inner {
 
 impl Default for Tables {
     fn default() -> Tables {
-        Tables(Arc::new(Inner {
+        Tables(Arc::new(TableSet {
             list: Vec::new(),
             indexes: HashMap::new(),
             names: metadata_names(),
@@ -61,7 +61,7 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
-        for history in table.history() {
+        if let Some(history) = table.history() {
             inner.names.keep(&history.name);
         }
         match inner.indexes.get(&key) {

@@ -58,7 +58,8 @@ impl TimeFormat {
                     })
                 })
             });
-        // `Z` sorts after the decimal point, which would put a whole second after its fractions.
+        // `Z` sorts after the decimal point, which would put a whole second after its fractions. So
+        // leave out the format that has both `Z` and an optional fraction.
         let ordered =
             formats.filter(|format| (format.precision, format.zone) != (OptionalMicroseconds, "Z"));
         [TimeFormat::DATE].into_iter().chain(ordered)
@@ -71,31 +72,31 @@ impl TimeFormat {
 
     /// Returns true if a space precedes the time, and no zone follows it.
     pub fn is_plain_timestamp(self) -> bool {
-        (self.separator, self.zone) == (" ", "")
+        self.separator == " " && self.zone.is_empty()
     }
 
     /// Like `matches`, for [`TimeFormat::SECONDS`] with a fraction of up to six digits.
     pub(crate) fn matches_any_fraction(text: &[u8], micros: i64) -> bool {
-        text.split_at_checked(Self::SECONDS.length(micros))
-            .is_some_and(|(seconds, fraction)| {
-                let is_fraction = match fraction {
-                    [b'.', digits @ ..] => {
-                        (1..=6).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit)
-                    }
-                    other => other.is_empty(),
-                };
-                is_fraction && Self::SECONDS.matches(seconds, micros)
-            })
+        let Some((seconds, fraction)) = text.split_at_checked(Self::SECONDS.length(micros)) else {
+            return false;
+        };
+        let is_fraction = match fraction {
+            [b'.', digits @ ..] => {
+                (1..=6).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit)
+            }
+            other => other.is_empty(),
+        };
+        is_fraction && Self::SECONDS.matches(seconds, micros)
     }
 
     /// Returns true if `text`, which a mirror has read as `micros` since 1970, has this format.
     pub(crate) fn matches(self, text: &[u8], micros: i64) -> bool {
-        let Some(text) = text
-            .strip_suffix(self.zone.as_bytes())
-            .filter(|text| text.len() == self.length(micros))
-        else {
+        let Some(text) = text.strip_suffix(self.zone.as_bytes()) else {
             return false;
         };
+        if text.len() != self.length(micros) {
+            return false;
+        }
         let fits = |(byte, expected): (&u8, &u8)| match expected {
             b'0' => byte.is_ascii_digit(),
             b' ' => self.separator.as_bytes() == [*byte],
@@ -163,11 +164,15 @@ impl TimeFormat {
     /// Returns the length of a time's text without the zone.
     fn length(self, micros: i64) -> usize {
         match self.precision {
-            Precision::Days => 10,
-            Precision::Seconds => 19,
-            Precision::OptionalMicroseconds if micros % 1_000_000 == 0 => 19,
-            Precision::Milliseconds => 23,
-            Precision::Microseconds | Precision::OptionalMicroseconds => 26,
+            Precision::Days => "YYYY-MM-DD".len(),
+            Precision::Seconds => "YYYY-MM-DD HH:MM:SS".len(),
+            Precision::OptionalMicroseconds if micros % 1_000_000 == 0 => {
+                "YYYY-MM-DD HH:MM:SS".len()
+            }
+            Precision::Milliseconds => "YYYY-MM-DD HH:MM:SS.SSS".len(),
+            Precision::Microseconds | Precision::OptionalMicroseconds => {
+                "YYYY-MM-DD HH:MM:SS.SSSSSS".len()
+            }
         }
     }
 }

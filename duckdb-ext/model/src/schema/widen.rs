@@ -26,19 +26,22 @@ const BIGINT_DIGITS: u32 = 19;
 #[derive(Debug, Default)]
 pub struct ValueProfile {
     family: Family,
+    /// The scale to which numbers are rounded before their digits are counted.
     rounded: Option<u32>,
     /// True if empty texts go to the rejects table, and so need not fit.
     skips_empty_texts: bool,
     /// True if a value is a number.
-    numbers: bool,
+    has_numbers: bool,
     /// True if a value is not a number.
-    strangers: bool,
+    has_non_numbers: bool,
     /// True if a value is not a valid TIMESTAMP.
-    untimely: bool,
+    has_non_timestamps: bool,
     /// The maximum absolute value of the integers.
     max: u64,
-    fractions: bool,
-    infinite: bool,
+    /// True if a value is a real, even one without a fraction.
+    has_reals: bool,
+    /// True if a number has no decimal form, as an infinity.
+    has_infinities: bool,
     /// The maximum numbers of digits before and after the decimal point.
     whole: u32,
     scale: u32,
@@ -85,8 +88,8 @@ impl ValueProfile {
     /// Returns true if further values cannot change the result.
     pub fn is_decided(&self) -> bool {
         match self.family {
-            Family::Numbers => self.strangers,
-            Family::Dates => self.strangers && self.untimely,
+            Family::Numbers => self.has_non_numbers,
+            Family::Dates => self.has_non_numbers && self.has_non_timestamps,
             Family::None => true,
         }
     }
@@ -97,11 +100,10 @@ impl ValueProfile {
     /// Fails if a page cannot be read.
     pub fn count_all(profiles: &mut [ValueProfile], reader: &mut dyn Reader) -> Result<()> {
         reader.read_while(&mut |rows| {
-            for (column, profile) in profiles
-                .iter_mut()
-                .enumerate()
-                .filter(|(_, profile)| !profile.is_decided())
-            {
+            for (column, profile) in profiles.iter_mut().enumerate() {
+                if profile.is_decided() {
+                    continue;
+                }
                 for row in 0..rows.len() {
                     profile.count(&rows.value(row, column));
                 }
@@ -116,7 +118,7 @@ impl ValueProfile {
             column_type: ColumnType::Untyped,
             ..MirrorColumn::default()
         };
-        if self.numbers {
+        if self.has_numbers {
             self.next_type(&column, true)
         } else {
             ColumnType::Varchar
@@ -129,20 +131,20 @@ impl ValueProfile {
             Value::Null => return,
             _ if self.skips_empty_texts && is_empty_text(value) => return,
             Value::Integer(_) | Value::Real(_) => self.count_number(value),
-            _ => self.strangers = true,
+            _ => self.has_non_numbers = true,
         }
-        self.untimely |=
+        self.has_non_timestamps |=
             self.family == Family::Dates && fit(value, ColumnType::Timestamp).is_none();
     }
 
     fn count_number(&mut self, value: &Value<'_>) {
-        self.numbers = true;
+        self.has_numbers = true;
         match value {
             Value::Integer(number) => self.max = self.max.max(number.unsigned_abs()),
-            _ => self.fractions = true,
+            _ => self.has_reals = true,
         }
         match Decimal::of(value) {
-            None => self.infinite = true,
+            None => self.has_infinities = true,
             Some(decimal) => {
                 let decimal = self.rounded.map_or(decimal, |scale| decimal.rounded(scale));
                 self.whole = self.whole.max(decimal.whole_digits());
@@ -157,9 +159,11 @@ impl ValueProfile {
         use ColumnType as T;
         let declared = ColumnType::of_declared(&column.declared);
         let current = column.column_type;
-        if current == T::Date && !self.untimely {
+        if current == T::Date && !self.has_non_timestamps {
             return T::Timestamp;
         }
+
+        // List the later types from narrow to wide, as the picture above shows them.
         let steps = match (declared, current) {
             (T::Decimal { .. }, T::Decimal { width, scale }) => {
                 let wider = self.decimal(u32::from(width - scale), u32::from(scale));
@@ -171,12 +175,12 @@ impl ValueProfile {
             }
             _ if self.family != Family::None => {
                 let steps = [T::Boolean, T::BigInt, T::Double, T::HugeInt];
-                let own = steps.iter().position(|step| *step == current).unwrap_or(0);
-                let known = steps[own + 1..]
+                let position = steps.iter().position(|step| *step == current).unwrap_or(0);
+                let later = steps[position + 1..]
                     .iter()
                     .copied()
                     .filter(|step| has_hugeint || *step != T::HugeInt);
-                known.chain(self.decimal(BIGINT_DIGITS, 0)).collect()
+                later.chain(self.decimal(BIGINT_DIGITS, 0)).collect()
             }
             _ => Vec::new(),
         };
@@ -201,16 +205,18 @@ impl ValueProfile {
 
     fn fits(&self, step: ColumnType) -> bool {
         use ColumnType as T;
-        !self.strangers
-            && match step {
-                T::BigInt => !self.fractions,
-                T::Double => self.max <= EXACT_IN_DOUBLE,
-                T::HugeInt => {
-                    !self.infinite && self.scale == 0 && self.whole <= u32::from(MAX_WIDTH)
-                }
-                T::Decimal { .. } => !self.infinite,
-                _ => true,
+        if self.has_non_numbers {
+            return false;
+        }
+        match step {
+            T::BigInt => !self.has_reals,
+            T::Double => self.max <= EXACT_IN_DOUBLE,
+            T::HugeInt => {
+                !self.has_infinities && self.scale == 0 && self.whole <= u32::from(MAX_WIDTH)
             }
+            T::Decimal { .. } => !self.has_infinities,
+            _ => true,
+        }
     }
 }
 

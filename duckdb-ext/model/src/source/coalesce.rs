@@ -36,30 +36,32 @@ impl Coalesce {
         let changes = commit.schema.as_deref().unwrap_or_default();
         let fits = |change: &TableChange| match (&change.before, &change.after) {
             (Some(before), Some(after)) => {
-                let renames_altered =
+                let is_rename_after_alter =
                     !before.eq_ignore_ascii_case(&after.name) && self.altered.contains(before);
-                (self.renames_altered || !renames_altered) && !self.written.contains(before)
+                (self.renames_altered || !is_rename_after_alter) && !self.written.contains(before)
             }
             _ => true,
         };
         if !changes.iter().all(fits) {
             return false;
         }
+
         // Remove all old names before adding new ones, because tables may swap names.
-        let created: Vec<bool> = changes
-            .iter()
-            .map(|change| match &change.before {
+        let mut created = Vec::new();
+        for change in changes {
+            let is_created = match &change.before {
                 Some(before) => {
                     self.written.remove(before);
                     self.altered.remove(before);
                     self.created.remove(before)
                 }
                 None => true,
-            })
-            .collect();
-        for (change, created) in changes.iter().zip(created) {
+            };
+            created.push(is_created);
+        }
+        for (change, is_created) in changes.iter().zip(created) {
             if let Some(after) = &change.after {
-                let names = if created {
+                let names = if is_created {
                     &mut self.created
                 } else {
                     &mut self.altered
@@ -67,12 +69,12 @@ impl Coalesce {
                 names.insert(after.name.clone());
             }
         }
-        let written = commit.changed_tables();
-        self.written.extend(
-            written
-                .filter(|name| !self.created.contains(*name))
-                .cloned(),
-        );
+
+        for name in commit.changed_tables() {
+            if !self.created.contains(name) {
+                self.written.insert(name.clone());
+            }
+        }
         true
     }
 }

@@ -112,15 +112,15 @@ impl RowChange {
         let values = |values: &[Option<Value>]| {
             values
                 .iter()
-                .map(|known| known.as_ref().map_or(size_of::<Value>(), value))
+                .map(|slot| slot.as_ref().map_or(size_of::<Value>(), value))
                 .sum::<usize>()
         };
-        size_of::<RowChange>()
-            + match self {
-                RowChange::Insert(row) => row.iter().map(value).sum(),
-                RowChange::Delete(old) => values(old),
-                RowChange::Update { old, new } => values(old) + values(new),
-            }
+        let contents = match self {
+            RowChange::Insert(row) => row.iter().map(value).sum(),
+            RowChange::Delete(old) => values(old),
+            RowChange::Update { old, new } => values(old) + values(new),
+        };
+        size_of::<RowChange>() + contents
     }
 }
 
@@ -371,8 +371,11 @@ pub trait Source: std::any::Any + Send + Sync {
     /// Returns the identity of the store and the branch.
     fn identity(&self) -> Identity;
 
-    /// Returns the version of the branch's newest commit. Fails if the source's name now means
-    /// another store, history or branch.
+    /// Returns the version of the branch's newest commit.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or if the source's name now means another store, history
+    /// or branch.
     fn head(&self) -> Result<Version>;
 
     /// Returns the heads as far as they are known without opening a file, or `None` if the source
@@ -381,13 +384,22 @@ pub trait Source: std::any::Any + Send + Sync {
 
     /// Waits until the source has all commits that any machine made before the call. The
     /// timeout applies to the capture of a plain file; a cluster and a bucket have their own.
+    ///
+    /// # Errors
+    /// Fails if the source cannot get those commits in time.
     fn catch_up(&self, timeout: Duration) -> Result<()>;
 
+    /// Checks that this source still receives new commits.
+    ///
+    /// # Errors
     /// Fails if replication to this source is interrupted. Its existing data remains readable.
     fn check_contact(&self) -> Result<()>;
 
     /// Waits until any branch has a commit after `after`, `done` returns true, or the timeout
     /// passes. Returns the store's newest version.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read. A timeout is not an error.
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version>;
 
     /// Makes the callers of `wait` evaluate `done` again.
@@ -396,10 +408,16 @@ pub trait Source: std::any::Any + Send + Sync {
     /// Returns the commits after `after`. They include all ordinary tables and the `wanted` virtual
     /// ones, but count as unreadable only if a `wanted` table is. Those tables must be readable at
     /// `after`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read. Pruned commits fail this call or [`Commits::next`].
     fn commits(&self, after: Version, wanted: TableFilter) -> Result<Box<dyn Commits>>;
 
     /// Returns the changes from a version of another branch to `to` as one commit. Returns `None`
     /// if more than `max_bytes` of pages differ, or if `from` has been pruned.
+    ///
+    /// # Errors
+    /// Fails if the pages of either version cannot be read.
     fn differing(
         &self,
         from: (&Identity, Version),
@@ -410,6 +428,9 @@ pub trait Source: std::any::Any + Send + Sync {
     /// Returns the net changes of a table from one version to another, which may be the earlier
     /// one. Returns `None` unless it is the same ordinary table at both, and its pages can be
     /// compared.
+    ///
+    /// # Errors
+    /// Fails if the schema or the pages of either version cannot be read.
     fn table_changes(
         &self,
         from: Version,
@@ -418,48 +439,86 @@ pub trait Source: std::any::Any + Send + Sync {
     ) -> Result<Option<ChangePieces>>;
 
     /// Returns the tables renamed between `from` and `to`, or none if `from` has been pruned.
+    ///
+    /// # Errors
+    /// Fails if the schema of either version cannot be read.
     fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>>;
 
     /// Returns the commits after `after`, if there are several. `wanted` selects virtual tables.
+    ///
+    /// # Errors
+    /// Fails if the store's log cannot be read.
     fn backlog(&self, after: Version, wanted: TableFilter) -> Result<Option<Box<dyn Backlog>>>;
 
     /// Returns the tables at a version, including the virtual tables whose rows can be read.
+    ///
+    /// # Errors
+    /// Fails if the version has been pruned, or its schema cannot be read.
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>>;
 
     /// Returns the reason and the way out, if the schema has a table or view that `tables` omits.
+    ///
+    /// # Errors
+    /// Fails like [`Source::tables`].
     fn refusal(&self, at: Version, name: &str) -> Result<Option<String>>;
 
     /// Returns the definitions of all tables and views at a version.
+    ///
+    /// # Errors
+    /// Fails like [`Source::tables`].
     fn schema(&self, at: Version) -> Result<Arc<Schema>>;
 
-    /// Fails if a `wanted` table is unreadable at `at`, so that its later changes cannot be
-    /// decoded.
+    /// Checks that the later changes of the `wanted` tables can be decoded.
+    ///
+    /// # Errors
+    /// Fails if one of those tables is unreadable at `at`.
     fn check_readable(&self, at: Version, wanted: TableFilter) -> Result<()>;
 
     /// Opens a table at a version for reading by several threads.
+    ///
+    /// # Errors
+    /// Fails if the version has been pruned, or has no readable table with this name.
     fn scan(&self, at: Version, table: &str) -> Result<Arc<dyn TableScan>>;
 
-    /// Returns a scan of the row with this key, if it exists. Fails with `Input` if `key` does not
-    /// match the table's key columns.
+    /// Returns a scan of the row with this key, if it exists.
+    ///
+    /// # Errors
+    /// Fails like [`Source::scan`], and with `Input` if `key` does not match the table's key
+    /// columns.
     fn seek(&self, at: Version, table: &str, key: &Key) -> Result<Arc<dyn TableScan>>;
 
     /// Returns the row for each rowid, or `None` for a missing one. The key must be the rowid.
+    ///
+    /// # Errors
+    /// Fails like [`Source::scan`], and if a page of the table cannot be read.
     fn rows(&self, at: Version, table: &str, rowids: &[i64]) -> Result<Vec<Option<Row>>>;
 
     /// Estimates a table's row count at a version. Returns 0 if the table does not exist.
+    ///
+    /// # Errors
+    /// Fails if the version has been pruned, or a page cannot be read.
     fn estimate_rows(&self, at: Version, table: &str) -> Result<u64>;
 
     /// Returns a table's maximum rowid at a time in ms since 1970, or at the oldest retained
     /// version if that is later. Returns `None` if the table was empty or did not exist.
+    ///
+    /// # Errors
+    /// Fails if the store's log or a page of the table cannot be read.
     fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>>;
 
     /// Resolves a reference, such as a version number or a time in ISO 8601, to a version.
+    ///
+    /// # Errors
+    /// Fails if the reference is invalid, or names no version that the store has.
     fn resolve(&self, reference: &str) -> Result<Version>;
 
     /// Returns a version's commit time in ms since 1970, if the store still has that commit.
     fn time_of(&self, version: Version) -> Option<i64>;
 
     /// Finds out whether the branch's history has the commit with this version and time.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
     fn find_commit(&self, version: Version, time_ms: Option<i64>) -> Result<Presence>;
 
     /// Returns a number that increases when the source switches to a replica which cannot confirm
@@ -474,11 +533,18 @@ pub trait Source: std::any::Any + Send + Sync {
     }
 
     /// Makes all versions readable that the source retains, also those before its replica began.
+    ///
+    /// # Errors
+    /// Fails if those versions cannot be downloaded.
     fn fetch_history(&self) -> Result<()> {
         Ok(())
     }
 
     /// Counts the commits after `after` up to `limit`, and returns the first one's time in ms.
+    ///
+    /// # Errors
+    /// Returns `HistoryPruned` if the store no longer has those commits, and fails if its log
+    /// cannot be read.
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)>;
 }
 
