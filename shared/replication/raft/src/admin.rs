@@ -67,20 +67,23 @@ pub(crate) fn await_change(
     drop(runtime.spawn(async move { sender.send(change.await).is_ok() }));
     let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
     loop {
-        return Err(match outcome.recv_timeout(POLL_INTERVAL) {
+        match outcome.recv_timeout(POLL_INTERVAL) {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(status)) if status.code() == Code::InvalidArgument => {
-                misconfigured(status.message())
+                return Err(misconfigured(status.message()));
             }
-            Ok(Err(status)) => cluster_error(status.message()),
-            Err(RecvTimeoutError::Disconnected) => cluster_error("the node has stopped"),
-            Err(RecvTimeoutError::Timeout) if should_continue() && Instant::now() < deadline => {
-                continue;
+            Ok(Err(status)) => return Err(cluster_error(status.message())),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(cluster_error("the node has stopped"));
             }
-            Err(RecvTimeoutError::Timeout) => cluster_error(
-                "no majority has confirmed the change yet: check maniac_cluster for the outcome",
-            ),
-        });
+            Err(RecvTimeoutError::Timeout) => {
+                if !should_continue() || Instant::now() >= deadline {
+                    return Err(cluster_error(
+                        "no majority has confirmed the change yet: check maniac_cluster for the outcome",
+                    ));
+                }
+            }
+        }
     }
 }
 
@@ -91,9 +94,7 @@ impl Admin {
         change: &ChangeRequest,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
-        poll_until(Instant::now() + self.config.timeout(), || {
-            self.leader().is_some()
-        });
+        self.wait_for_leader();
         let (leader, address) = self
             .proposer
             .leader()
@@ -117,28 +118,26 @@ impl Admin {
             .nodes()
             .into_iter()
             .filter(|node| node.role == "follower");
-        let answers =
-            FuturesUnordered::from_iter(followers.map(|MemberState { id, address, .. }| {
-                let peers = self.proposer.peers.clone();
-                async move {
-                    let view = peers
-                        .at(id, &address)
-                        .ok()?
-                        .nodes(PEER_TIMEOUT)
-                        .await
-                        .ok()?;
-                    view.iter()
-                        .any(|node| node.is_here && node.problem.is_none())
-                        .then_some(id)
-                }
-            }));
-        if let Ok(Some(to)) = wait(&self.handle, async move {
-            answers.filter_map(ready).next().await
-        }) {
-            let deadline = Instant::now() + 2 * self.config.timeout();
-            if let Err(error) = self.transfer_leader(to, &|| Instant::now() < deadline) {
-                tracing::warn!(%error, "the transfer is not confirmed");
+        let id_if_healthy = |MemberState { id, address, .. }| {
+            let peers = self.proposer.peers.clone();
+            async move {
+                let peer = peers.at(id, &address).ok()?;
+                let view = peer.nodes(PEER_TIMEOUT).await.ok()?;
+                let is_healthy = view
+                    .iter()
+                    .any(|node| node.is_here && node.problem.is_none());
+                is_healthy.then_some(id)
             }
+        };
+        let answers = FuturesUnordered::from_iter(followers.map(id_if_healthy));
+        let first_healthy = async move { answers.filter_map(ready).next().await };
+        let Ok(Some(to)) = wait(&self.handle, first_healthy) else {
+            return;
+        };
+
+        let deadline = Instant::now() + 2 * self.config.timeout();
+        if let Err(error) = self.transfer_leader(to, &|| Instant::now() < deadline) {
+            tracing::warn!(%error, "the transfer is not confirmed");
         }
     }
 
@@ -150,11 +149,16 @@ impl Admin {
         self.proposer.leader().map(|(id, _)| id)
     }
 
-    fn check_leads(&self) -> Result<(), StoreError> {
-        // A node that has just started is about to be elected.
+    /// Waits until a leader is known, for at most the commit timeout.
+    fn wait_for_leader(&self) {
         poll_until(Instant::now() + self.config.timeout(), || {
             self.leader().is_some()
         });
+    }
+
+    fn check_leads(&self) -> Result<(), StoreError> {
+        // A node that has just started is about to be elected, so give it time.
+        self.wait_for_leader();
         match self.leader() {
             Some(leader) if leader == self.config.id => Ok(()),
             Some(leader) => Err(cluster_error(format!(
@@ -185,7 +189,7 @@ impl Admin {
     fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), StoreError> {
         self.check_leads()?;
         let started = Instant::now();
-        let silent = || {
+        let silent_voters = || {
             let nodes = self
                 .nodes()
                 .into_iter()
@@ -195,14 +199,12 @@ impl Admin {
                 .map(|node| node.id.to_string())
                 .collect::<Vec<_>>()
         };
-        if voters.is_empty()
-            || poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || {
-                silent().len() * 2 < voters.len()
-            })
-        {
+        let deadline = started + self.config.timeout().max(PEER_TIMEOUT);
+        let has_majority = || silent_voters().len() * 2 < voters.len();
+        if voters.is_empty() || poll_until(deadline, has_majority) {
             return Ok(());
         }
-        let silent = silent().join(", ");
+        let silent = silent_voters().join(", ");
         Err(cluster_error(format!(
             "no majority would be left, since node {silent} does not answer: start or remove that node first"
         )))
@@ -223,10 +225,10 @@ impl Admin {
                 .pause()
                 .await
                 .ok_or_else(|| Status::unavailable(NO_LEADER))?;
-            change
-                .await
-                .map(drop)
-                .map_err(|error| Status::unavailable(error.to_string()))
+            match change.await {
+                Ok(_) => Ok(()),
+                Err(error) => Err(Status::unavailable(error.to_string())),
+            }
         })
     }
 
@@ -237,11 +239,11 @@ impl Admin {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
         let ChangeRequest { node, address, .. } = change;
-        match ChangeKind::try_from(change.kind)
-            .map_err(|_| misconfigured("the node does not know this change"))?
-        {
-            ChangeKind::AddVoter => self.add(*node, address, false, should_continue),
-            ChangeKind::AddLearner => self.add(*node, address, true, should_continue),
+        let kind = ChangeKind::try_from(change.kind)
+            .map_err(|_| misconfigured("the node does not know this change"))?;
+        match kind {
+            ChangeKind::AddVoter => self.add_voter(*node, address, should_continue),
+            ChangeKind::AddLearner => self.add_learner(*node, address, should_continue),
             ChangeKind::Admit => self.admit(*node, address, should_continue),
             ChangeKind::Promote => self.promote(*node, should_continue),
             ChangeKind::Remove => self.remove(*node, should_continue),
@@ -252,16 +254,15 @@ impl Admin {
     /// Checks that node `id` of this cluster responds at `address`.
     fn probe(&self, id: u64, address: &str) -> Result<(), StoreError> {
         let peers = self.proposer.peers.clone();
-        let at = address.to_owned();
-        wait(&self.handle, async move {
-            peers.at(id, &at)?.identity(PEER_TIMEOUT).await.map(drop)
-        })?
-        .map_err(|status| {
+        let owned_address = address.to_owned();
+        let request = async move { peers.at(id, &owned_address)?.identity(PEER_TIMEOUT).await };
+        wait(&self.handle, request)?.map_err(|status| {
             cluster_error(format!(
                 "node {id} can't be reached at {address}: {}",
                 status.message()
             ))
-        })
+        })?;
+        Ok(())
     }
 
     /// Makes a new node a voter, in place of those that had its address before.
@@ -281,11 +282,14 @@ impl Admin {
                 .membership_config
                 .log_id()
                 .next_index();
-            return (self.proposer.store.head().0 >= promotion)
-                .then_some(())
-                .ok_or_else(|| cluster_error("the promotion is not committed yet"));
+            if self.proposer.store.head().0 < promotion {
+                return Err(cluster_error("the promotion is not committed yet"));
+            }
+            return Ok(());
         }
-        // The probe comes second, so that it proves that these nodes are gone.
+
+        // List the predecessors before the probe. An answer from the new node at their address then
+        // proves that they are gone.
         let predecessors = self
             .nodes()
             .into_iter()
@@ -294,40 +298,52 @@ impl Admin {
         for node in predecessors {
             self.remove(node.id, should_continue)?;
         }
-        self.add(id, address, false, should_continue)
+        self.add_voter(id, address, should_continue)
     }
 
-    /// Adds a running node as a learner and waits for it to catch up. Then promotes it to a voter,
-    /// unless `learner` is set.
+    /// Adds a running node as a learner, and promotes it once it has caught up. After an error it
+    /// may remain a learner.
+    fn add_voter(
+        &self,
+        id: u64,
+        address: &str,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), StoreError> {
+        self.add_learner(id, address, should_continue)?;
+        self.promote(id, should_continue)
+    }
+
+    /// Adds a running node as a learner and waits for it to catch up.
     ///
     /// # Errors
     /// `BadNode` if the id has another address. `Cluster` if this node is not the leader, the new
     /// node is unreachable, or the wait is cancelled or times out; it may then remain a learner.
-    fn add(
+    fn add_learner(
         &self,
         id: u64,
         address: &str,
-        learner: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
         let address = Address(address.to_owned());
         let head = self.proposer.store.head();
-        if let Some(known) = self
+        if let Some(member) = self
             .nodes()
             .iter()
             .find(|node| node.id == id && node.address != address.0)
         {
-            let registered = &known.address;
+            let registered = &member.address;
             return Err(misconfigured(format!(
                 "node {id} is at {registered}: to move it, remove it and add it again"
             )));
         }
+
         self.check_leads()?;
         self.probe(id, &address.0)?;
         self.update_own_address(should_continue)?;
         self.change(should_continue, |raft| async move {
             raft.add_learner(id, address, false).await
         })?;
+
         let has_caught_up = || {
             !self
                 .nodes()
@@ -342,11 +358,7 @@ impl Admin {
                 "node {id} has not caught up yet; promote it when it has"
             )));
         }
-        if learner {
-            Ok(())
-        } else {
-            self.promote(id, should_continue)
-        }
+        Ok(())
     }
 
     /// Updates this node's address in the membership if it is the only member. A single node can be
@@ -393,8 +405,8 @@ impl Admin {
             )));
         }
         let change = if voters.remove(&id) {
-            self.check_quorum(&voters)
-                .map(|()| ChangeMembers::RemoveVoters([id].into()))?
+            self.check_quorum(&voters)?;
+            ChangeMembers::RemoveVoters([id].into())
         } else {
             ChangeMembers::RemoveNodes([id].into())
         };
@@ -419,32 +431,36 @@ impl Admin {
             )));
         }
         // After a transfer to itself, openraft would refuse entries until another node is elected.
+        // Only confirm that this node leads.
         if to == self.config.id {
             return self.change(should_continue, |_| async { Ok::<_, StoreError>(()) });
         }
+
+        // Wait until the successor answers and has everything that is committed.
         self.check_leads()?;
         let started = Instant::now();
         let head = Some(self.proposer.store.head().0);
         let is_ready = |node: &MemberState| {
             node.id == to && has_responded(node, started) && node.version >= head
         };
-        if !poll_until(started + self.config.timeout().max(PEER_TIMEOUT), || {
-            self.nodes().iter().any(is_ready)
-        }) {
+        let deadline = started + self.config.timeout().max(PEER_TIMEOUT);
+        if !poll_until(deadline, || self.nodes().iter().any(is_ready)) {
             return Err(cluster_error(format!(
                 "node {to} does not answer, or is far behind: see maniac_cluster"
             )));
         }
+
         tracing::info!(node = self.config.id, to, "transferring leadership");
-        // A transaction that is open during the election could conflict with one that starts after it.
+        // A transaction that is open during the election could conflict with one that starts after
+        // it, so hold all write leases until the transfer has ended.
         let leasing = self.leasing.clone();
         let _leases = wait(&self.handle, async move { leasing.drain().await })?;
         self.change(should_continue, |raft| async move {
             raft.trigger().transfer_leader(to).await
         })?;
-        if poll_until(Instant::now() + self.config.timeout(), || {
-            self.leader() == Some(to)
-        }) {
+
+        let deadline = Instant::now() + self.config.timeout();
+        if poll_until(deadline, || self.leader() == Some(to)) {
             Ok(())
         } else {
             Err(cluster_error(format!(

@@ -35,8 +35,6 @@ async fn ask(config: &Config, peers: &Peers, address: &str) -> Result<(), Status
         node: config.id,
         address: config.address(),
     };
-    peers
-        .at(identify(address, peers.tls.as_ref()).await?.node, address)?
-        .change(request)
-        .await
+    let member = identify(address, peers.tls.as_ref()).await?;
+    peers.at(member.node, address)?.change(request).await
 }

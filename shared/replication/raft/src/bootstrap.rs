@@ -34,7 +34,9 @@ enum Answer<C> {
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision<C> {
+    /// Found a new cluster with these voters.
     Found(BTreeMap<u64, Address>),
+    /// Join this existing cluster.
     Join(C),
 }
 
@@ -49,19 +51,22 @@ pub(crate) fn discover(
 ) -> Result<Decision<Identified>, StoreError> {
     let runtime = new_runtime(1)?;
     let tls = config.tls()?;
-    let own = Candidate {
+    let local = Candidate {
         key_id: store.log().master_key_id()?,
         ..candidate(config, store.last_written() > Version(0))
     };
+
+    // Answer every request with an error that carries this node's state.
     let status = Status::with_details(
         Code::Unavailable,
         "this node waits for its cluster",
-        own.encode_to_vec().into(),
+        local.encode_to_vec().into(),
     );
     let listener = wait(runtime.handle(), Listener::bind(config.listen, tls.clone()))??;
     drop(runtime.spawn(listener.serve(tower::service_fn(move |_| {
         ready(Ok::<_, Infallible>(status.clone().into_http()))
     }))));
+
     let deadline = Instant::now() + config.timeout();
     let decision = loop {
         let others = config
@@ -74,17 +79,21 @@ pub(crate) fn discover(
         let has_cluster = answers
             .iter()
             .any(|(_, answer)| matches!(answer, Answer::Member(_)));
-        let decision = decide(config, &own, answers, |found| (found.store, found.cluster))
-            .and_then(|decision| match decision {
-                Decision::Found(_) => check_bucket(config, should_continue).map(|()| decision),
-                Decision::Join(_) => Ok(decision),
-            });
+        let mut decision = decide(config, &local, answers, |member| {
+            (member.store, member.cluster)
+        });
+        if matches!(decision, Ok(Decision::Found(_)))
+            && let Err(reason) = check_bucket(config, should_continue)
+        {
+            decision = Err(reason);
+        }
         if let Err(reason) = &decision
             && has_cluster
-            && own.has_data
+            && local.has_data
             && !store.is_replica()
         {
-            // Applications take the store for the cluster's, and would lose their commits with it.
+            // Applications mistake this store for the cluster's, and would lose their commits when
+            // it is replaced. Fence it, so that it accepts no more.
             NodeFile::set_waiting(store, config, Some(reason.clone()))?;
             store.log().replica().fence()?;
         }
@@ -93,7 +102,8 @@ pub(crate) fn discover(
         }
         std::thread::sleep(RETRY_DELAY);
     };
-    // The port must be free before the node binds it.
+
+    // The port must be free before the node binds it, so wait for the listener to end.
     runtime.shutdown_timeout(PEER_TIMEOUT);
     decision.map_err(|reason| StoreError::AwaitingMembers { reason })
 }
@@ -114,9 +124,11 @@ fn candidate(config: &Config, has_data: bool) -> Candidate {
     }
 }
 
+/// Asks the member at `address` for its state, and returns that with the member's name.
 async fn ask(name: String, address: String, tls: Option<Arc<Tls>>) -> (String, Answer<Identified>) {
-    let answer = identify(&address, tls.as_ref()).await.map_or_else(
-        |status| match Candidate::decode(status.details()) {
+    let answer = match identify(&address, tls.as_ref()).await {
+        Ok(member) => Answer::Member(member),
+        Err(status) => match Candidate::decode(status.details()) {
             Ok(candidate) if !candidate.members.is_empty() => Answer::Candidate(candidate),
             _ => Answer::Silent(format!(
                 "{address}, {}: {}",
@@ -124,15 +136,14 @@ async fn ask(name: String, address: String, tls: Option<Arc<Tls>>) -> (String, A
                 status.message()
             )),
         },
-        Answer::Member,
-    );
+    };
     (name, answer)
 }
 
 /// Returns the decision, or the reason to wait. `key` distinguishes clusters.
 fn decide<C, K: PartialEq>(
     config: &Config,
-    own: &Candidate,
+    local: &Candidate,
     answers: Vec<(String, Answer<C>)>,
     key: impl Fn(&C) -> K,
 ) -> Result<Decision<C>, String> {
@@ -141,20 +152,20 @@ fn decide<C, K: PartialEq>(
     let mut voters = BTreeMap::new();
     for (name, answer) in answers
         .into_iter()
-        .chain([(own.name.clone(), Answer::Candidate(own.clone()))])
+        .chain([(local.name.clone(), Answer::Candidate(local.clone()))])
     {
         match answer {
             Answer::Member(cluster) => clusters.push((name, cluster)),
             Answer::Silent(reason) => obstacles.push(format!("member {name} does not answer at {reason}")),
             Answer::Candidate(other)
-                if (&other.members, &other.seed, &other.name) != (&own.members, &own.seed, &name) =>
+                if (&other.members, &other.seed, &other.name) != (&local.members, &local.seed, &name) =>
             {
                 obstacles.push(format!("member {name} has other `members`, or another `seed` or `name`"));
             }
-            Answer::Candidate(other) if other.key_id != own.key_id => obstacles.push(format!(
+            Answer::Candidate(other) if other.key_id != local.key_id => obstacles.push(format!(
                 "the keys of member {name} and of this one differ: stop the wrong one, correct its key, and delete its empty store"
             )),
-            Answer::Candidate(other) if other.has_data && own.seed.as_ref() != Some(&name) => {
+            Answer::Candidate(other) if other.has_data && local.seed.as_ref() != Some(&name) => {
                 obstacles.push(format!(
                     "member {name} has data: name it as the `seed` on all members, or move its store away"
                 ));
@@ -162,32 +173,43 @@ fn decide<C, K: PartialEq>(
             Answer::Candidate(other) => voters.extend([(other.node, Address(config.members[&name].clone()))]),
         }
     }
+
+    // If a cluster exists already, the only choice is to join it.
     if let Some((name, cluster)) = clusters.pop() {
-        return match clusters
+        if let Some((other, _)) = clusters
             .iter()
             .find(|(_, other)| key(other) != key(&cluster))
         {
-            Some((other, _)) => Err(format!(
+            return Err(format!(
                 "members {other} and {name} belong to different clusters: stop the obsolete one"
-            )),
-            None if own.has_data => Err(format!(
+            ));
+        }
+        if local.has_data {
+            return Err(format!(
                 "member {name} belongs to a cluster, and this store has data from outside it, so it accepts no commit: \
                  stop the service and its applications, move the store away, and start them again. \
                  `maniac cluster recover` copies the moved store's data into a standalone store"
-            )),
-            None => Ok(Decision::Join(cluster)),
-        };
+            ));
+        }
+        return Ok(Decision::Join(cluster));
     }
-    match own.seed.as_ref().or(config.members.keys().next()) {
-        _ if !obstacles.is_empty() => Err(obstacles.join("; ")),
-        Some(founder) if *founder != own.name => Err(format!(
+
+    if !obstacles.is_empty() {
+        return Err(obstacles.join("; "));
+    }
+    // The seed founds the cluster. Without a seed, the first member does.
+    if let Some(founder) = local.seed.as_ref().or(config.members.keys().next())
+        && *founder != local.name
+    {
+        return Err(format!(
             "member {founder} has yet to found it: see its status"
-        )),
-        _ => Ok(Decision::Found(voters)),
+        ));
     }
+    Ok(Decision::Found(voters))
 }
 
-/// A backup in the bucket may be all that is left of an earlier cluster.
+/// Refuses to found a cluster whose bucket has a backup, which may be all that is left of an
+/// earlier cluster.
 fn check_bucket(config: &Config, should_continue: &dyn Fn() -> bool) -> Result<(), String> {
     let Some((url, options)) = &config.bucket else {
         return Ok(());

@@ -23,13 +23,15 @@ use crate::admin::{ShouldContinue, await_change};
 use crate::config::{TIMEOUT, cluster_error, misconfigured};
 use crate::member::{failure, running};
 use crate::node_file::{NodeFile, check_in_place};
-use crate::progress::Progress;
+use crate::progress::ProgressReceiver;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::transport::{
     ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long `wait_until_current` sleeps before it checks that the node still exists.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a request whose answer only serves an error message.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(300);
 /// The nodes exchange their lock holders once in this time, so asking more often is useless.
@@ -101,13 +103,13 @@ pub fn node_named(store: &Store, name: &str) -> Result<u64, StoreError> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
-    let known: Vec<String> = nodes
+    let names: Vec<String> = nodes
         .into_iter()
         .map(|node| node.name.unwrap_or(node.id.to_string()))
         .collect();
     Err(misconfigured(format!(
         "the cluster has no member named {name:?}; its members are: {}",
-        known.join(", ")
+        names.join(", ")
     )))
 }
 
@@ -204,16 +206,21 @@ struct Client {
     socket: Mutex<Socket>,
     /// Everything committed before this time is known to be visible locally.
     fresh_as_of: Mutex<Option<Instant>>,
-    /// The holders of write locks on other nodes, and the time at which this process has asked.
-    remote_holders: Mutex<Option<(Instant, Vec<LockHolder>)>>,
+    remote_holders: Mutex<Option<RemoteHolders>>,
+}
+
+/// The holders of write locks on other nodes, as this process last saw them.
+struct RemoteHolders {
+    asked_at: Instant,
+    holders: Vec<LockHolder>,
 }
 
 /// Returns the commit timeout.
 fn timeout(store: &Store) -> Duration {
-    running(store).map_or_else(
-        || NodeFile::timeout(store),
-        |member| member.admin.config.timeout(),
-    )
+    match running(store) {
+        Some(member) => member.admin.config.timeout(),
+        None => NodeFile::timeout(store),
+    }
 }
 
 #[derive(Default)]
@@ -233,13 +240,13 @@ impl Cluster for Client {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError> {
         let deadline = Instant::now() + timeout(store) + transfer_time(entry.bytes().len());
-        let left = || deadline.saturating_duration_since(Instant::now());
+        let time_left = || deadline.saturating_duration_since(Instant::now());
         let mut entry = entry.clone();
         let mut is_in_doubt = false;
         let version = loop {
             let committed = match running(store) {
-                Some(member) => member.commit(&entry, durability, left(), written),
-                None => self.commit_over_socket(store, &entry, durability, left(), written),
+                Some(member) => member.commit(&entry, durability, time_left(), written),
+                None => self.commit_over_socket(store, &entry, durability, time_left(), written),
             };
             match committed {
                 Ok(Acknowledged::Committed(version)) => break version,
@@ -249,7 +256,7 @@ impl Cluster for Client {
                     // are rejected.
                     is_in_doubt = is_in_doubt || failure.is_in_doubt;
                     durability = Durability::Full;
-                    if failure.is_final || left() < 2 * RETRY_DELAY {
+                    if failure.is_final || time_left() < 2 * RETRY_DELAY {
                         tracing::warn!(is_in_doubt, reason = failure.reason, "commit failed");
                         return Err(CommitError {
                             is_in_doubt,
@@ -260,6 +267,9 @@ impl Cluster for Client {
                     tracing::debug!(is_in_doubt, reason = failure.reason, "retrying commit");
                 }
             }
+
+            // An entry is bound to a term if it builds on a pending commit. How to retry it depends
+            // on what has become of that base.
             if entry.header().term > Term(0) {
                 match store.cluster_node().base_state(&entry, truncations) {
                     BaseState::InDoubt => (),
@@ -269,9 +279,9 @@ impl Cluster for Client {
                     }
                     // Another node may still have the entry and its base, and become leader. If it
                     // commits them, they are at or before its head.
-                    BaseState::Lost => match self.leader_head(store, left()) {
+                    BaseState::Lost => match self.leader_head(store, time_left()) {
                         Ok(head) => break head,
-                        Err(error) if left() < RETRY_DELAY => {
+                        Err(error) if time_left() < RETRY_DELAY => {
                             return Err(StoreError::InDoubt {
                                 reason: error.to_string(),
                             });
@@ -284,7 +294,11 @@ impl Cluster for Client {
             }
             std::thread::sleep(RETRY_DELAY);
         };
-        if !store.wait_until(Some(left().max(RETRY_DELAY)), || store.head() >= version)? {
+
+        // Return only when the commit is visible on this node.
+        if !store.wait_until(Some(time_left().max(RETRY_DELAY)), || {
+            store.head() >= version
+        })? {
             let reason = format!(
                 "the outcome is decided as of version {version}, which this node has not received yet"
             );
@@ -316,23 +330,26 @@ impl Cluster for Client {
             };
             tracing::debug!(%branch, error = status.message(), "cannot acquire the write lease");
             if running(store).is_none() {
-                check_in_place(store).and_then(|()| NodeFile::current(store))?;
+                // Retrying is useless if the store has been moved or no process runs its node.
+                check_in_place(store)?;
+                NodeFile::current(store)?;
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
-            let left = timeout(store)
+            let time_left = timeout(store)
                 .saturating_sub(waited)
                 .max(busy_timeout)
                 .saturating_sub(started.elapsed());
-            match CommitError::from(status) {
-                CommitError {
-                    is_final: true,
-                    reason,
-                    ..
-                } => return Err(CommitError::rejected(reason).into()),
-                _ if !left.is_zero() => std::thread::sleep(left.min(RETRY_DELAY)),
-                CommitError { reason, .. } => return Err(StoreError::NoLeader { reason }),
+            let CommitError {
+                is_final, reason, ..
+            } = CommitError::from(status);
+            if is_final {
+                return Err(CommitError::rejected(reason).into());
             }
+            if time_left.is_zero() {
+                return Err(StoreError::NoLeader { reason });
+            }
+            std::thread::sleep(time_left.min(RETRY_DELAY));
         }
     }
 
@@ -359,7 +376,9 @@ impl Cluster for Client {
                 store.cluster_node().check_confirmed()?;
                 return Err(not_current(reason.to_string(), true));
             }
-            if store.wait_until(Some(5 * RETRY_DELAY), || store.cluster_node().is_current())? {
+            if store.wait_until(Some(LIVENESS_CHECK_INTERVAL), || {
+                store.cluster_node().is_current()
+            })? {
                 return Ok(());
             }
             let timeout = match &config {
@@ -372,6 +391,7 @@ impl Cluster for Client {
             }
         }
 
+        // The wait has timed out. Ask the leader once, so that the error can give the cause.
         store.cluster_node().check_confirmed()?;
         let reason = match self.leader_head(store, DIAGNOSIS_TIMEOUT) {
             Ok(head) if store.head() >= head => return Ok(()),
@@ -387,15 +407,14 @@ impl Cluster for Client {
     }
 
     fn lease_holder(&self, store: &Store, branch: BranchId) -> Option<LockHolder> {
-        let mut known = self.remote_holders.lock();
-        known.take_if(|(asked_at, _)| asked_at.elapsed() > HOLDERS_MAX_AGE);
-        let (_, holders) = known.get_or_insert_with(|| {
-            (
-                Instant::now(),
-                self.ask_for_remote_holders(store).unwrap_or_default(),
-            )
+        let mut cached = self.remote_holders.lock();
+        cached.take_if(|cached| cached.asked_at.elapsed() > HOLDERS_MAX_AGE);
+        let remote = cached.get_or_insert_with(|| RemoteHolders {
+            asked_at: Instant::now(),
+            holders: self.ask_for_remote_holders(store).unwrap_or_default(),
         });
-        holders
+        remote
+            .holders
             .iter()
             .find(|holder| holder.branch == branch)
             .cloned()
@@ -411,26 +430,27 @@ impl Cluster for Client {
         }
         let timeout = timeout(store);
         let deadline = Instant::now() + timeout;
-        let left = || deadline.saturating_duration_since(Instant::now());
+        let time_left = || deadline.saturating_duration_since(Instant::now());
+        let catch_up = || {
+            let head = self.leader_head(store, time_left())?;
+            if store.wait_until(Some(time_left()), || store.head() >= head)? {
+                Ok(())
+            } else {
+                Err(cluster_error(format!(
+                    "this node has not received version {head} yet"
+                )))
+            }
+        };
+
         loop {
             let requested_at = Instant::now();
             check_in_place(store)?;
-            let caught_up = self.leader_head(store, left()).and_then(|head| {
-                let is_visible = store.wait_until(Some(left()), || store.head() >= head)?;
-                if is_visible {
-                    Ok(())
-                } else {
-                    Err(cluster_error(format!(
-                        "this node has not received version {head} yet"
-                    )))
-                }
-            });
-            match caught_up {
+            match catch_up() {
                 Ok(()) => {
                     *self.fresh_as_of.lock() = Some(requested_at);
                     return Ok(());
                 }
-                Err(error) if left() < RETRY_DELAY => {
+                Err(error) if time_left() < RETRY_DELAY => {
                     return Err(StoreError::NotCurrent {
                         path: store.path().to_owned(),
                         reason: format!(
@@ -464,9 +484,11 @@ impl Client {
             Some(member) => member.proposer.nodes_with_locks(),
             None => {
                 let (runtime, peer) = self.connect(store).ok()?;
-                wait(&runtime, async move { peer.nodes(DIAGNOSIS_TIMEOUT).await })
-                    .ok()?
-                    .ok()?
+                let request = async move { peer.nodes(DIAGNOSIS_TIMEOUT).await };
+                let Ok(Ok(nodes)) = wait(&runtime, request) else {
+                    return None;
+                };
+                nodes
             }
         };
         nodes.retain(|node| !node.is_here);
@@ -484,7 +506,7 @@ impl Client {
     ) -> Result<Acknowledged, CommitError> {
         let (runtime, peer) = self.connect(store).map_err(CommitError::rejected)?;
         let entry = entry.clone();
-        let (reporter, progress) = Progress::new();
+        let (reporter, progress) = ProgressReceiver::new();
         drop(runtime.spawn(async move {
             let notify = |stage, version| {
                 if stage == Stage::Acknowledged {
@@ -507,10 +529,8 @@ impl Client {
     ) -> Result<Option<Lease>, Status> {
         let (runtime, peer) = self.connect(store).map_err(unavailable)?;
         let ask = async move {
-            Ok(peer
-                .lease(branch, None, busy_timeout)
-                .await?
-                .map(|grant| grant.lease))
+            let grant = peer.lease(branch, None, busy_timeout).await?;
+            Ok(grant.map(|grant| grant.lease))
         };
         wait(&runtime, ask).map_err(unavailable)?
     }
@@ -540,9 +560,12 @@ impl Client {
             Some(runtime) => runtime.handle(),
             None => runtime.insert(BackgroundRuntime::start(1)?).handle(),
         };
-        if let Some((peer, _)) = connection.as_ref().filter(|(_, task)| !task.is_finished()) {
+        if let Some((peer, exit_watcher)) = connection.as_ref()
+            && !exit_watcher.is_finished()
+        {
             return Ok((runtime.clone(), peer.clone()));
         }
+
         check_in_place(store)?;
         let NodeFile { socket, config, .. } = NodeFile::current(store)?;
         let id = store.id();

@@ -132,31 +132,34 @@ pub(crate) fn is_local(address: &str) -> bool {
 
 /// Checks `members`, and derives the settings that it replaces. The id is chosen at the start.
 fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
-    let given = |names: &[&'static str]| {
+    let first_given = |names: &[&'static str]| {
         names
             .iter()
             .copied()
             .find(|name| settings.contains_key(*name))
     };
     let Some(members) = settings.get("members") else {
-        return given(&["name", "seed"])
-            .map_or(Ok(()), |name| Err(format!("`{name}` needs `members`")));
+        if let Some(name) = first_given(&["name", "seed"]) {
+            return Err(format!("`{name}` needs `members`"));
+        }
+        return Ok(());
     };
-    if let Some(name) = given(&["id", "join", "advertise"]) {
+    if let Some(name) = first_given(&["id", "join", "advertise"]) {
         return Err(format!("`members` replaces `{name}`: remove that setting"));
     }
+
     let members = BTreeMap::<String, String>::deserialize(members)
         .map_err(|error| format!("`members` must map names to addresses: {error}"))?;
     let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let mut seen = BTreeSet::new();
-    if let Some((name, address)) = members
-        .iter()
-        .find(|(_, address)| port(address).is_none() || !seen.insert(*address))
-    {
-        return Err(format!(
-            "member {name} needs an address of its own, as host:port; got {address:?}"
-        ));
+    for (name, address) in &members {
+        if port(address).is_none() || !seen.insert(address) {
+            return Err(format!(
+                "member {name} needs an address of its own, as host:port; got {address:?}"
+            ));
+        }
     }
+
     let address_of = |setting: &str| {
         let address = settings
             .get(setting)
@@ -172,24 +175,21 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
         address_of("seed")?;
     }
     let address = address_of("name")?;
+
+    // By default, a member on another machine listens on all interfaces.
     let listen = if is_local(address) {
         address.replace("localhost", "127.0.0.1")
     } else {
-        format!(
-            "{}:{}",
-            if address.starts_with('[') {
-                "[::]"
-            } else {
-                "0.0.0.0"
-            },
-            port(address).unwrap_or(0)
-        )
+        let any_host = if address.starts_with('[') {
+            "[::]"
+        } else {
+            "0.0.0.0"
+        };
+        format!("{any_host}:{}", port(address).unwrap_or(0))
     };
     settings.entry("listen").or_insert(listen.into());
-    settings.extend([
-        ("id".into(), 0.into()),
-        ("advertise".into(), address.clone().into()),
-    ]);
+    settings.insert("id".into(), 0.into());
+    settings.insert("advertise".into(), address.clone().into());
     Ok(())
 }
 
@@ -207,7 +207,9 @@ impl Config {
         let mut settings = serde_json::from_str(text).map_err(invalid)?;
         expand_members(&mut settings).map_err(misconfigured)?;
         let mut config: Config = serde_json::from_value(settings.into()).map_err(invalid)?;
-        // The files are read again later, when the working directory may have changed.
+
+        // The files are read again later, when the working directory may have changed, so make
+        // their paths absolute.
         for file in [
             &mut config.tls_cert,
             &mut config.tls_key,
@@ -218,6 +220,7 @@ impl Config {
         {
             *file = std::path::absolute(&*file).map_err(misconfigured)?;
         }
+
         if config.listen.ip().is_unspecified() && config.advertise.is_none() {
             return Err(misconfigured(format!(
                 "{} is not an address that other nodes can reach: set \"advertise\" too",
@@ -233,6 +236,7 @@ impl Config {
         if config.timeout().is_zero() {
             return Err(misconfigured("timeout must be at least 1 ms"));
         }
+
         let addresses = [
             Some(config.address()),
             Some(config.listen.to_string()),
@@ -243,13 +247,15 @@ impl Config {
             .flatten()
             .chain(config.members.values().cloned())
             .find(|address| !is_local(address));
-        match remote {
-            Some(address) if config.tls_cert.is_none() => Err(misconfigured(format!(
+        if let Some(address) = remote
+            && config.tls_cert.is_none()
+        {
+            return Err(misconfigured(format!(
                 "{address} is not on this machine: nodes need a certificate to connect over TLS; \
                  set tls_cert, tls_key and tls_ca"
-            ))),
-            _ => Ok(config),
+            )));
         }
+        Ok(config)
     }
 
     /// Checks the TLS files without starting a node.
@@ -257,11 +263,12 @@ impl Config {
     /// # Errors
     /// `BadNode` if one cannot be read, or other nodes would refuse the certificate.
     pub fn check_files(&self) -> Result<(), StoreError> {
-        self.tls()?
-            .and_then(|tls| tls.defect())
-            .map_or(Ok(()), |defect| {
-                Err(misconfigured(format!("other nodes would refuse {defect}")))
-            })
+        if let Some(tls) = self.tls()?
+            && let Some(defect) = tls.defect()
+        {
+            return Err(misconfigured(format!("other nodes would refuse {defect}")));
+        }
+        Ok(())
     }
 
     /// Returns how old a default read may be. It covers the time between two confirmations, and an
@@ -291,15 +298,12 @@ impl Config {
 
     /// Compares two configurations, ignoring what matters only on the first start.
     pub(crate) fn is_same_node(&self, other: &Config) -> bool {
-        Config {
+        let lasting_part = |config: &Config| Config {
             join: None,
             bucket: None,
-            ..self.clone()
-        } == Config {
-            join: None,
-            bucket: None,
-            ..other.clone()
-        }
+            ..config.clone()
+        };
+        lasting_part(self) == lasting_part(other)
     }
 
     pub(crate) fn address(&self) -> String {
@@ -324,12 +328,13 @@ impl Config {
 
     /// Loads the TLS files, if any are configured.
     pub(crate) fn tls(&self) -> Result<Option<Arc<Tls>>, StoreError> {
-        Tls::open(
-            [&self.tls_cert, &self.tls_key, &self.tls_ca],
-            self.advertise
-                .as_deref()
-                .filter(|_| !self.members.is_empty()),
-        )
+        // Only `members` tells for certain at which address the other nodes connect.
+        let address = if self.members.is_empty() {
+            None
+        } else {
+            self.advertise.as_deref()
+        };
+        Tls::open([&self.tls_cert, &self.tls_key, &self.tls_ca], address)
     }
 }
 

@@ -22,16 +22,17 @@ pub async fn seek_reelection<R: AsyncRuntime>(
     node: &Node,
     raft: &Raft<TypeConfig<R>, StateMachine<R>>,
 ) -> Result<(), Fatal<TypeConfig<R>>> {
-    match node
-        .state()
-        .vote
-        .filter(|_| node.store.corruption_marker().read().is_none())
-    {
-        Some(vote) if vote.elected && vote.node == *raft.node_id() => {
-            raft.trigger().elect(false).await
-        }
-        _ => Ok(()),
+    let Some(vote) = node.state().vote else {
+        return Ok(());
+    };
+    // A node with corrupt files should not lead, so it leaves the election to the others.
+    if node.store.corruption_marker().read().is_some() {
+        return Ok(());
     }
+    if vote.elected && vote.node == *raft.node_id() {
+        raft.trigger().elect(false).await?;
+    }
+    Ok(())
 }
 
 /// Handles a vote request. A node that has recently heard from its leader refuses all candidates
@@ -44,6 +45,7 @@ pub async fn vote<R: AsyncRuntime>(
     mut request: VoteRequest<TypeConfig<R>>,
 ) -> Result<VoteResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {
     let current = raft.metrics().borrow_watched().vote.leader_id;
+    // Present the leader's own candidacy as a leadership transfer, which openraft does not refuse.
     if current.voted_for == request.vote.leader_id.voted_for {
         request.leadership_transfer_from = Some(openraft::Vote::new_committed(
             current.term,
@@ -57,7 +59,7 @@ pub async fn vote<R: AsyncRuntime>(
 pub(crate) async fn log_state_changes<R: AsyncRuntime>(
     raft: &Raft<TypeConfig<R>, StateMachine<R>>,
 ) {
-    // The full metrics would wake this task on every commit.
+    // The full metrics would wake this task on every commit, so watch only the server's.
     let mut metrics = raft.server_metrics();
     let mut last_election = None;
     let mut last_members = None;
@@ -65,11 +67,10 @@ pub(crate) async fn log_state_changes<R: AsyncRuntime>(
         let current = metrics.borrow_watched().clone();
         let node = current.id;
         let members = current.membership_config;
-        let election @ (role, term, leader) = (
-            current.state,
-            current.vote.leader_id.term,
-            current.current_leader,
-        );
+        let role = current.state;
+        let term = current.vote.leader_id.term;
+        let leader = current.current_leader;
+        let election = (role, term, leader);
         if last_election.replace(election) != Some(election) {
             match leader {
                 Some(leader) => tracing::info!(node, ?role, term, leader, "leader elected"),

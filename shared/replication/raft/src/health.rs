@@ -32,11 +32,14 @@ impl Report {
     /// Returns the reason why the node should neither lead nor receive requests.
     pub(crate) fn problem(&self, store: &Store) -> Option<String> {
         let is_current = self.has_caught_up && store.cluster_node().is_current();
-        let state = match () {
-            () if self.is_stopping => Some("this node is stopping"),
-            () => (!is_current).then_some("this node has not caught up with a leader"),
+        let lifecycle_problem = if self.is_stopping {
+            Some("this node is stopping")
+        } else if !is_current {
+            Some("this node has not caught up with a leader")
+        } else {
+            None
         };
-        self.defect.clone().or(state.map(String::from))
+        self.defect.clone().or(lifecycle_problem.map(String::from))
     }
 }
 
@@ -49,6 +52,7 @@ impl Health {
         }
     }
 
+    /// Records that `version` from the leader of `term` has not arrived in time.
     pub(crate) fn record_lag(&self, term: u64, version: Version) {
         let mut overdue = self.overdue.lock();
         *overdue = (term, version).max(*overdue);

@@ -32,7 +32,8 @@ pub(crate) async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
         }
         store.log().head().set_current_until(current_until_ns);
 
-        // The cluster cannot tolerate the next failure before a new member votes.
+        // The cluster cannot tolerate the next failure before a new member votes, so a joining node
+        // does not report itself as caught up.
         let is_joining = store.log().replica().is_joining();
         health.report.lock().has_caught_up = !is_joining;
         let interval = if is_joining { POLL_INTERVAL } else { INTERVAL };
@@ -49,22 +50,26 @@ pub(crate) async fn check_defects(admin: Arc<Admin>) {
         health,
         ..
     } = &*admin.proposer;
-    let mut verified = None;
+    let mut last_corruption = None;
     let tls = peers.tls.as_deref();
     loop {
         let corruption = store.corruption_marker().read();
-        if std::mem::replace(&mut verified, corruption.clone()) != corruption
-            && corruption.is_some()
-        {
+        let has_changed = corruption != last_corruption;
+        last_corruption = corruption.clone();
+        if has_changed && corruption.is_some() {
             let store = store.clone();
-            // The error may have been transient, or the files may have been repaired since.
+            // The error may have been transient, or the files may have been repaired since, so
+            // check the store again.
             drop(spawn_blocking(move || store.fsck().check()));
         }
+
         let advice = "Stop the node and its applications, delete its store, and let it join again";
-        let corruption =
-            corruption.map(|reason| format!("this node's copy is corrupt: {reason}. {advice}"));
-        let defect =
-            corruption.or_else(|| Some(format!("other nodes refuse {}: renew it", tls?.defect()?)));
+        let defect = match corruption {
+            Some(reason) => Some(format!("this node's copy is corrupt: {reason}. {advice}")),
+            None => tls
+                .and_then(|tls| tls.defect())
+                .map(|defect| format!("other nodes refuse {defect}: renew it")),
+        };
         let must_resign = defect.is_some() && admin.proposer.leads();
         health.report.lock().certificate_expiry = tls.and_then(|tls| tls.current().expiry());
         health.report.lock().defect = defect;

@@ -21,25 +21,26 @@ pub(crate) fn query_cluster(config: &Config, address: &str) -> Result<Identified
     let tls = config.tls()?;
     let join = address.to_owned();
     let tls_hint = tls_hint(tls.as_deref());
-    let within = config.timeout();
-    let found = wait(runtime.handle(), async move {
-        let found = identify(&join, tls.as_ref()).await?;
-        let deadline = Instant::now() + within;
+    let timeout = config.timeout();
+    let response = wait(runtime.handle(), async move {
+        let member = identify(&join, tls.as_ref()).await?;
+        let deadline = Instant::now() + timeout;
         loop {
-            let nodes = found.peer.nodes(within).await?;
-            // A node that has just created its cluster does not list itself yet.
+            let nodes = member.peer.nodes(timeout).await?;
+            // A node that has just created its cluster does not list itself yet, so ask again.
             if nodes.iter().any(|node| node.is_here) || Instant::now() > deadline {
-                return Ok::<_, Status>((nodes, found));
+                return Ok::<_, Status>((nodes, member));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
-    });
-    let (nodes, found) = found?.map_err(|status| {
+    })?;
+    let (nodes, member) = response.map_err(|status| {
         cluster_error(format!(
             "{address} does not answer, {tls_hint}: {}",
             status.message()
         ))
     })?;
+
     // A node outside the cluster cannot know which ids are taken.
     if !nodes.iter().any(|node| node.is_here) {
         return Err(misconfigured(format!(
@@ -53,5 +54,5 @@ pub(crate) fn query_cluster(config: &Config, address: &str) -> Result<Identified
             "the cluster has a node {id} already: an empty store needs a new id, and maniac_cluster_remove({id}) removes the old node"
         )));
     }
-    Ok(found)
+    Ok(member)
 }

@@ -8,6 +8,18 @@
 //!            ──apply───> StateMachine ───> HEAD: the entries become visible
 //! ```
 //!
+//! # Where to start
+//!
+//! - [`create`] founds a cluster, and [`start()`] runs a node of one. Both take a [`Config`].
+//! - [`attach`] routes a process's commits to the node, which another process may run.
+//! - [`nodes`] lists the members, and [`change`] changes the membership or the leader.
+//! - [`open_read_replica`] opens a local copy of the cluster that a [`ClusterUrl`] names.
+//!
+//! The consensus algorithm is openraft's. The log's files belong to `maniac-log`, and branches and
+//! checkpoints to `maniac-store`.
+//!
+//! # Modules
+//!
 //! `storage` implements openraft's storage traits, `leader` is the write path, and `transport` is
 //! the gRPC layer. [`start()`] assembles them on a private runtime. [`Node`], [`LogStore`] and the
 //! other parts are exported so that tests can assemble them in a simulation.

@@ -27,7 +27,7 @@ use crate::leader::proposals::LEADERSHIP_LOST;
 use crate::membership::Address;
 use crate::node::{Node, base_config};
 use crate::node_file::{NodeFile, check_in_place};
-use crate::progress::Progress;
+use crate::progress::ProgressReceiver;
 use crate::purge::run_maintenance;
 use crate::runtime::{new_runtime, wait};
 use crate::storage::appender::Outcome;
@@ -83,12 +83,13 @@ struct Standby {
     failure: Option<String>,
 }
 
-/// Returns the reason why this process cannot run the node. A full disk could not record it.
+/// Returns the reason why this process cannot run the node. It is kept in memory, because a full
+/// disk could not record it.
 pub(crate) fn failure(store: &Store) -> Option<String> {
     STANDBYS
         .lock()
         .iter()
-        .find(|other| std::ptr::eq(other.store.as_ptr(), store))?
+        .find(|standby| std::ptr::eq(standby.store.as_ptr(), store))?
         .failure
         .clone()
 }
@@ -107,19 +108,23 @@ pub fn is_started(store: &Store) -> bool {
     STANDBYS
         .lock()
         .iter()
-        .any(|other| std::ptr::eq(other.store.as_ptr(), store))
+        .any(|standby| std::ptr::eq(standby.store.as_ptr(), store))
         || running(store).is_some()
 }
 
 /// Applies a change that another process has requested. That of another node is not forwarded
 /// again.
-fn apply_change(store: &Store, change: &ChangeRequest, forwards: bool) -> Result<(), StoreError> {
+fn apply_change(
+    store: &Store,
+    change: &ChangeRequest,
+    may_forward: bool,
+) -> Result<(), StoreError> {
     let admin = running(store)
         .ok_or_else(|| cluster_error("the node is stopping"))?
         .admin
         .clone();
     let is_running = || running(store).is_some_and(|member| Arc::ptr_eq(&member.admin, &admin));
-    if forwards {
+    if may_forward {
         admin.submit(change, &is_running)
     } else {
         admin.apply(change, &is_running)
@@ -145,27 +150,14 @@ pub(crate) fn stand_by(
     config: &Config,
     failure: Option<String>,
 ) -> Result<(), StoreError> {
-    let weak = Arc::downgrade(store);
+    let weak_store = Arc::downgrade(store);
     let config = config.clone();
     let mut has_failed = failure.is_some();
     STANDBYS.lock().push(Standby {
-        store: weak.clone(),
+        store: weak_store.clone(),
         failure,
     });
-    let take_over = move |store: Arc<Store>| {
-        let is_wanted = || NodeFile::current(&store).is_ok();
-        let lock = if is_wanted() {
-            store.cluster_node().try_lock()?
-        } else {
-            None
-        };
-        // The node may have been stopped just before the lock was released.
-        let Some(lock) = lock.filter(|_| is_wanted()) else {
-            return Ok(false);
-        };
-        check_in_place(&store)?;
-        run(&store, &config, lock, Origin::Existing).map(|()| true)
-    };
+
     let poll = move || {
         loop {
             std::thread::sleep(if has_failed {
@@ -174,21 +166,65 @@ pub(crate) fn stand_by(
                 STANDBY_INTERVAL
             });
             let mut standbys = STANDBYS.lock();
-            let Some(index) = standbys.iter().position(|other| other.store.ptr_eq(&weak)) else {
+            let Some(index) = standbys
+                .iter()
+                .position(|standby| standby.store.ptr_eq(&weak_store))
+            else {
+                // `stop` has removed this standby.
                 return;
             };
-            match weak.upgrade().map(&take_over) {
-                None | Some(Ok(true)) => return drop(standbys.remove(index)),
-                Some(outcome) => {
-                    standbys[index].failure = outcome.err().map(|error| error.to_string())
+            match weak_store
+                .upgrade()
+                .map(|store| try_take_over(&store, &config))
+            {
+                // The store was closed, or this process runs the node now.
+                None | Some(Ok(true)) => {
+                    standbys.remove(index);
+                    return;
                 }
+                Some(Ok(false)) => standbys[index].failure = None,
+                Some(Err(error)) => standbys[index].failure = Some(error.to_string()),
             }
             has_failed = standbys[index].failure.is_some();
         }
     };
-    threads::spawn("maniac-standby", poll)
-        .map(drop)
-        .map_err(cluster_error)
+    threads::spawn("maniac-standby", poll).map_err(cluster_error)?;
+    Ok(())
+}
+
+/// Runs the node if it should run and no other process holds its lock. Returns true if it did.
+fn try_take_over(store: &Arc<Store>, config: &Config) -> Result<bool, StoreError> {
+    let should_run = || NodeFile::current(store).is_ok();
+    if !should_run() {
+        return Ok(false);
+    }
+    let Some(lock) = store.cluster_node().try_lock()? else {
+        return Ok(false);
+    };
+    // The node may have been stopped just before the lock was released, so check again.
+    if !should_run() {
+        return Ok(false);
+    }
+    check_in_place(store)?;
+    run(store, config, lock, Origin::Existing)?;
+    Ok(true)
+}
+
+/// Returns openraft's settings for a node.
+fn raft_settings(store: &Store, config: &Config) -> Result<openraft::Config, StoreError> {
+    let settings = openraft::Config {
+        cluster_name: format!("{:032x}", store.id().0),
+        heartbeat_interval: HEARTBEAT_MS,
+        election_timeout_min: config.election_ms(),
+        election_timeout_max: 2 * config.election_ms(),
+        // `run_maintenance` triggers snapshots and purges instead.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        // An older copy that was started while the leader was unreachable is brought up to date.
+        allow_log_reversion: Some(true),
+        ..base_config()
+    };
+    settings.validate().map_err(cluster_error)
 }
 
 /// Assembles the node on a new runtime.
@@ -202,19 +238,23 @@ pub(crate) fn run(
     let runtime = new_runtime(THREADS)?;
     let id = config.id;
     let listen = config.listen;
+
     // A killed node leaves its last confirmation behind, and the cluster may have moved on since.
+    // Revoke it, so that readers wait for a new one.
     store.log().head().set_current_until(0);
     // Bind first, so that the store does not become a node if the address is in use.
     let port = wait(runtime.handle(), Listener::bind(listen, tls.clone()))??;
-    let node = Node::open(
-        store.clone(),
-        Arc::new(WorkerThread::new().map_err(cluster_error)?),
-    )
-    .map_err(cluster_error)?;
+
+    // Open the store as a node, and record its cluster.
+    let worker = WorkerThread::new().map_err(cluster_error)?;
+    let node = Node::open(store.clone(), Arc::new(worker)).map_err(cluster_error)?;
     // Under another id, the store would impersonate a node whose vote and entries it lacks.
-    if let Some(own) = NodeFile::id(store).filter(|own| *own != id && !node.is_new()) {
+    if let Some(stored_id) = NodeFile::id(store)
+        && stored_id != id
+        && !node.is_new()
+    {
         return Err(misconfigured(format!(
-            "this store is node {own}, not {id}: start it with \"id\": {own}"
+            "this store is node {stored_id}, not {id}: start it with \"id\": {stored_id}"
         )));
     }
     match &origin {
@@ -222,20 +262,10 @@ pub(crate) fn run(
         Origin::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
         Origin::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
     }
+
+    // Start Raft and the two gRPC servers on the node's runtime.
     let peers = Peers::new(store.id(), node.state().cluster, id, tls);
-    let settings = openraft::Config {
-        cluster_name: format!("{:032x}", store.id().0),
-        heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: config.election_ms(),
-        election_timeout_max: 2 * config.election_ms(),
-        // `run_maintenance` triggers snapshots and purges instead.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX,
-        // An older copy that was started while the leader was unreachable is brought up to date.
-        allow_log_reversion: Some(true),
-        ..base_config()
-    };
-    let settings = Arc::new(settings.validate().map_err(cluster_error)?);
+    let settings = Arc::new(raft_settings(store, config)?);
     let pace = Arc::new(BatchPacer::default());
     let reachability = Arc::new(Reachability::new(Duration::from_millis(
         settings.election_timeout_max,
@@ -246,7 +276,7 @@ pub(crate) fn run(
         peers: peers.clone(),
         pace: pace.clone(),
     };
-    let begin = async move {
+    let start_raft = async move {
         let log = LogStore::new(node.clone())?;
         let machine = StateMachine::new(node.clone());
         let (listener, socket) = socket::listen(&**node.log().disk(), node.store.path())?;
@@ -264,12 +294,14 @@ pub(crate) fn run(
         let proposer = Arc::new(Proposer::new(id, node, raft.clone(), peers, reachability));
         let leasing = Arc::new(Leasing::new(proposer.clone()));
         let service = Service::new(proposer.clone(), leasing.clone(), pace, apply_change);
+
         // Other nodes join as soon as this one answers, so the cluster must exist by then.
         if let Origin::Found(voters) = origin
             && !raft.is_initialized().await.map_err(io::Error::other)?
         {
             raft.initialize(voters).await.map_err(io::Error::other)?;
         }
+
         let log_failure =
             |error: &tonic::transport::Error| tracing::error!(%error, "gRPC server failed");
         drop(tokio::spawn(port.serve(service.clone())));
@@ -278,10 +310,11 @@ pub(crate) fn run(
         drop(tokio::spawn(local.inspect_err(log_failure)));
         Ok::<_, io::Error>((raft, proposer, leasing, socket))
     };
-    let begun =
-        wait(runtime.handle(), begin)?.map_err(|error| cluster_error(format!("{listen}: {error}")));
-    let (raft, proposer, leasing, socket) = begun?;
+    let (raft, proposer, leasing, socket) = wait(runtime.handle(), start_raft)?
+        .map_err(|error| cluster_error(format!("{listen}: {error}")))?;
     NodeFile::new(store, config.clone(), socket)?.write(store)?;
+
+    // Start the background tasks, and register the node in this process.
     let handle = runtime.handle().clone();
     let admin = Arc::new(Admin {
         config: config.clone(),
@@ -324,7 +357,7 @@ pub(crate) fn run(
 pub fn stop(store: &Store, expects_restart: bool) -> Result<bool, StoreError> {
     STANDBYS
         .lock()
-        .retain(|other| !std::ptr::eq(other.store.as_ptr(), store));
+        .retain(|standby| !std::ptr::eq(standby.store.as_ptr(), store));
     let Some(member) = running(store) else {
         return Ok(false);
     };
@@ -340,13 +373,12 @@ pub fn stop(store: &Store, expects_restart: bool) -> Result<bool, StoreError> {
 /// restart it.
 async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
     log_state_changes(&raft).await;
-    let error = raft
-        .metrics()
-        .borrow_watched()
-        .running_state
-        .clone()
-        .err()
-        .map_or("it has stopped".into(), |error| error.to_string());
+    let running_state = raft.metrics().borrow_watched().running_state.clone();
+    let error = match running_state {
+        Ok(()) => "it has stopped".to_owned(),
+        Err(error) => error.to_string(),
+    };
+
     // Use a separate thread, because the node's runtime is about to shut down.
     let restart = move || {
         let Some(member) = member.upgrade() else {
@@ -370,14 +402,15 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
 impl Member {
     /// Shuts the node down. Returns false if that has already happened.
     fn shut_down(self: &Arc<Self>) -> bool {
-        if RUNNING
+        let registered = RUNNING
             .lock()
             .extract_if(.., |other| Arc::ptr_eq(other, self))
             .next()
-            .is_none()
-        {
+            .is_some();
+        if !registered {
             return false;
         }
+
         let raft = self.proposer.raft.clone();
         let clean = wait(
             &self.admin.handle,
@@ -401,7 +434,7 @@ impl Member {
         within: Duration,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
-        let (reporter, progress) = Progress::new();
+        let (reporter, progress) = ProgressReceiver::new();
         let watcher = reporter.clone();
         let listener = reporter.clone();
         let registration = self
@@ -418,12 +451,14 @@ impl Member {
             ))),
             Outcome::InDoubt => listener.decided(Err(CommitError::in_doubt(LEADERSHIP_LOST))),
         });
-        // A new branch or tag takes the slow path, which checks that every node has its version.
-        // That path must drop `notify`, so that the wait ends if its task does.
-        let notify = referenced_version(entry).is_none().then_some(notify);
-        if notify.is_some_and(|notify| self.proposer.proposals.write(entry, durability, notify)) {
+        if referenced_version(entry).is_some() {
+            // A new branch or tag takes the slow path, which checks that every node has its
+            // version. Drop the sender in `notify`, so that the wait ends if that path's task does.
+            drop(notify);
+        } else if self.proposer.proposals.write(entry, durability, notify) {
             return progress.follow(within, written);
         }
+
         let proposer = self.proposer.clone();
         let leasing = self.admin.leasing.clone();
         let entry = entry.clone();

@@ -28,6 +28,7 @@ pub(crate) fn encode(members: &Members) -> Vec<u8> {
             out.extend(id.to_le_bytes());
         }
     }
+
     let nodes: Vec<_> = members.nodes().collect();
     out.extend(count(nodes.len()));
     for (id, Address(address)) in nodes {
@@ -48,23 +49,31 @@ pub(crate) fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
 /// Returns `None` if the bytes are not a valid membership.
 pub(crate) fn decode(mut bytes: &[u8]) -> Option<Members> {
     let mut sets = Vec::new();
-    for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
-        let ids = (0..u32::from_le_bytes(take(&mut bytes)?))
-            .map(|_| take(&mut bytes).map(u64::from_le_bytes));
-        sets.push(ids.collect::<Option<BTreeSet<_>>>()?);
+    let set_count = u32::from_le_bytes(take(&mut bytes)?);
+    for _ in 0..set_count {
+        let voter_count = u32::from_le_bytes(take(&mut bytes)?);
+        let mut voters = BTreeSet::new();
+        for _ in 0..voter_count {
+            voters.insert(u64::from_le_bytes(take(&mut bytes)?));
+        }
+        sets.push(voters);
     }
+
     let mut nodes = BTreeMap::new();
-    for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
+    let node_count = u32::from_le_bytes(take(&mut bytes)?);
+    for _ in 0..node_count {
         let id = u64::from_le_bytes(take(&mut bytes)?);
         let length = u16::from_le_bytes(take(&mut bytes)?);
         let (address, rest) = bytes.split_at_checked(length.into())?;
         nodes.insert(id, Address(String::from_utf8(address.to_vec()).ok()?));
         bytes = rest;
     }
-    // Every voter must have an address.
-    Membership::new(sets, nodes)
-        .ok()
-        .filter(|_| bytes.is_empty())
+
+    if !bytes.is_empty() {
+        return None;
+    }
+    // This fails unless every voter has an address.
+    Membership::new(sets, nodes).ok()
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {

@@ -45,6 +45,7 @@ impl Node {
         // synced.
         log.durable_to(log.head().written(), log.truncations())
             .map_err(io::Error::other)?;
+
         let state = match log.replica().state().map_err(io::Error::other)? {
             Some(state) => state,
             None => {
@@ -61,14 +62,14 @@ impl Node {
                 state
             }
         };
-        if let Some(purged) = state
-            .purged
-            .filter(|purged| purged.version > log.head().written())
+        if let Some(purged) = state.purged
+            && purged.version > log.head().written()
         {
             log.replica()
                 .reset_after(purged.version)
                 .map_err(io::Error::other)?;
         }
+
         let node = Node {
             store: store.clone(),
             appender: LeaderAppender::new(
@@ -83,7 +84,8 @@ impl Node {
         if node.adopted().map_err(io::Error::other)?.is_some() {
             node.update_state_blocking(apply_snapshot_membership)?;
         }
-        // A saved membership is committed, even if `HEAD` has lost that fact in a crash.
+        // A saved membership is committed. A crash may have lost that fact from `HEAD`, so publish
+        // it again.
         if let Some((point, _)) = node.state().membership {
             log.replica().publish_committed(point.version);
         }
@@ -105,7 +107,10 @@ impl Node {
 
     /// Records that this node is waiting to be added to a cluster, so that it does not create one.
     pub(crate) fn join(&self, cluster: u32) -> io::Result<()> {
-        self.update_state_blocking(|state| (state.joins, state.cluster) = (true, cluster))
+        self.update_state_blocking(|state| {
+            state.joins = true;
+            state.cluster = cluster;
+        })
     }
 
     /// Founds a cluster of `voters`, unless this node already belongs to one. This covers stores
@@ -119,6 +124,7 @@ impl Node {
             let cluster = self.store.disk().random()? as u32;
             self.update_state_blocking(|state| state.cluster = cluster)?;
         }
+        // Only a store that has existing entries and no membership yet has more to do here.
         let (Some(point), None) = (state.purged, &state.membership) else {
             return Ok(());
         };
@@ -153,13 +159,13 @@ impl Node {
     /// Returns the last entry of the installed snapshot, if the log starts exactly there.
     fn adopted(&self) -> Result<Option<LogPoint>, LogError> {
         // Check the state first, because `Log::start` lists the directory.
-        let Some(adopted) = self
+        let adopted = self
             .state
             .lock()
             .adopted
             .as_ref()
-            .map(|adopted| adopted.last)
-        else {
+            .map(|adopted| adopted.last);
+        let Some(adopted) = adopted else {
             return Ok(None);
         };
         Ok((adopted.version == self.log().start()?).then_some(adopted))
@@ -193,16 +199,13 @@ impl Node {
 
 /// Returns the openraft settings that real nodes and the simulation share.
 pub fn base_config() -> openraft::Config {
-    // Followers receive entries before the leader has synced them. After a power failure the leader
-    // may lack those entries, so it must not resume its term.
-    let safe = openraft::Config {
-        enable_leader_restore: Some(false),
-        ..openraft::Config::default()
-    };
     openraft::Config {
+        // Followers receive entries before the leader has synced them. After a power failure the
+        // leader may lack those entries, so it must not resume its term.
+        enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
-        ..safe
+        ..openraft::Config::default()
     }
 }
 

@@ -35,6 +35,7 @@ fn path_of(store: &Store) -> PathBuf {
     store.path().join("NODE")
 }
 
+/// Returns the device and inode of the store's directory.
 fn directory(store: &Store) -> Result<(u64, u64), StoreError> {
     let stat = store
         .disk()
@@ -43,6 +44,7 @@ fn directory(store: &Store) -> Result<(u64, u64), StoreError> {
     Ok(stat.identity)
 }
 
+/// Fails if another directory has taken the store's path since it was opened.
 pub(crate) fn check_in_place(store: &Store) -> Result<(), StoreError> {
     if store.is_in_place() {
         Ok(())
@@ -72,7 +74,7 @@ impl NodeFile {
     }
 
     /// Reads the file, even if it was copied from another directory.
-    fn written(store: &Store) -> Option<NodeFile> {
+    fn read_anywhere(store: &Store) -> Option<NodeFile> {
         let bytes = read_whole(&**store.disk(), &path_of(store), MAX_BYTES).ok()?;
         serde_json::from_slice(&bytes)
             .inspect_err(|error| tracing::debug!(%error, "ignoring an invalid NODE file"))
@@ -81,18 +83,20 @@ impl NodeFile {
 
     /// Reads the file if it was written in this directory.
     fn read(store: &Store) -> Option<NodeFile> {
-        NodeFile::written(store)
-            .filter(|settings| directory(store).is_ok_and(|own| own.1 == settings.directory.1))
+        let settings = NodeFile::read_anywhere(store)?;
+        let (_, inode) = directory(store).ok()?;
+        let (_, recorded_inode) = settings.directory;
+        (inode == recorded_inode).then_some(settings)
     }
 
     /// Returns the node id under which the store last ran.
     pub(crate) fn id(store: &Store) -> Option<u64> {
-        NodeFile::written(store).map(|settings| settings.config.id)
+        NodeFile::read_anywhere(store).map(|settings| settings.config.id)
     }
 
     /// Returns the configuration with which the store was last started.
     pub(crate) fn config(store: &Store) -> Option<Config> {
-        NodeFile::written(store).map(|settings| settings.config)
+        NodeFile::read_anywhere(store).map(|settings| settings.config)
     }
 
     /// Saves the id of a node that has no cluster yet. `None` keeps the last reason.
@@ -101,77 +105,71 @@ impl NodeFile {
         config: &Config,
         reason: Option<String>,
     ) -> Result<(), StoreError> {
-        let first = || "this node is looking for the other members of its cluster".into();
-        let waiting = Some(
-            reason
-                .or_else(|| NodeFile::read(store)?.waiting)
-                .unwrap_or_else(first),
-        );
-        NodeFile {
-            waiting,
-            ..NodeFile::new(store, config.clone(), PathBuf::new())?
-        }
-        .write(store)
+        let reason = reason
+            .or_else(|| NodeFile::read(store)?.waiting)
+            .unwrap_or_else(|| "this node is looking for the other members of its cluster".into());
+        let mut settings = NodeFile::new(store, config.clone(), PathBuf::new())?;
+        settings.waiting = Some(reason);
+        settings.write(store)
     }
 
     pub(crate) fn refusal(store: &Store) -> Option<String> {
-        NodeFile::written(store)?.refusal
+        NodeFile::read_anywhere(store)?.refusal
     }
 
+    /// Saves the reason why this copy of the store must never run as a node again.
     pub(crate) fn refuse(store: &Store, config: &Config, reason: &str) -> Result<(), StoreError> {
-        NodeFile {
-            refusal: Some(reason.into()),
-            ..NodeFile::new(store, config.clone(), PathBuf::new())?
-        }
-        .write(store)
+        let mut settings = NodeFile::new(store, config.clone(), PathBuf::new())?;
+        settings.refusal = Some(reason.into());
+        settings.write(store)
     }
 
     /// Fails if the node was refused, or is waiting for its cluster.
     pub(crate) fn check_startable(store: &Store) -> Result<(), StoreError> {
         let Some(NodeFile {
             refusal, waiting, ..
-        }) = NodeFile::written(store)
+        }) = NodeFile::read_anywhere(store)
         else {
             return Ok(());
         };
-        // A seed whose service has ended is an ordinary store.
+        if let Some(reason) = refusal {
+            return Err(cluster_error(reason));
+        }
+        // A seed whose service has ended is an ordinary store, so its reason to wait is obsolete.
         let is_started =
             || TaskLock::is_taken(&**store.disk(), store.path(), Task::Node).unwrap_or(false);
-        refusal
-            .or(waiting.filter(|_| store.is_replica() || is_started()))
-            .map_or(Ok(()), |reason| Err(cluster_error(reason)))
+        if let Some(reason) = waiting
+            && (store.is_replica() || is_started())
+        {
+            return Err(cluster_error(reason));
+        }
+        Ok(())
     }
 
     /// Reads the file of a node that was started since the last boot and has not been stopped.
     pub(crate) fn current(store: &Store) -> Result<NodeFile, StoreError> {
-        let settings = NodeFile::read(store);
-        let is_current =
-            |settings: &NodeFile| !settings.stopped && settings.boot == store.disk().boot();
-        match settings {
-            Some(
-                NodeFile {
-                    refusal: Some(reason),
-                    ..
-                }
-                | NodeFile {
-                    waiting: Some(reason),
-                    ..
-                },
-            ) => Err(cluster_error(reason)),
-            Some(settings) if is_current(&settings) => Ok(settings),
-            Some(NodeFile { config, .. }) if !config.members.is_empty() => Err(cluster_error(
-                "no process runs this node: start its service",
-            )),
-            Some(NodeFile { config, .. }) => {
-                let config = config.to_json()?.replace('\'', "''");
-                Err(cluster_error(format!(
-                    "no process runs this node: run SELECT maniac_cluster_start('{config}')"
-                )))
-            }
-            None => Err(cluster_error(
+        let Some(settings) = NodeFile::read(store) else {
+            return Err(cluster_error(
                 "no process runs this node: run maniac_cluster_start with its settings",
-            )),
+            ));
+        };
+        if let Some(reason) = settings.refusal.as_ref().or(settings.waiting.as_ref()) {
+            return Err(cluster_error(reason));
         }
+        if !settings.stopped && settings.boot == store.disk().boot() {
+            return Ok(settings);
+        }
+
+        // The node is not running, so tell the user how to start it.
+        if !settings.config.members.is_empty() {
+            return Err(cluster_error(
+                "no process runs this node: start its service",
+            ));
+        }
+        let config = settings.config.to_json()?.replace('\'', "''");
+        Err(cluster_error(format!(
+            "no process runs this node: run SELECT maniac_cluster_start('{config}')"
+        )))
     }
 
     /// Returns how long a commit waits for a quorum.
@@ -183,22 +181,22 @@ impl NodeFile {
         let disk = store.disk();
         let path = path_of(store);
         let bytes = serde_json::to_vec(self).map_err(cluster_error)?;
-        let written = replace_whole(&**disk, &path, |file| {
-            file.write_all_at(&bytes, 0).and_then(|()| file.sync_all())
-        });
-        Ok(written
-            .and_then(|()| disk.sync_directory(store.path()))
-            .map_err(LogError::io(&path, "write"))?)
+        replace_whole(&**disk, &path, |file| {
+            file.write_all_at(&bytes, 0)?;
+            file.sync_all()
+        })
+        .map_err(LogError::io(&path, "write"))?;
+        disk.sync_directory(store.path())
+            .map_err(LogError::io(&path, "write"))?;
+        Ok(())
     }
 
     /// Marks the node as stopped, so that no standby takes over.
     pub(crate) fn stop(store: &Store) -> Result<(), StoreError> {
-        NodeFile::read(store).map_or(Ok(()), |settings| {
-            NodeFile {
-                stopped: true,
-                ..settings
-            }
-            .write(store)
-        })
+        let Some(mut settings) = NodeFile::read(store) else {
+            return Ok(());
+        };
+        settings.stopped = true;
+        settings.write(store)
     }
 }

@@ -34,12 +34,12 @@ impl ProgressSender {
     }
 }
 
-pub(crate) struct Progress(Receiver<Event>);
+pub(crate) struct ProgressReceiver(Receiver<Event>);
 
-impl Progress {
-    pub(crate) fn new() -> (ProgressSender, Progress) {
+impl ProgressReceiver {
+    pub(crate) fn new() -> (ProgressSender, ProgressReceiver) {
         let (sender, events) = channel();
-        (ProgressSender(sender), Progress(events))
+        (ProgressSender(sender), ProgressReceiver(events))
     }
 
     /// Waits for the final outcome or an early acknowledgement. `written` is called for each
@@ -65,7 +65,9 @@ impl Progress {
                     return Err(CommitError::in_doubt("the node has stopped"));
                 }
             }
-            if let Some(version) = acknowledged.filter(|_| acknowledged == effective) {
+            if let Some(version) = acknowledged
+                && effective == Some(version)
+            {
                 return Ok(Acknowledged::Pending(version));
             }
         }

@@ -30,41 +30,47 @@ pub(crate) async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes:
         // `next_index` is the index plus one, which is the entry's version.
         let purged = Version(metrics.purged.next_index());
         let store = node.store.clone();
+
+        // Find out how much of the log each member still needs.
         let mut others = Vec::new();
         let mut needs_snapshot = false;
         for (id, matched) in metrics.replication.iter().flatten() {
-            let heard = metrics
+            let last_heartbeat = metrics
                 .heartbeat
                 .as_ref()
-                .and_then(|heard| heard.get(id)?.as_ref());
+                .and_then(|heartbeats| heartbeats.get(id)?.as_ref());
             let replicated = Version(matched.next_index());
             needs_snapshot |= replicated < purged;
-            // A live follower that is receiving a snapshot will need the entries after it.
-            others.push(
-                if heard.is_some_and(|heard| heard.elapsed() < PEER_TIMEOUT) {
-                    replicated.max(purged)
-                } else {
-                    replicated
-                },
-            );
+            // A live follower that is receiving a snapshot will need the entries after it, so count
+            // it as having reached the purge point.
+            let is_live = last_heartbeat.is_some_and(|heard| heard.elapsed() < PEER_TIMEOUT);
+            others.push(if is_live {
+                replicated.max(purged)
+            } else {
+                replicated
+            });
         }
-        let find = move || {
+
+        let find_purgeable = move || {
             purgeable(&store, purged, &others, catch_up_bytes)
                 .inspect_err(|error| tracing::warn!(%error, "log maintenance failed; retrying"))
         };
-        let Ok(Ok(purgeable)) = spawn_blocking(find).await else {
+        let Ok(Ok(purgeable)) = spawn_blocking(find_purgeable).await else {
             continue;
         };
-        let done = match () {
-            () if needs_snapshot && node.is_outdated(metrics.snapshot.next_index()) => {
-                raft.trigger().snapshot().await
-            }
-            () if purgeable <= purged => Ok(()),
-            () if metrics.snapshot.next_index() <= purged.0 => raft.trigger().snapshot().await,
-            // openraft never purges past its snapshot.
-            () => raft.trigger().purge_log(purgeable.0 - 1).await,
+
+        let triggered = if needs_snapshot && node.is_outdated(metrics.snapshot.next_index()) {
+            raft.trigger().snapshot().await
+        } else if purgeable <= purged {
+            Ok(())
+        } else if metrics.snapshot.next_index() <= purged.0 {
+            // openraft never purges past its snapshot, so build a newer one first.
+            raft.trigger().snapshot().await
+        } else {
+            raft.trigger().purge_log(purgeable.0 - 1).await
         };
-        if done.is_err() {
+        // A trigger fails only if Raft has stopped.
+        if triggered.is_err() {
             return;
         }
     }
@@ -82,6 +88,8 @@ fn purgeable(
     if purgeable <= purged {
         return Ok(purgeable);
     }
+
+    // Go back through the segments until they exceed what may be kept for lagging followers.
     let mut bytes = 0;
     let mut oldest_retained = purgeable;
     for first in store
@@ -100,6 +108,8 @@ fn purgeable(
         }
         oldest_retained = Version(first.0 - 1);
     }
+
+    // Keep the entries for the followers within that range. The others get a snapshot.
     Ok(others
         .iter()
         .copied()

@@ -70,24 +70,31 @@ pub fn open_read_replica(
     let endpoints: Vec<Endpoint> = location
         .addresses
         .iter()
-        .map(|address| (address.clone(), tls.clone()))
+        .map(|address| Endpoint {
+            address: address.clone(),
+            tls: tls.clone(),
+        })
         .collect();
     let nodes = Arc::new(Upstreams {
         endpoints: Mutex::new(endpoints.clone()),
         cluster: OnceLock::new(),
         current: Mutex::default(),
         next: AtomicUsize::new(0),
-        last_contact: Mutex::new((Instant::now(), None)),
+        last_contact: Mutex::new(Contact::now()),
         stalled: Mutex::default(),
     });
-    let asked = nodes.clone();
-    let node = wait(runtime.handle(), async move { asked.connect().await })?.map_err(|status| {
-        let addresses = location.addresses.join(", ");
-        cluster_error(format!(
-            "no node of the cluster answers at {addresses}, {tls_hint}: {}",
-            status.message()
-        ))
-    })?;
+
+    // Any node can identify the cluster, which determines the replica's path.
+    let upstreams = nodes.clone();
+    let node =
+        wait(runtime.handle(), async move { upstreams.connect().await })?.map_err(|status| {
+            let addresses = location.addresses.join(", ");
+            cluster_error(format!(
+                "no node of the cluster answers at {addresses}, {tls_hint}: {}",
+                status.message()
+            ))
+        })?;
+
     // A cluster created from a backup has the same store id, so the name includes the cluster id.
     let (id, cluster) = node.ids;
     // A replica is private, so users who share the directory each have their own.
@@ -95,9 +102,9 @@ pub fn open_read_replica(
     let path = location
         .cache(&Os)?
         .join(format!("{:032x}-{cluster:08x}-{user}.maniac", id.0));
-    let deep = path.with_extension("history.maniac");
-    let with_history = with_history || Store::is_at(&deep);
-    let path = if with_history { deep } else { path };
+    let history_path = path.with_extension("history.maniac");
+    let with_history = with_history || Store::is_at(&history_path);
+    let path = if with_history { history_path } else { path };
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     if !store.is_replica() {
         store.log().replica().save_state(&ReplicaState {
@@ -105,6 +112,8 @@ pub fn open_read_replica(
             ..ReplicaState::default()
         })?;
     }
+
+    // Start the background tasks, unless this process has the replica open already.
     let replica: &dyn Any = store.cluster_or_init(|| {
         drop(runtime.handle().spawn(replicate(
             Arc::downgrade(&store),
@@ -120,10 +129,11 @@ pub fn open_read_replica(
     });
     if let Some(ReadReplica { nodes, .. }) = replica.downcast_ref() {
         // The replica may already be open with addresses that no longer work, so add the new ones.
-        let mut known = nodes.endpoints.lock();
-        known.retain(|(address, _)| !location.addresses.contains(address));
-        known.extend(endpoints);
+        let mut registered = nodes.endpoints.lock();
+        registered.retain(|endpoint| !location.addresses.contains(&endpoint.address));
+        registered.extend(endpoints);
     }
+
     store.replication_target().read_within(Duration::ZERO)?;
     Ok(store)
 }
@@ -169,16 +179,20 @@ impl Cluster for ReadReplica {
     fn read_within(&self, store: &Arc<Store>, _: Duration) -> Result<(), StoreError> {
         let nodes = self.nodes.clone();
         let started = Instant::now();
-        let had = store.head();
+        let local_head = store.head();
         let head = wait(self.runtime.handle(), async move {
             nodes.leader_head(started + TIMEOUT).await
         })?;
         let head = head.map_err(|status| cluster_error(no_leader_reason(&status)))?;
-        if had > head {
+        if local_head > head {
             return Err(stalled_error(store, AHEAD));
         }
+
         while !store.wait_until(Some(RETRY_DELAY), || store.head() >= head)? {
-            let (last_contact, failure) = self.nodes.last_contact.lock().clone();
+            let Contact {
+                at: last_contact,
+                failure,
+            } = self.nodes.last_contact.lock().clone();
             let is_final = failure
                 .as_ref()
                 .is_some_and(|status| status.code() == Code::FailedPrecondition);
@@ -217,7 +231,28 @@ fn no_leader_reason(failure: &Status) -> String {
 }
 
 /// A node's address and the TLS configuration for it.
-type Endpoint = (String, Option<Arc<Tls>>);
+#[derive(Clone)]
+struct Endpoint {
+    address: String,
+    tls: Option<Arc<Tls>>,
+}
+
+/// The replica's last sign of progress.
+#[derive(Clone)]
+struct Contact {
+    at: Instant,
+    /// The latest failure since then.
+    failure: Option<Status>,
+}
+
+impl Contact {
+    fn now() -> Contact {
+        Contact {
+            at: Instant::now(),
+            failure: None,
+        }
+    }
+}
 
 /// The nodes that a replica can follow, and the health of its connection.
 struct Upstreams {
@@ -228,8 +263,7 @@ struct Upstreams {
     current: Mutex<Option<Upstream>>,
     /// The round-robin index into `endpoints`.
     next: AtomicUsize,
-    /// The time of the last progress, and the latest failure since then.
-    last_contact: Mutex<(Instant, Option<Status>)>,
+    last_contact: Mutex<Contact>,
     /// Since when the replica has been neither advancing nor known to be up to date, and why.
     stalled: Mutex<Option<(Instant, String)>>,
 }
@@ -252,7 +286,8 @@ impl Upstreams {
         let mut failure = Status::unavailable("no addresses");
         let endpoints = self.endpoints.lock().clone();
         for _ in &endpoints {
-            let (address, tls) = &endpoints[self.next.fetch_add(1, Relaxed) % endpoints.len()];
+            let index = self.next.fetch_add(1, Relaxed) % endpoints.len();
+            let Endpoint { address, tls } = &endpoints[index];
             match identify(address, tls.as_ref()).await {
                 Ok(Identified { store, cluster, .. })
                     if *self.cluster.get_or_init(|| (store, cluster)) != (store, cluster) =>
@@ -287,7 +322,7 @@ impl Upstreams {
     fn disconnect(&self, node: &Upstream) {
         self.current
             .lock()
-            .take_if(|open| open.address == node.address);
+            .take_if(|current| current.address == node.address);
     }
 
     /// Returns the leader's committed version, confirmed by a quorum. Retries until the deadline.
@@ -313,65 +348,85 @@ impl Upstreams {
 
 /// Distinguishes an idle cluster from a disconnected replica, whichever process writes the replica.
 async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
-    let mut seen = None;
-    let mut logged = HashSet::new();
+    let mut last_progress = None;
+    let mut logged_reasons = HashSet::new();
     loop {
         sleep(IDLE_INTERVAL).await;
-        let open = store.clone();
+        let weak_store = store.clone();
         let Ok(Some(progress)) =
-            spawn_blocking(move || open.upgrade().map(|store| progress(&store))).await
+            spawn_blocking(move || weak_store.upgrade().map(|store| progress(&store))).await
         else {
             return;
         };
-        let asked = Instant::now();
-        let reason = if seen.replace(progress) == Some(progress) {
-            match nodes
-                .leader_head(asked)
-                .await
-                .map(|head| progress.0.cmp(&head))
-            {
-                Ok(Ordering::Equal) => None,
-                Ok(Ordering::Less) => Some(
-                    nodes
-                        .last_contact
-                        .lock()
-                        .1
-                        .as_ref()
-                        .map_or(SILENT, Status::message)
-                        .to_owned(),
-                ),
-                Ok(Ordering::Greater) => Some(AHEAD.to_owned()),
-                Err(status) => Some(no_leader_reason(&status)),
-            }
+
+        // A replica that has not advanced is stalled, unless it is at the leader's version.
+        let asked_at = Instant::now();
+        let reason = if last_progress.replace(progress) == Some(progress) {
+            stall_reason(&nodes, progress.version, asked_at).await
         } else {
             None
         };
+
         let mut stalled = nodes.stalled.lock();
-        if let Some(reason) = reason
-            .as_ref()
-            .filter(|reason| logged.insert(reason.to_string()))
-        {
-            tracing::error!(version = %progress.0, reason, "read replica is stalled");
+        let Some(reason) = reason else {
+            logged_reasons.clear();
+            *stalled = None;
+            continue;
+        };
+        // Log each reason only once for each stall.
+        if logged_reasons.insert(reason.clone()) {
+            tracing::error!(version = %progress.version, reason, "read replica is stalled");
         }
-        logged.retain(|_| reason.is_some());
-        *stalled =
-            reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
+        let since = stalled.as_ref().map_or(asked_at, |(since, _)| *since);
+        *stalled = Some((since, reason));
     }
 }
 
-/// Returns the replica's version and the bytes received of an incoming checkpoint.
-fn progress(store: &Arc<Store>) -> (Version, u64) {
-    (store.head(), store.replication_target().received_bytes())
+/// Returns why a replica that stays at `version` is stalled, or `None` if it is up to date.
+async fn stall_reason(nodes: &Upstreams, version: Version, deadline: Instant) -> Option<String> {
+    let head = match nodes.leader_head(deadline).await {
+        Ok(head) => head,
+        Err(status) => return Some(no_leader_reason(&status)),
+    };
+    match version.cmp(&head) {
+        Ordering::Equal => None,
+        Ordering::Less => {
+            let contact = nodes.last_contact.lock();
+            Some(
+                contact
+                    .failure
+                    .as_ref()
+                    .map_or(SILENT, Status::message)
+                    .to_owned(),
+            )
+        }
+        Ordering::Greater => Some(AHEAD.to_owned()),
+    }
+}
+
+/// How far a replica has come. Any change shows that some process is updating it.
+#[derive(Clone, Copy, PartialEq)]
+struct ReplicaProgress {
+    version: Version,
+    /// The bytes received of an incoming checkpoint.
+    received_bytes: u64,
+}
+
+fn progress(store: &Arc<Store>) -> ReplicaProgress {
+    ReplicaProgress {
+        version: store.head(),
+        received_bytes: store.replication_target().received_bytes(),
+    }
 }
 
 /// Writes committed entries to the replica whenever no other process does, until the store closes.
 async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool) {
-    let mut seen = None;
+    let mut last_progress = None;
     loop {
-        let open = store.clone();
+        let weak_store = store.clone();
         let begin = move || {
-            open.upgrade()
-                .map(|store| (ReplicaWriter::begin(&store, with_history), progress(&store)))
+            let store = weak_store.upgrade()?;
+            Some((ReplicaWriter::begin(&store, with_history), progress(&store)))
         };
         let Ok(Some((writer, progress))) = spawn_blocking(begin).await else {
             return;
@@ -379,15 +434,16 @@ async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool
         let failure = match writer {
             // Release the lock after each failure: another process may know a working node.
             Ok(Some((writer, _lock))) => follow(&store, &nodes, writer).await.err(),
+            // Another process writes the replica, so watch whether it makes progress.
             Ok(None) => {
-                if seen.replace(progress) != Some(progress) {
-                    *nodes.last_contact.lock() = (Instant::now(), None);
+                if last_progress.replace(progress) != Some(progress) {
+                    *nodes.last_contact.lock() = Contact::now();
                 }
                 let silent = "the process that updates it makes no progress: stop that process, or use another cache_dir";
                 nodes
                     .last_contact
                     .lock()
-                    .1
+                    .failure
                     .get_or_insert_with(|| Status::unavailable(silent));
                 None
             }
@@ -398,12 +454,14 @@ async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool
                 error = status.message(),
                 "read replica cannot follow the cluster; retrying"
             );
-            nodes.last_contact.lock().1 = failure;
+            nodes.last_contact.lock().failure = failure;
         }
         sleep(RETRY_DELAY).await;
     }
 }
 
+/// Follows one node until its feed fails. If the replica lacks history that an entry refers to, it
+/// starts again from a new checkpoint.
 async fn follow(
     store: &Weak<Store>,
     nodes: &Upstreams,
@@ -447,40 +505,46 @@ async fn follow_one(
             // A partitioned node sends nothing and cannot reach the leader. A removed node can
             // still reach the leader, but its version stops advancing.
             let head = peer.leader_head(false, REQUEST_TIMEOUT).await?.version;
-            let own = peer
-                .nodes(REQUEST_TIMEOUT)
-                .await?
+            let members = peer.nodes(REQUEST_TIMEOUT).await?;
+            let node_version = members
                 .into_iter()
                 .find(|node| node.is_here)
                 .and_then(|node| node.version);
-            if own.unwrap_or(0) < committed_before {
+            if node_version.unwrap_or(0) < committed_before {
                 return Err(Status::unavailable(
                     "the node is not receiving committed entries",
                 ));
             }
             committed_before = head;
             if writer.since.version == 0 && !has_received {
-                // The node writes and verifies a checkpoint first, which takes long in a large store.
-                *nodes.last_contact.lock() = (Instant::now(), None);
+                // The node writes and verifies a checkpoint first, which takes long in a large
+                // store. Count that wait as progress.
+                *nodes.last_contact.lock() = Contact::now();
             }
             continue;
         };
-        let next = next?.ok_or_else(|| Status::unavailable("the node has stopped"))?;
-        let open = store.clone();
-        let take = move || {
-            let store = open.upgrade()?;
-            Some(writer.apply(&store, next).map(|()| writer))
-        };
-        let mut taking = spawn_blocking(take);
+        let message = next?.ok_or_else(|| Status::unavailable("the node has stopped"))?;
+
+        // Apply the message on a blocking thread, which hands the writer back.
+        let weak_store = store.clone();
+        let mut applying = spawn_blocking(move || {
+            let store = weak_store.upgrade()?;
+            match writer.apply(&store, message) {
+                Ok(()) => Some(Ok(writer)),
+                Err(status) => Some(Err(status)),
+            }
+        });
         writer = loop {
-            match timeout(IDLE_INTERVAL, &mut taking).await {
-                Ok(Ok(Some(taken))) => break taken?,
+            match timeout(IDLE_INTERVAL, &mut applying).await {
+                Ok(Ok(Some(applied))) => break applied?,
+                // The store was closed, or the task did not finish.
                 Ok(_) => return Ok(()),
-                Err(_) => *nodes.last_contact.lock() = (Instant::now(), None),
+                // Applying takes long, which must not count as a stall.
+                Err(_) => *nodes.last_contact.lock() = Contact::now(),
             }
         };
         has_received = true;
-        *nodes.last_contact.lock() = (Instant::now(), None);
+        *nodes.last_contact.lock() = Contact::now();
     }
 }
 
@@ -503,7 +567,8 @@ impl ReplicaWriter {
             return Ok(None);
         };
         let log = store.log();
-        // Entries that a crashed process wrote but did not publish are committed too.
+        // Entries that a crashed process wrote but did not publish are committed too. Take the
+        // append lock to repair a torn tail, and then publish them.
         log.with_appends_blocked(|| Ok::<_, StoreError>(()))?;
         log.replica().publish_committed(log.head().written());
         let version = store.refresh()?;
@@ -522,16 +587,15 @@ impl ReplicaWriter {
             .state()?
             .and_then(|state| state.purged)
             .map_or(Version(0), |purged| purged.version);
-        Ok(Some((
-            ReplicaWriter {
-                since,
-                incoming: None,
-                saved,
-            },
-            lock,
-        )))
+        let writer = ReplicaWriter {
+            since,
+            incoming: None,
+            saved,
+        };
+        Ok(Some((writer, lock)))
     }
 
+    /// Applies one message of the feed: a piece of a checkpoint, its end, or committed entries.
     fn apply(&mut self, store: &Arc<Store>, message: FeedMessage) -> Result<(), Status> {
         let mut message = message.decrypted_with(store.log().keys())?;
         if let Some(piece) = message.piece.take() {
@@ -548,15 +612,19 @@ impl ReplicaWriter {
                 .write(piece.pack, &piece.bytes)
                 .map_err(unavailable)?;
         }
+
         if let Some(last) = message.checkpoint()? {
             if last.version < store.head() {
                 return Err(Status::unavailable("the node lags behind the read replica"));
             }
             match self.incoming.take() {
-                Some(incoming) => incoming
-                    .finish()
-                    .and_then(|image| store.replication_target().install(&image))
-                    .map_err(unavailable)?,
+                Some(incoming) => {
+                    let image = incoming.finish().map_err(unavailable)?;
+                    store
+                        .replication_target()
+                        .install(&image)
+                        .map_err(unavailable)?;
+                }
                 None => store
                     .log()
                     .replica()
@@ -566,37 +634,41 @@ impl ReplicaWriter {
             self.save_position(store, last)?;
             tracing::info!(version = %last.version, "read replica installed a checkpoint");
         }
+
         let (before, entries) = message.into_entries()?;
-        if let Some((term, _)) = entries.last() {
-            for (branch, at) in entries
-                .iter()
-                .filter_map(|(_, entry)| referenced_version(entry))
-            {
-                if at <= before && !store.refs().has_version(branch, at).map_err(unavailable)? {
-                    return Err(Status::new(
-                        MISSING_HISTORY,
-                        format!("the read replica does not have version {at}"),
-                    ));
-                }
+        let Some((term, _)) = entries.last() else {
+            return Ok(());
+        };
+        // A new branch or tag may refer to a version from before the replica's first checkpoint.
+        // Refuse such entries, so that the caller fetches a newer checkpoint.
+        for (branch, at) in entries
+            .iter()
+            .filter_map(|(_, entry)| referenced_version(entry))
+        {
+            if at <= before && !store.refs().has_version(branch, at).map_err(unavailable)? {
+                return Err(Status::new(
+                    MISSING_HISTORY,
+                    format!("the read replica does not have version {at}"),
+                ));
             }
-            let written = store
-                .log()
-                .replica()
-                .append_copies(before, &entries, 0)
-                .map_err(unavailable)?;
-            store.log().replica().publish_committed(written.end.version);
-            store.replication_target().catch_up().map_err(unavailable)?;
-            if written.end.version.0 >= self.saved.0 + SAVE_INTERVAL
-                || written.end.segment > self.saved.next()
-            {
-                self.save_position(
-                    store,
-                    LogPoint {
-                        term: *term,
-                        version: written.end.version,
-                    },
-                )?;
-            }
+        }
+
+        let written = store
+            .log()
+            .replica()
+            .append_copies(before, &entries, 0)
+            .map_err(unavailable)?;
+        store.log().replica().publish_committed(written.end.version);
+        store.replication_target().catch_up().map_err(unavailable)?;
+
+        let is_save_due = written.end.version.0 >= self.saved.0 + SAVE_INTERVAL;
+        let has_new_segment = written.end.segment > self.saved.next();
+        if is_save_due || has_new_segment {
+            let last = LogPoint {
+                term: *term,
+                version: written.end.version,
+            };
+            self.save_position(store, last)?;
         }
         Ok(())
     }

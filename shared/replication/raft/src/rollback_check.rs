@@ -36,6 +36,8 @@ pub(crate) fn check_not_rolled_back(store: &Store, config: &Config) -> Result<()
     else {
         return Ok(());
     };
+
+    // Ask all other members at once.
     let id = config.id;
     let written = store.last_written();
     let peers = Peers::new(store.id(), cluster, id, config.tls()?);
@@ -52,27 +54,29 @@ pub(crate) fn check_not_rolled_back(store: &Store, config: &Config) -> Result<()
         async move { peers.at(other, &address)?.nodes(TIMEOUT).await }
     });
     let responses = wait(BackgroundRuntime::start(1)?.handle(), join_all(requests))?;
-    for status in responses
-        .iter()
-        .filter_map(|response| response.as_ref().err())
-    {
-        tracing::debug!(
-            error = status.message(),
-            "rollback check skips an unreachable member"
-        );
+
+    let mut reported_nodes = Vec::new();
+    for response in responses {
+        match response {
+            Ok(nodes) => reported_nodes.extend(nodes),
+            Err(status) => tracing::debug!(
+                error = status.message(),
+                "rollback check skips an unreachable member"
+            ),
+        }
     }
-    // A later leader may have replaced what this node acknowledged in an earlier term.
-    let own = responses
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|node| node.id == id && node.term >= vote.term.0);
-    let Some(version) = own
+
+    // A later leader may have replaced what this node acknowledged in an earlier term, so ignore
+    // reports from before the term of its vote.
+    let missing_version = reported_nodes
+        .iter()
+        .filter(|node| node.id == id && node.term >= vote.term.0)
         .filter_map(|node| node.version)
-        .find(|version| *version > written.0)
-    else {
+        .find(|version| *version > written.0);
+    let Some(version) = missing_version else {
         return Ok(());
     };
+
     let advice = if config.members.is_empty() {
         format!("Start an empty store with a new \"id\" and \"join\", and remove node {id}")
     } else {

@@ -8,16 +8,20 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::config::cluster_error;
 
-pub(crate) fn new_runtime(count: usize) -> Result<Runtime, StoreError> {
-    maniac_remote::new_runtime("maniac-raft", count).map_err(cluster_error)
+/// Work on more bytes than this would delay the runtime's other tasks.
+const LARGE_WORK_BYTES: usize = 8 << 20;
+
+pub(crate) fn new_runtime(threads: usize) -> Result<Runtime, StoreError> {
+    maniac_remote::new_runtime("maniac-raft", threads).map_err(cluster_error)
 }
 
 /// A runtime that shuts down without blocking, so it can be dropped on one of its own threads.
 pub(crate) struct BackgroundRuntime(Option<Runtime>);
 
 impl BackgroundRuntime {
-    pub(crate) fn start(count: usize) -> Result<BackgroundRuntime, StoreError> {
-        new_runtime(count).map(|runtime| BackgroundRuntime(Some(runtime)))
+    pub(crate) fn start(threads: usize) -> Result<BackgroundRuntime, StoreError> {
+        let runtime = new_runtime(threads)?;
+        Ok(BackgroundRuntime(Some(runtime)))
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -30,21 +34,20 @@ impl BackgroundRuntime {
 
 impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
-        self.0
-            .take()
-            .into_iter()
-            .for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
 /// Runs a future on a runtime and blocks until it finishes. Unlike `Handle::block_on`, this also
 /// works on a thread of the host's own runtime.
 pub(crate) fn wait<T: Send + 'static>(
-    on: &Handle,
+    runtime: &Handle,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, StoreError> {
     let (sender, outcome) = mpsc::sync_channel(1);
-    drop(on.spawn(async move {
+    drop(runtime.spawn(async move {
         // The caller is blocked on the receiver, so the send cannot fail.
         let _ = sender.send(future.await);
     }));
@@ -55,7 +58,7 @@ pub(crate) fn wait<T: Send + 'static>(
 
 /// Runs `work`. If it processes many bytes, the runtime's other tasks move to another thread.
 pub(crate) fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    if bytes > 8 << 20 {
+    if bytes > LARGE_WORK_BYTES {
         tokio::task::block_in_place(work)
     } else {
         work()

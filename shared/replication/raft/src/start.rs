@@ -67,6 +67,7 @@ pub fn start(
     run_or_stand_by(store, config, should_continue)
 }
 
+/// Runs the node if no other process holds its lock, and otherwise stands by to take it over.
 fn run_or_stand_by(
     store: &Arc<Store>,
     config: &Config,
@@ -87,7 +88,8 @@ fn run_or_stand_by(
         let config = with_id(&store, config)?;
         match (lock, settings) {
             (Some(lock), _) => {
-                return enter(store, &config, lock, should_continue).map(|()| config.id);
+                enter(store, &config, lock, should_continue)?;
+                return Ok(config.id);
             }
             (None, Some(settings)) if settings.config.is_same_node(&config) => {
                 check_in_place(&store)?;
@@ -115,22 +117,23 @@ fn run_or_stand_by(
 /// Completes a configuration with `members` by the id that the store has, or by a new one.
 fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
     let path = store.path().display();
-    let id = match NodeFile::config(store) {
-        _ if config.members.is_empty() => config.id,
-        Some(last) if last.address() == config.address() => last.id,
-        last if has_cluster(store)? => {
-            let last = last.map_or("an unknown address".into(), |last| last.address());
-            let address = config.address();
-            return Err(misconfigured(format!(
-                "{path} belongs to the member at {last}, not at {address}: correct `name`. To change the address, \
-                 run `maniac cluster remove` for the old node, and start with an empty store"
-            )));
-        }
-        _ => {
-            RANDOM_IDS.start
-                + store.disk().random().map_err(cluster_error)? as u64
-                    % (RANDOM_IDS.end - RANDOM_IDS.start)
-        }
+    let last_config = NodeFile::config(store);
+    let id = if config.members.is_empty() {
+        config.id
+    } else if let Some(last) = &last_config
+        && last.address() == config.address()
+    {
+        last.id
+    } else if has_cluster(store)? {
+        let last = last_config.map_or("an unknown address".into(), |last| last.address());
+        let address = config.address();
+        return Err(misconfigured(format!(
+            "{path} belongs to the member at {last}, not at {address}: correct `name`. To change the address, \
+             run `maniac cluster remove` for the old node, and start with an empty store"
+        )));
+    } else {
+        let random = store.disk().random().map_err(cluster_error)? as u64;
+        RANDOM_IDS.start + random % (RANDOM_IDS.end - RANDOM_IDS.start)
     };
     Ok(Config {
         id,
@@ -140,11 +143,12 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
 
 /// Returns true if the store has founded a cluster, or has chosen one to join.
 fn has_cluster(store: &Store) -> Result<bool, StoreError> {
-    Ok(store.log().replica().state()?.is_some_and(|state| {
-        let has_entries =
-            store.last_written() > state.purged.map_or(Version(0), |purged| purged.version);
-        state.joins || state.vote.is_some() || state.membership.is_some() || has_entries
-    }))
+    let Some(state) = store.log().replica().state()? else {
+        return Ok(false);
+    };
+    let has_entries =
+        store.last_written() > state.purged.map_or(Version(0), |purged| purged.version);
+    Ok(state.joins || state.vote.is_some() || state.membership.is_some() || has_entries)
 }
 
 /// Finds the store's cluster if it has none yet, and runs the node.
@@ -170,6 +174,7 @@ fn enter(
         check_not_rolled_back(&store, config)?;
         return run(&store, config, lock, Origin::Existing);
     }
+
     let decision = match &config.join {
         Some(address) => Decision::Join(query_cluster(config, address)?),
         None if config.members.is_empty() => {
@@ -177,22 +182,29 @@ fn enter(
         }
         None => {
             NodeFile::set_waiting(&store, config, None)?;
-            discover(&store, config, should_continue).or_else(|error| {
-                NodeFile::set_waiting(&store, config, Some(error.to_string()))?;
-                Err(error)
-            })?
+            match discover(&store, config, should_continue) {
+                Ok(decision) => decision,
+                Err(error) => {
+                    NodeFile::set_waiting(&store, config, Some(error.to_string()))?;
+                    return Err(error);
+                }
+            }
         }
     };
+
     let origin = match decision {
-        Decision::Found(voters) => prepare_to_found(&store).map(|()| Origin::Found(voters))?,
-        Decision::Join(found) => {
-            if found.store != store.id() || store.last_written() > Version(0) {
+        Decision::Found(voters) => {
+            prepare_to_found(&store)?;
+            Origin::Found(voters)
+        }
+        Decision::Join(member) => {
+            if member.store != store.id() || store.last_written() > Version(0) {
                 store = store
                     .replication_target()
-                    .take_identity(found.store, found.key_file.as_deref())?;
+                    .take_identity(member.store, member.key_file.as_deref())?;
                 attach(&store);
             }
-            Origin::Join(found.cluster)
+            Origin::Join(member.cluster)
         }
     };
     run(&store, config, lock, origin)
@@ -214,8 +226,8 @@ fn prepare_to_found(store: &Arc<Store>) -> Result<(), StoreError> {
             "this store has branches or settings, but no table: create a table before you create the cluster",
         ));
     }
-    // Packs are sent unchanged and each node drops old keys independently, so all packs must use the
-    // current key.
+    // Packs are sent unchanged and each node drops old keys independently, so all packs must use
+    // the current key.
     store.key_rotation().reencrypt()?;
     Ok(())
 }

@@ -51,10 +51,12 @@ impl RaftPayload for Payload {
     }
 
     fn get_membership(&self) -> Option<Members> {
-        let is_one = self.0.header().kind == Some(EntryKind::Membership);
-        is_one.then(|| {
-            membership::decode(self.0.note()).expect("membership entries are validated on receipt")
-        })
+        if self.0.header().kind != Some(EntryKind::Membership) {
+            return None;
+        }
+        Some(
+            membership::decode(self.0.note()).expect("membership entries are validated on receipt"),
+        )
     }
 }
 
@@ -87,7 +89,7 @@ impl<R: AsyncRuntime> RaftTypeConfig for TypeConfig<R> {
     type ErrorSource = BoxedErrorSource;
 }
 
-// Deriving these traits would require them of `R`.
+// Deriving these traits would require them of `R`, so they are implemented by hand.
 
 impl<R> fmt::Debug for TypeConfig<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -48,7 +48,8 @@ impl Queue {
 impl Leases {
     fn queue(&self, branch: BranchId) -> Queue {
         let mut queues = self.0.lock();
-        // Holders and waiters share the lock. Other queues may be those of dropped branches.
+        // Holders and waiters have a reference to the lock. Remove the queues that have none,
+        // because their branches may have been dropped.
         queues.retain(|id, queue| *id == branch || Arc::strong_count(&queue.lock) > 1);
         queues.entry(branch).or_default().clone()
     }
@@ -56,9 +57,9 @@ impl Leases {
     /// Returns `None` if the lease is held.
     pub(crate) fn try_take(&self, branch: BranchId, node: u64) -> Option<Lease> {
         let Queue { lock, holder, .. } = self.queue(branch);
-        let taken = lock.try_lock_owned().ok()?;
+        let guard = lock.try_lock_owned().ok()?;
         *holder.lock() = Some(node);
-        Some(Box::new(taken))
+        Some(Box::new(guard))
     }
 
     /// Waits for the lease. Returns `None` if another node still holds it after the timeout.
@@ -70,21 +71,22 @@ impl Leases {
         timeout: Duration,
     ) -> Option<LeaseGrant> {
         let queue = self.queue(branch);
-        let taken = queue.wait(timeout).await;
+        let guard = queue.wait(timeout).await;
         let mut holder = queue.holder.lock();
         // A node has one writer per branch. If the holder asks again, its previous writer has
         // exited and only that writer's connection is still open.
-        if taken.is_none() && *holder != Some(node) {
+        if guard.is_none() && *holder != Some(node) {
             return None;
         }
         *holder = Some(node);
+
         let mut requests = queue.requests.subscribe();
-        if queue.waiters.receiver_count() > 0 || taken.is_none() {
+        if queue.waiters.receiver_count() > 0 || guard.is_none() {
             requests.mark_changed();
         }
         let contended = Box::pin(async move { requests.changed().await.unwrap_or_default() });
         Some(LeaseGrant {
-            lease: Box::new(taken),
+            lease: Box::new(guard),
             written: store.last_written(),
             contended,
         })
@@ -94,10 +96,11 @@ impl Leases {
     pub(crate) async fn drain(&self, timeout: Duration) -> Lease {
         let queues: Vec<_> = self.0.lock().values().cloned().collect();
         let take = |queue: Queue| async move {
-            queue
-                .wait(timeout)
-                .await
-                .inspect(|_| *queue.holder.lock() = None)
+            let guard = queue.wait(timeout).await;
+            if guard.is_some() {
+                *queue.holder.lock() = None;
+            }
+            guard
         };
         Box::new(join_all(queues.into_iter().map(take)).await)
     }

@@ -24,9 +24,9 @@ const MAX_SLICE: Duration = Duration::from_millis(800);
 const IDLE_DIVISOR: u32 = 16;
 
 #[derive(Default)]
-pub(crate) struct LeaseCache(Mutex<HashMap<BranchId, Cached>>);
+pub(crate) struct LeaseCache(Mutex<HashMap<BranchId, CachedLease>>);
 
-struct Cached {
+struct CachedLease {
     /// The term of the leader that granted the lease.
     term: u64,
     /// Counts the transactions. Each current writer holds a receiver.
@@ -41,8 +41,8 @@ pub(crate) fn time_slice(round_trip: Duration) -> Duration {
 impl LeaseCache {
     /// Returns the lease if this node has kept it from the leader of `term`.
     pub(crate) fn get(&self, branch: BranchId, term: u64) -> Option<Lease> {
-        let cached = self.0.lock();
-        let Cached { uses, .. } = cached.get(&branch).filter(|cached| cached.term == term)?;
+        let leases = self.0.lock();
+        let CachedLease { uses, .. } = leases.get(&branch).filter(|cached| cached.term == term)?;
         uses.send_modify(|count| *count += 1);
         Some(Box::new(uses.subscribe()))
     }
@@ -61,14 +61,15 @@ impl LeaseCache {
         slice: Duration,
     ) -> Lease {
         let cache = self.clone();
-        let (uses, first) = watch::channel(0);
+        let (uses, first_use) = watch::channel(0);
         self.0.lock().insert(
             branch,
-            Cached {
+            CachedLease {
                 term,
                 uses: uses.clone(),
             },
         );
+
         drop(tokio::spawn(async move {
             let LeaseGrant {
                 lease, contended, ..
@@ -82,6 +83,8 @@ impl LeaseCache {
                 pin!(idle(&store, &uses, slice / IDLE_DIVISOR)),
             )
             .await;
+
+            // Admit no further writer, and release the lease when the current ones have finished.
             cache
                 .0
                 .lock()
@@ -89,7 +92,7 @@ impl LeaseCache {
             uses.closed().await;
             drop(lease);
         }));
-        Box::new(first)
+        Box::new(first_use)
     }
 }
 
@@ -100,7 +103,10 @@ async fn idle(store: &Store, uses: &watch::Sender<u64>, pause: Duration) {
         let count = *uses.borrow();
         uses.closed().await;
         let written = store.last_written();
-        for _ in (0..IDLE_DIVISOR).take_while(|_| store.head() < written) {
+        for _ in 0..IDLE_DIVISOR {
+            if store.head() >= written {
+                break;
+            }
             sleep(pause).await;
         }
         sleep(pause).await;

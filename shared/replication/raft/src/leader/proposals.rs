@@ -130,7 +130,7 @@ impl<R: AsyncRuntime> Proposals<R> {
         on_acknowledged: impl Fn(Version),
     ) -> Result<Option<Version>, String> {
         let (sender, mut outcomes) = mpsc::unbounded();
-        let write = || {
+        let try_fast_path = || {
             let sender = sender.clone();
             self.write(
                 &entry,
@@ -138,16 +138,17 @@ impl<R: AsyncRuntime> Proposals<R> {
                 Box::new(move |outcome| drop(sender.unbounded_send(outcome))),
             )
         };
-        if !write() {
+        if !try_fast_path() {
+            // The operation that holds the lock may open the fast path, so try it again afterwards.
             let _guard = self.exclusive.lock().await;
-            if !write() {
-                return if self.close().await {
-                    self.propose_through_raft(entry).await
-                } else {
-                    Ok(None)
-                };
+            if !try_fast_path() {
+                if !self.close().await {
+                    return Ok(None);
+                }
+                return self.propose_through_raft(entry).await;
             }
         }
+
         loop {
             match outcomes.next().await {
                 Some(Outcome::Acknowledged(version)) => on_acknowledged(version),
@@ -170,21 +171,28 @@ impl<R: AsyncRuntime> Proposals<R> {
             .clone();
         // A leader that has removed itself stays in office briefly, but openraft cannot handle
         // another change from it.
-        let has_this = |members: &Members| members.get_node(self.raft.node_id()).is_some();
-        if !has_this(members.membership()) || !self.close().await {
+        let has_this_node = |members: &Members| members.get_node(self.raft.node_id()).is_some();
+        if !has_this_node(members.membership()) || !self.close().await {
             return None;
         }
         if !is_joint(members.membership()) {
             return Some(exclusive);
         }
-        // Completing the previous change may remove this node.
+
+        // An empty change leaves joint consensus. That completes the previous change, which may
+        // remove this node.
         let finished = self
             .raft
             .change_membership(ChangeMembers::AddVoterIds([].into()), false)
             .await;
-        let finished =
-            finished.inspect_err(|error| tracing::debug!(%error, "cannot leave joint consensus"));
-        has_this(&finished.ok()?.membership?).then_some(exclusive)
+        let response = match finished {
+            Ok(response) => response,
+            Err(error) => {
+                tracing::debug!(%error, "cannot leave joint consensus");
+                return None;
+            }
+        };
+        has_this_node(&response.membership?).then_some(exclusive)
     }
 
     /// Closes the fast path. Returns true if Raft has accepted all entries written ahead.
@@ -197,6 +205,7 @@ impl<R: AsyncRuntime> Proposals<R> {
         }
     }
 
+    /// Commits an entry on the slow path, and opens the fast path if that succeeds.
     async fn propose_through_raft(&self, entry: EntryCopy) -> Result<Option<Version>, String> {
         let (responder, outcome) = OneshotResponder::new_pair();
         let term = entry.header().term.0;
@@ -213,6 +222,7 @@ impl<R: AsyncRuntime> Proposals<R> {
             Ok(Err(error)) => return Err(error.to_string()),
             Err(_) => return Err("the node has stopped".into()),
         };
+
         let voters = self
             .raft
             .metrics()
@@ -222,7 +232,8 @@ impl<R: AsyncRuntime> Proposals<R> {
             .get_joint_config()
             .clone();
         let id = *self.raft.node_id();
-        // A leader that is no longer a voter will step down without calling `pause`.
+        // A leader that is no longer a voter will step down without calling `pause`, so it must
+        // keep the fast path closed.
         if voters.iter().any(|voters| voters.contains(&id)) {
             self.node.appender.open(
                 written.term,

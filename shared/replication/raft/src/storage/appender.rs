@@ -54,7 +54,7 @@ pub(crate) type Listener = Box<dyn Fn(Outcome) + Send>;
 pub struct LeaderAppender {
     store: Arc<Store>,
     pub(crate) watchers: Arc<WriteWatchers>,
-    state: Mutex<State>,
+    state: Mutex<AppenderState>,
     /// Signalled when there are entries to submit to Raft.
     pub(crate) wakeup: Notify,
     /// The last entry received from the leader of that entry's term. It may not be synced yet.
@@ -62,7 +62,7 @@ pub struct LeaderAppender {
 }
 
 #[derive(Default)]
-struct State {
+struct AppenderState {
     /// The term of the node's vote.
     term: Term,
     /// Present while writers may append ahead of Raft.
@@ -103,16 +103,20 @@ struct Waiter {
 
 impl Leadership {
     fn quorum_has(&self, version: Version) -> bool {
-        let has = |node: &&u64| {
-            **node == self.id || self.receipts.get(node).is_some_and(|has| *has >= version)
+        let has_version = |node: &&u64| {
+            **node == self.id
+                || self
+                    .receipts
+                    .get(node)
+                    .is_some_and(|written| *written >= version)
         };
         self.voters
             .iter()
-            .all(|voters| voters.iter().filter(has).count() * 2 > voters.len())
+            .all(|voters| voters.iter().filter(has_version).count() * 2 > voters.len())
     }
 }
 
-impl State {
+impl AppenderState {
     /// Acknowledges the entries that a quorum has written.
     fn acknowledge_written(&mut self) {
         let Some(leadership) = &self.leadership else {
@@ -122,13 +126,17 @@ impl State {
             .waiters
             .iter_mut()
             .filter(|waiter| waiter.awaits_receipts && waiter.at.term == self.term);
-        for waiter in awaiting.take_while(|waiter| leadership.quorum_has(waiter.at.version)) {
-            (waiter.awaits_receipts, self.acknowledged) =
-                (false, self.acknowledged.max(waiter.at.version));
+        for waiter in awaiting {
+            if !leadership.quorum_has(waiter.at.version) {
+                break;
+            }
+            waiter.awaits_receipts = false;
+            self.acknowledged = self.acknowledged.max(waiter.at.version);
             (waiter.notify)(Outcome::Acknowledged(waiter.at.version));
         }
     }
 
+    /// Reports `outcome` to the writers of all entries after `version`, and forgets them.
     fn resolve_after(&mut self, version: Version, outcome: Outcome) {
         let first = self
             .waiters
@@ -142,9 +150,9 @@ impl State {
 /// Methods for writers.
 impl LeaderAppender {
     pub(crate) fn new(store: Arc<Store>, term: Term) -> LeaderAppender {
-        let state = Mutex::new(State {
+        let state = Mutex::new(AppenderState {
             term,
-            ..State::default()
+            ..AppenderState::default()
         });
         LeaderAppender {
             store,
@@ -164,20 +172,25 @@ impl LeaderAppender {
     ) -> bool {
         let header = entry.header();
         let mut state = self.state.lock();
+        // An entry of term 0 may be appended in any term.
+        let is_for_other_term = header.term != Term(0) && header.term != state.term;
         if state.leadership.is_none()
             || entry.bytes().len() > LARGE_APPEND_BYTES
-            || ![Term(0), state.term].contains(&header.term)
+            || is_for_other_term
         {
             return false;
         }
+
         let term = state.term;
-        let is_first = state.submitted == state.end;
+        let is_first_of_batch = state.submitted == state.end;
         if let Err(error) = self.append(&mut state, &[(term, entry.clone())]) {
             tracing::warn!(%error, "cannot append ahead of Raft");
             // Let Raft hit the same failure, so that it stops and another node is elected.
             state.leadership = None;
             return false;
         }
+
+        // Register the writer, and acknowledge its entry if that is durable enough already.
         let at = LogPoint {
             term,
             version: state.end,
@@ -199,10 +212,12 @@ impl LeaderAppender {
         if durability == Durability::Normal {
             state.acknowledge_written();
         }
+
+        // Decide whether the batch goes to Raft now, or waits for more entries.
         let unsubmitted = (state.end.0 - state.submitted.0) as usize;
-        let is_complete = unsubmitted >= WRITERS_PER_ROUND
+        let is_batch_complete = unsubmitted >= WRITERS_PER_ROUND
             || !self.store.cluster_node().has_waiting_writers(header.branch);
-        let is_urgent = is_complete
+        let is_urgent = is_batch_complete
             && match durability {
                 // Submitting while a batch is in flight would only add an fsync.
                 Durability::Full => state.waiters.len() <= unsubmitted,
@@ -210,10 +225,11 @@ impl LeaderAppender {
                 // The writer is not waiting, and in a burst more entries are likely to follow.
                 Durability::Off => state.waiters.len() == 1,
             };
-        state.is_deferred = is_complete && (state.is_deferred || durability == Durability::Full);
+        state.is_deferred =
+            is_batch_complete && (state.is_deferred || durability == Durability::Full);
         state.is_urgent |= is_urgent;
         drop(state);
-        if is_first || is_urgent {
+        if is_first_of_batch || is_urgent {
             self.wakeup.notify_one();
         }
         true
@@ -221,7 +237,7 @@ impl LeaderAppender {
 
     fn append(
         &self,
-        state: &mut MutexGuard<'_, State>,
+        state: &mut MutexGuard<'_, AppenderState>,
         copies: &[(Term, EntryCopy)],
     ) -> io::Result<()> {
         let end = state.end;
@@ -266,8 +282,10 @@ impl LeaderAppender {
     /// Records that a follower has written its log up to `at`.
     pub fn record_receipt(&self, node: u64, at: LogPoint) {
         let mut state = self.state.lock();
-        let is_current = at.term == state.term;
-        if let Some(leadership) = state.leadership.as_mut().filter(|_| is_current) {
+        if at.term != state.term {
+            return;
+        }
+        if let Some(leadership) = &mut state.leadership {
             leadership.receipts.insert(node, at.version);
             state.acknowledge_written();
         }
@@ -288,8 +306,13 @@ impl LeaderAppender {
     pub(crate) fn close(&self) -> Option<bool> {
         let mut state = self.state.lock();
         state.leadership = None;
-        let has_all = state.accepted == state.end;
-        (has_all || state.is_rejected).then_some(has_all)
+        if state.accepted == state.end {
+            Some(true)
+        } else if state.is_rejected {
+            Some(false)
+        } else {
+            None
+        }
     }
 
     /// Returns true if some entries have not been submitted to Raft yet.
@@ -315,8 +338,9 @@ impl LeaderAppender {
     /// Records that Raft rejected the submitted placeholders, so they must be submitted again.
     pub(crate) fn mark_rejected(&self) {
         let mut state = self.state.lock();
-        (state.leadership, state.submitted, state.is_rejected) =
-            (None, state.accepted, state.accepted < state.end);
+        state.leadership = None;
+        state.submitted = state.accepted;
+        state.is_rejected = state.accepted < state.end;
     }
 }
 
@@ -330,8 +354,8 @@ impl LeaderAppender {
         copies: &[(Term, EntryCopy)],
     ) -> io::Result<TruncationCount> {
         let mut state = self.state.lock();
-        let (placeholders, new) =
-            copies.split_at(copies.len().min((state.end.0 - state.accepted.0) as usize));
+        let written_ahead = (state.end.0 - state.accepted.0) as usize;
+        let (placeholders, new) = copies.split_at(copies.len().min(written_ahead));
         let is_placeholder = |(term, copy): &(Term, EntryCopy)| {
             *term == state.term && copy.header().kind == Some(EntryKind::Blank)
         };
@@ -340,12 +364,14 @@ impl LeaderAppender {
                 "Raft's entries after version {before} do not match the log"
             )));
         }
+
         if !new.is_empty() {
             self.append(&mut state, new)?;
         }
         let version = Version(before.0 + copies.len() as u64);
-        (state.accepted, state.submitted, state.is_rejected) =
-            (version, state.submitted.max(version), false);
+        state.accepted = version;
+        state.submitted = state.submitted.max(version);
+        state.is_rejected = false;
         if copies.last().is_some_and(|(term, _)| *term == state.term) {
             self.received.send_replace(Some(LogPoint {
                 term: state.term,

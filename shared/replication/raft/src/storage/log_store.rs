@@ -28,11 +28,11 @@ pub struct LogStore<R: AsyncRuntime> {
     node: Arc<Node>,
     /// The newest entry that Raft knows of, if there is one.
     last: Option<LogPoint>,
-    waiting: Arc<Mutex<Waiting<R>>>,
+    waiting: Arc<Mutex<PendingSync<R>>>,
 }
 
 /// Appends that are waiting for an fsync.
-struct Waiting<R: AsyncRuntime> {
+struct PendingSync<R: AsyncRuntime> {
     callbacks: Vec<IOFlushed<TypeConfig<R>>>,
     version: Version,
     truncations: TruncationCount,
@@ -44,7 +44,7 @@ impl<R: AsyncRuntime> LogStore<R> {
     /// # Errors
     /// Fails if the last entry cannot be read.
     pub fn new(node: Arc<Node>) -> io::Result<LogStore<R>> {
-        let waiting = Waiting {
+        let waiting = PendingSync {
             callbacks: Vec::new(),
             version: Version(0),
             truncations: TruncationCount::default(),
@@ -64,16 +64,15 @@ impl<R: AsyncRuntime> LogStore<R> {
         let start = self.node.log().start().map_err(io::Error::other)?;
         let end = self.node.store.last_written();
         let (last, time_ms) = if end > start {
-            EntryReader::new(self.node.clone())
+            let (point, time_ms) = EntryReader::new(self.node.clone())
                 .point(end)
-                .map(|(point, time_ms)| (Some(point), time_ms))
-                .map_err(io::Error::other)?
+                .map_err(io::Error::other)?;
+            (Some(point), time_ms)
         } else {
+            // The log has no entries, so the saved state and the store supply both values.
             self.node.store.refresh().map_err(io::Error::other)?;
-            (
-                point_at(&self.node, end).map_err(io::Error::other)?,
-                self.node.store.last_time_ms(),
-            )
+            let point = point_at(&self.node, end).map_err(io::Error::other)?;
+            (point, self.node.store.last_time_ms())
         };
         self.last = last;
         self.node.appender.reset_end(end, time_ms);
@@ -94,27 +93,28 @@ impl<R: AsyncRuntime> LogStore<R> {
             waiting.callbacks.push(callback);
             waiting.callbacks.len() == 1
         };
-        if is_first {
-            let node = self.node.clone();
-            let waiting = self.waiting.clone();
-            self.node.worker.submit(Box::new(move || {
-                let (callbacks, version, truncations) = {
-                    let mut waiting = waiting.lock();
-                    (
-                        std::mem::take(&mut waiting.callbacks),
-                        waiting.version,
-                        waiting.truncations,
-                    )
-                };
-                let outcome = node
-                    .log()
-                    .durable_to(version, truncations)
-                    .map_err(|error| error.to_string());
-                for callback in callbacks {
-                    callback.io_completed(outcome.clone().map_err(io::Error::other));
-                }
-            }));
+        if !is_first {
+            // An fsync is scheduled and has not started, so it will cover this append too.
+            return;
         }
+
+        let node = self.node.clone();
+        let waiting = self.waiting.clone();
+        self.node.worker.submit(Box::new(move || {
+            let mut pending = waiting.lock();
+            let callbacks = std::mem::take(&mut pending.callbacks);
+            let version = pending.version;
+            let truncations = pending.truncations;
+            drop(pending);
+
+            let outcome = node
+                .log()
+                .durable_to(version, truncations)
+                .map_err(|error| error.to_string());
+            for callback in callbacks {
+                callback.io_completed(outcome.clone().map_err(io::Error::other));
+            }
+        }));
     }
 }
 
@@ -162,7 +162,7 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<R>>) -> io::Result<()> {
-        for committed in committed {
+        if let Some(committed) = committed {
             self.node.appender.publish(point::<R>(&committed).version);
         }
         Ok(())
@@ -190,17 +190,14 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
                 .map_err(io::Error::other)?;
             self.node.appender.reset_end(before, 0);
         }
+
         let copy =
             |entry: EntryOf<TypeConfig<R>>| (point::<R>(&entry.log_id()).term, entry.payload.0);
         let copies: Vec<_> = entries.into_iter().map(copy).collect();
         let accept = || self.node.appender.accept(before, &copies);
-        // `block_in_place` moves the runtime's other tasks to another thread.
-        let is_large = copies
-            .iter()
-            .map(|(_, copy)| copy.bytes().len())
-            .sum::<usize>()
-            > LARGE_APPEND_BYTES;
-        let truncations = if is_large {
+        let bytes: usize = copies.iter().map(|(_, copy)| copy.bytes().len()).sum();
+        let truncations = if bytes > LARGE_APPEND_BYTES {
+            // A large append takes long, so move the runtime's other tasks to another thread.
             tokio::task::block_in_place(accept)
         } else {
             accept()

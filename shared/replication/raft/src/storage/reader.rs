@@ -28,10 +28,10 @@ const MAX_BYTES: u64 = 1 << 20;
 /// Reads entries by version. It caches its position, so sequential reads need no search.
 pub struct EntryReader {
     node: Arc<Node>,
-    position: Option<Position>,
+    position: Option<ReadPosition>,
 }
 
-struct Position {
+struct ReadPosition {
     log_reader: LogReader,
     cursor: Cursor,
     /// The version of the entry before the cursor.
@@ -56,19 +56,15 @@ impl EntryReader {
         let log = self.node.log();
         let before = Version(version.0 - 1);
         let truncations = log.truncations();
-        let known = self
-            .position
-            .take()
-            .filter(|position| position.last == before && position.truncations == truncations);
-        let mut position = known.map_or_else(|| Position::find(log, before, truncations), Ok)?;
+        let mut position = match self.position.take() {
+            Some(cached) if cached.last == before && cached.truncations == truncations => cached,
+            _ => ReadPosition::find(log, before, truncations)?,
+        };
+
         let entry = position.log_reader.read(before, &mut position.cursor)?;
-        let taken = take(
-            &entry,
-            (
-                position.log_reader.segment(position.cursor.segment).path(),
-                position.cursor.offset,
-            ),
-        )?;
+        let segment_path = position.log_reader.segment(position.cursor.segment).path();
+        let taken = take(&entry, (segment_path, position.cursor.offset))?;
+
         position.cursor.offset += entry.header.length;
         position.last = version;
         self.position = Some(position);
@@ -100,16 +96,15 @@ impl EntryReader {
             .position
             .as_ref()
             .is_some_and(|position| position.last.next() == from);
-        let from = match is_sequential {
-            true => from,
-            // Sequential reads skip this, because `Log::start` lists the directory.
-            false => {
-                let purged = self
-                    .node
-                    .purged()?
-                    .map_or(Version(0), |purged| purged.version);
-                from.max(purged.max(log.start()?).next())
-            }
+        // `Log::start` lists the directory, so sequential reads skip the check for purged entries.
+        let from = if is_sequential {
+            from
+        } else {
+            let purged = self
+                .node
+                .purged()?
+                .map_or(Version(0), |purged| purged.version);
+            from.max(purged.max(log.start()?).next())
         };
         self.read_all::<R>(from, to.min(log.head().written().next()), max_bytes)
     }
@@ -153,13 +148,13 @@ impl EntryReader {
     }
 }
 
-impl Position {
+impl ReadPosition {
     /// Finds the position of the entry after `last`.
     fn find(
         log: &Arc<Log>,
         last: Version,
         truncations: TruncationCount,
-    ) -> Result<Position, LogError> {
+    ) -> Result<ReadPosition, LogError> {
         let first = log.list()?.into_iter().rfind(|first| *first <= last.next());
         let first = first.ok_or_else(|| LogError::Purged {
             path: log.path().to_owned(),
@@ -170,9 +165,9 @@ impl Position {
         while at < last {
             let header = log_reader.read(at, &mut cursor)?.header;
             at = header.version;
-            cursor.offset = cursor.offset + header.length;
+            cursor.offset += header.length;
         }
-        Ok(Position {
+        Ok(ReadPosition {
             log_reader,
             cursor,
             last,
@@ -190,11 +185,12 @@ fn raft_entry<R: AsyncRuntime>(
         term: entry.header.term,
         version: entry.header.version,
     };
+    let copy = blocking_if_large(entry.header.length as usize, || {
+        EntryCopy::of(entry, position)
+    })?;
     Ok(EntryOf::<TypeConfig<R>>::new(
         log_id::<R>(point),
-        Payload(blocking_if_large(entry.header.length as usize, || {
-            EntryCopy::of(entry, position)
-        })?),
+        Payload(copy),
     ))
 }
 
@@ -213,6 +209,8 @@ impl<R: AsyncRuntime> RaftLogReader<TypeConfig<R>> for EntryReader {
         &mut self,
         range: B,
     ) -> io::Result<Vec<EntryOf<TypeConfig<R>>>> {
+        // Convert the range of indexes to a half-open range of versions. A version is its index
+        // plus one.
         let from = match range.start_bound() {
             Bound::Included(from) => version(*from),
             Bound::Excluded(from) => version(*from).next(),
@@ -246,21 +244,22 @@ pub(crate) fn point_at(node: &Arc<Node>, at: Version) -> Result<Option<LogPoint>
     if at == Version(0) {
         return Ok(None);
     }
+
+    // The entry may be purged, so first try the positions saved in the node's state.
     let state = node.state();
     let adopted = state.adopted.map(|adopted| adopted.last);
-    let known = [
+    let saved_points = [
         state.purged,
         adopted,
         state.membership.map(|(point, _)| point),
     ];
-    if let Some(point) = known
+    if let Some(point) = saved_points
         .into_iter()
         .flatten()
         .find(|point| point.version == at)
     {
         return Ok(Some(point));
     }
-    EntryReader::new(node.clone())
-        .point(at)
-        .map(|(point, _)| Some(point))
+    let (point, _) = EntryReader::new(node.clone()).point(at)?;
+    Ok(Some(point))
 }

@@ -102,6 +102,7 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
             let (entry, responder) = next?;
             let at = point::<R>(&entry.log_id());
             if let Some(members) = entry.get_membership() {
+                // A saved membership counts as committed after a restart, so sync its entry first.
                 let members = membership::encode(&members);
                 let node = self.node.clone();
                 let truncations = self.node.store.truncations();
@@ -118,13 +119,17 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
             newest = Some(at.version);
         }
         let Some(newest) = newest else { return Ok(()) };
+
         self.node.log().replica().publish_committed(newest);
-        if referenced
+        // A snapshot may lack the history behind a branch head. If an entry refers to such history,
+        // record that older snapshots are outdated.
+        let refers_to_history = referenced
             .into_iter()
-            .any(|(branch, at)| self.node.store.branch_head(branch).ok() != Some(at))
-        {
+            .any(|(branch, at)| self.node.store.branch_head(branch).ok() != Some(at));
+        if refers_to_history {
             *self.node.last_history_reference.lock() = newest;
         }
+
         self.node.appender.committed(newest);
         for (version, responder) in responders {
             responder.send(version);
@@ -152,14 +157,14 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
             membership.map(|at| (at, membership::encode(meta.last_membership.membership())));
         let node = self.node.clone();
         node.appender.abandon();
-        let install = move || {
+        let install_blocking = move || {
             let _guard = node.checkpoint.lock();
             node.update_state_blocking(|state| state.adopted = Some(Adopted { last, membership }))?;
             let image = install(&node, last, image)?;
             node.update_state_blocking(apply_snapshot_membership)?;
             Ok::<_, io::Error>(image)
         };
-        let image = R::spawn_blocking(install).await??;
+        let image = R::spawn_blocking(install_blocking).await??;
         tracing::info!(version = %last.version, "snapshot installed");
         *self.newest.lock() = Some(Snapshot {
             meta: meta.clone(),
@@ -175,9 +180,10 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
     }
 }
 
+/// Makes the store reach `last`, and returns the snapshot's content as this node now has it.
 fn install(node: &Node, last: LogPoint, image: SnapshotData) -> io::Result<SnapshotData> {
     if node.store.last_written() >= last.version {
-        // The log has caught up with the snapshot in the meantime.
+        // The log has caught up with the snapshot in the meantime, so only publish its entries.
         node.log().replica().publish_committed(last.version);
         return Ok(image);
     }
@@ -210,7 +216,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<R>> for SnapshotBuilder<R> 
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig<R>, SnapshotData>> {
         let node = self.node.clone();
-        let build = move || {
+        let build_blocking = move || {
             let _guard = node.checkpoint.lock();
             let last_membership = membership::<R>(&node)?;
             let applied = last_membership
@@ -230,7 +236,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<R>> for SnapshotBuilder<R> 
                 snapshot: image,
             })
         };
-        let snapshot = R::spawn_blocking(build).await??;
+        let snapshot = R::spawn_blocking(build_blocking).await??;
         *self.newest.lock() = Some(snapshot.clone());
         Ok(snapshot)
     }
@@ -249,19 +255,16 @@ fn build(node: &Node, min_version: Version) -> Result<(Version, SnapshotData), S
     let visible = node.store.refresh()?;
     loop {
         node.store.checkpointer().run()?;
-        let now = node.store.refresh()?;
-        if node.store.page_size() == 0 && now >= visible {
-            return Ok((now, None));
+        let head = node.store.refresh()?;
+        if node.store.page_size() == 0 && head >= visible {
+            return Ok((head, None));
         }
-        if let Some(image) = node
-            .store
-            .replication_source()
-            .checkpoint_image()?
-            .filter(|image| image.version() >= visible)
+        if let Some(image) = node.store.replication_source().checkpoint_image()?
+            && image.version() >= visible
         {
             return Ok((image.version(), Some(image)));
         }
-        // Another process is writing a checkpoint.
+        // Another process is writing a checkpoint, so wait for it and try again.
         node.store.disk().sleep(Duration::from_millis(1));
     }
 }

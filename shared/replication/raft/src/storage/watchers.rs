@@ -28,9 +28,9 @@ impl WriteWatchers {
         notify: impl Fn(Version) + Send + 'static,
     ) -> Registration {
         let identity = CommitId::of(entry);
-        self.0
-            .lock()
-            .extend(identity.map(|identity| (identity, Box::new(notify) as Callback)));
+        if let Some(identity) = identity {
+            self.0.lock().insert(identity, Box::new(notify));
+        }
         Registration {
             watchers: self.clone(),
             identity,
@@ -44,12 +44,14 @@ impl WriteWatchers {
         last: Version,
     ) {
         let callbacks = self.0.lock();
-        if !callbacks.is_empty() {
-            for (entry, n) in entries.rev().zip(0..) {
-                let notify = CommitId::of(entry).and_then(|identity| callbacks.get(&identity));
-                for notify in notify {
-                    notify(Version(last.0 - n));
-                }
+        if callbacks.is_empty() {
+            return;
+        }
+        for (entry, distance_from_last) in entries.rev().zip(0..) {
+            if let Some(identity) = CommitId::of(entry)
+                && let Some(notify) = callbacks.get(&identity)
+            {
+                notify(Version(last.0 - distance_from_last));
             }
         }
     }
@@ -57,7 +59,10 @@ impl WriteWatchers {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.identity
-            .and_then(|identity| self.watchers.0.lock().remove(&identity));
+        if let Some(identity) = self.identity {
+            let callback = self.watchers.0.lock().remove(&identity);
+            // Drop what the callback has captured only after the lock is released.
+            drop(callback);
+        }
     }
 }

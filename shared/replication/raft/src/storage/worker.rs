@@ -26,7 +26,11 @@ impl WorkerThread {
     /// Fails if the operating system cannot create a thread.
     pub fn new() -> io::Result<WorkerThread> {
         let (sender, jobs) = mpsc::channel::<Job>();
-        let run = move || jobs.into_iter().for_each(|job| job());
+        let run = move || {
+            for job in jobs {
+                job();
+            }
+        };
         threads::spawn("maniac-raft-disk", run)?;
         Ok(WorkerThread(sender))
     }
@@ -46,7 +50,7 @@ pub(crate) async fn run<T: Send + 'static>(
 ) -> io::Result<T> {
     let (sender, outcome) = oneshot::channel();
     worker.submit(Box::new(move || {
-        // The caller may have been cancelled.
+        // The caller may have been cancelled, so ignore a failed send.
         let _ = sender.send(job());
     }));
     outcome.await.unwrap_or_else(|_| {

@@ -19,17 +19,11 @@ use super::proto::BucketSetting;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl From<RemoteSetting> for BucketSetting {
-    fn from(
-        RemoteSetting {
-            serial,
-            url,
-            options,
-        }: RemoteSetting,
-    ) -> BucketSetting {
+    fn from(setting: RemoteSetting) -> BucketSetting {
         BucketSetting {
-            serial,
-            url,
-            options,
+            serial: setting.serial,
+            url: setting.url,
+            options: setting.options,
         }
     }
 }
@@ -39,34 +33,32 @@ pub(crate) async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peer
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = raft.metrics().borrow_watched().clone();
-        let own = peers.sender;
+        let local_id = peers.sender;
         let leader = metrics.current_leader;
-        let members = metrics.membership_config.nodes();
-        let polled =
-            members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));
-        let polled: Vec<_> = polled
+        let is_polled =
+            |id: u64| id != local_id && (leader == Some(local_id) || leader == Some(id));
+        let polled: Vec<_> = metrics
+            .membership_config
+            .nodes()
+            .filter(|(id, _)| is_polled(**id))
             .filter_map(|(id, address)| peers.at(*id, &address.0).ok())
             .collect();
+
         let polls = polled.iter().map(|peer| peer.bucket_setting(POLL_INTERVAL));
         let settings = join_all(polls).await.into_iter().flatten();
         let newest = settings
-            .map(
-                |BucketSetting {
-                     serial,
-                     url,
-                     options,
-                 }| RemoteSetting {
-                    serial,
-                    url,
-                    options,
-                },
-            )
+            .map(|setting| RemoteSetting {
+                serial: setting.serial,
+                url: setting.url,
+                options: setting.options,
+            })
             .max();
+
         let store = store.clone();
         let adopted =
             spawn_blocking(move || maniac_remote::adopt(&store, &newest.unwrap_or_default())).await;
         if let Ok(Err(error)) = adopted {
-            // The message could quote the bucket's URL or options.
+            // The error's message could quote the bucket's URL or options, so log only its kind.
             tracing::warn!(kind = ?error.kind(), "cannot apply the cluster's bucket setting; retrying");
         }
     }

@@ -41,24 +41,21 @@ impl CommitError {
 }
 
 impl From<CommitError> for Status {
-    fn from(
-        CommitError {
-            is_in_doubt,
-            is_final,
-            reason,
-        }: CommitError,
-    ) -> Status {
-        let code = match (is_in_doubt, is_final) {
-            (true, _) => Code::DeadlineExceeded,
-            (false, true) => REFUSED,
-            (false, false) => Code::Aborted,
+    fn from(error: CommitError) -> Status {
+        let code = if error.is_in_doubt {
+            Code::DeadlineExceeded
+        } else if error.is_final {
+            REFUSED
+        } else {
+            Code::Aborted
         };
-        Status::new(code, reason)
+        Status::new(code, error.reason)
     }
 }
 
 impl From<Status> for CommitError {
     fn from(status: Status) -> CommitError {
+        // Only these two codes prove that no node has the entry. Any other leaves it in doubt.
         let is_in_doubt = ![Code::Aborted, REFUSED].contains(&status.code());
         CommitError {
             is_in_doubt,
@@ -69,14 +66,9 @@ impl From<Status> for CommitError {
 }
 
 impl From<CommitError> for StoreError {
-    fn from(
-        CommitError {
-            is_in_doubt,
-            reason,
-            ..
-        }: CommitError,
-    ) -> StoreError {
-        if is_in_doubt {
+    fn from(error: CommitError) -> StoreError {
+        let reason = error.reason;
+        if error.is_in_doubt {
             StoreError::InDoubt { reason }
         } else {
             StoreError::Cluster {

@@ -17,8 +17,13 @@ use crate::config::is_local;
 pub(crate) struct Connection {
     endpoint: Endpoint,
     tls: Option<Arc<Tls>>,
-    /// The channel, and the credentials that it presents.
-    current: Mutex<(Channel, Option<Arc<Credentials>>)>,
+    current: Mutex<OpenChannel>,
+}
+
+struct OpenChannel {
+    channel: Channel,
+    /// The credentials that the channel presents.
+    credentials: Option<Arc<Credentials>>,
 }
 
 /// Formats an error with its chain of causes, since the innermost is often the useful one.
@@ -33,10 +38,13 @@ fn open(
     endpoint: &Endpoint,
     credentials: Option<&Credentials>,
 ) -> Result<Channel, tonic::transport::Error> {
-    let secured = credentials
-        .map(|credentials| endpoint.clone().tls_config(credentials.client()))
-        .transpose()?;
-    Ok(secured.as_ref().unwrap_or(endpoint).connect_lazy())
+    match credentials {
+        Some(credentials) => Ok(endpoint
+            .clone()
+            .tls_config(credentials.client())?
+            .connect_lazy()),
+        None => Ok(endpoint.connect_lazy()),
+    }
 }
 
 impl Connection {
@@ -59,10 +67,11 @@ impl Connection {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(max_silence);
         let credentials = tls.map(|tls| tls.current());
-        let current = Mutex::new((
-            open(&endpoint, credentials.as_deref()).map_err(invalid)?,
+        let channel = open(&endpoint, credentials.as_deref()).map_err(invalid)?;
+        let current = Mutex::new(OpenChannel {
+            channel,
             credentials,
-        ));
+        });
         Ok(Arc::new(Connection {
             endpoint,
             tls: tls.cloned(),
@@ -93,15 +102,18 @@ impl Connection {
         Ok(Arc::new(Connection {
             endpoint,
             tls: None,
-            current: Mutex::new((channel, None)),
+            current: Mutex::new(OpenChannel {
+                channel,
+                credentials: None,
+            }),
         }))
     }
 
     /// Makes later requests use a new TCP connection.
     pub(crate) fn reset(&self) {
-        let (channel, credentials) = &mut *self.current.lock();
-        if let Ok(new) = open(&self.endpoint, credentials.as_deref()) {
-            *channel = new;
+        let mut current = self.current.lock();
+        if let Ok(channel) = open(&self.endpoint, current.credentials.as_deref()) {
+            current.channel = channel;
         }
     }
 
@@ -110,11 +122,14 @@ impl Connection {
     pub(crate) fn channel(&self) -> Channel {
         let credentials = self.tls.as_deref().map(Tls::current);
         let mut current = self.current.lock();
-        if credentials != current.1
+        if credentials != current.credentials
             && let Ok(channel) = open(&self.endpoint, credentials.as_deref())
         {
-            *current = (channel, credentials);
+            *current = OpenChannel {
+                channel,
+                credentials,
+            };
         }
-        current.0.clone()
+        current.channel.clone()
     }
 }

@@ -127,8 +127,8 @@ impl Point {
 pub(crate) fn parse_entry(bytes: Vec<u8>) -> Result<EntryCopy, Status> {
     let copy = blocking_if_large(bytes.len(), || EntryCopy::new(bytes.into()))
         .map_err(|defect| Status::invalid_argument(format!("invalid entry: {defect:?}")))?;
-    let is_raft = copy.header().kind == Some(EntryKind::Membership);
-    if is_raft && membership::decode(copy.note()).is_none() {
+    let is_membership = copy.header().kind == Some(EntryKind::Membership);
+    if is_membership && membership::decode(copy.note()).is_none() {
         return Err(Status::invalid_argument("a membership entry is invalid"));
     }
     Ok(copy)
@@ -141,30 +141,30 @@ impl Entry {
     fn new(entry: &EntryOf<Config>, compresses: bool) -> Entry {
         let at = Some(Point::new(&entry.log_id()));
         let plain = entry.payload.0.bytes();
-        let compressed = (compresses && (MIN_COMPRESSED..=MAX_COMPRESSED).contains(&plain.len()))
-            .then(|| lz4_flex::block::compress(plain));
-        match compressed.filter(|compressed| compressed.len() < plain.len()) {
-            Some(bytes) => Entry {
-                at,
-                bytes,
-                length: Some(plain.len() as u32),
-            },
-            None => Entry {
-                at,
-                bytes: blocking_if_large(plain.len(), || plain.to_vec()),
-                length: None,
-            },
+        if compresses && (MIN_COMPRESSED..=MAX_COMPRESSED).contains(&plain.len()) {
+            let compressed = lz4_flex::block::compress(plain);
+            if compressed.len() < plain.len() {
+                return Entry {
+                    at,
+                    bytes: compressed,
+                    length: Some(plain.len() as u32),
+                };
+            }
+        }
+        Entry {
+            at,
+            bytes: blocking_if_large(plain.len(), || plain.to_vec()),
+            length: None,
         }
     }
 
     fn validate_all(entries: Vec<Entry>) -> Result<Vec<(LogId<Runtime>, EntryCopy)>, Status> {
-        if entries
+        let decompressed_bytes: u64 = entries
             .iter()
             .filter_map(|entry| entry.length)
             .map(u64::from)
-            .sum::<u64>()
-            > MAX_MESSAGE as u64
-        {
+            .sum();
+        if decompressed_bytes > MAX_MESSAGE as u64 {
             return Err(Status::invalid_argument(
                 "the entries are too large when decompressed",
             ));
@@ -177,14 +177,9 @@ impl Entry {
         let Some(length) = self.length else {
             return Ok((at, parse_entry(self.bytes)?));
         };
-        let plain = lz4_flex::block::decompress(&self.bytes, length as usize);
-        Ok((
-            at,
-            parse_entry(
-                plain
-                    .map_err(|error| Status::invalid_argument(format!("invalid entry: {error}")))?,
-            )?,
-        ))
+        let plain = lz4_flex::block::decompress(&self.bytes, length as usize)
+            .map_err(|error| Status::invalid_argument(format!("invalid entry: {error}")))?;
+        Ok((at, parse_entry(plain)?))
     }
 }
 
@@ -241,13 +236,12 @@ impl FeedMessage {
         })
     }
 
+    /// Returns the last entry of the checkpoint, if this message ends one.
     pub(crate) fn checkpoint(&self) -> Result<Option<LogPoint>, Status> {
-        Ok(self
-            .checkpoint
-            .map(Point::validate)
-            .transpose()?
-            .as_ref()
-            .map(point::<Runtime>))
+        let Some(last) = self.checkpoint else {
+            return Ok(None);
+        };
+        Ok(Some(point::<Runtime>(&last.validate()?)))
     }
 
     /// Returns the version that precedes the entries, and the entries with their terms.
@@ -331,13 +325,12 @@ impl AppendResponse {
         }
     }
 
+    /// Returns the position up to which the follower has written, if this response is a receipt.
     pub(crate) fn receipt(&self) -> Result<Option<LogPoint>, Status> {
-        Ok(self
-            .received
-            .map(Point::validate)
-            .transpose()?
-            .as_ref()
-            .map(point::<Runtime>))
+        let Some(received) = self.received else {
+            return Ok(None);
+        };
+        Ok(Some(point::<Runtime>(&received.validate()?)))
     }
 
     /// Converts the response to a batch, whose entries follow `previous` and end with `last`.
@@ -346,13 +339,17 @@ impl AppendResponse {
         previous: Option<LogId<Runtime>>,
         last: Option<LogId<Runtime>>,
     ) -> Result<AppendResult<Config>, Status> {
-        match (self.higher, self.conflict, previous) {
-            (Some(vote), ..) => Ok(Err(AppendError::HigherVote(Vote::validate(Some(vote))?))),
-            (_, true, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
-            (_, true, None) => Err(Status::invalid_argument(
+        if self.higher.is_some() {
+            return Ok(Err(AppendError::HigherVote(Vote::validate(self.higher)?)));
+        }
+        if !self.conflict {
+            return Ok(Ok(last));
+        }
+        match previous {
+            Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            None => Err(Status::invalid_argument(
                 "the follower reported a conflict at the start of the log",
             )),
-            (_, false, _) => Ok(Ok(last)),
         }
     }
 }
@@ -371,17 +368,18 @@ impl VoteRequest {
     /// leader of the preceding term, so it does not end the lease of any other term.
     pub(crate) fn validate(self, leader: Option<u64>) -> Result<raft::VoteRequest<Config>, Status> {
         let vote = Vote::validate(self.vote)?;
-        let predecessor = vote
-            .leader_id
-            .term
-            .checked_sub(1)
-            .zip(leader)
-            .filter(|_| self.transfer);
+        let leadership_transfer_from = if self.transfer
+            && let Some(previous_term) = vote.leader_id.term.checked_sub(1)
+            && let Some(leader) = leader
+        {
+            Some(openraft::Vote::new_committed(previous_term, leader))
+        } else {
+            None
+        };
         Ok(raft::VoteRequest {
             vote,
             last_log_id: self.last.map(Point::validate).transpose()?,
-            leadership_transfer_from: predecessor
-                .map(|(term, id)| openraft::Vote::new_committed(term, id)),
+            leadership_transfer_from,
         })
     }
 }
@@ -459,10 +457,8 @@ impl SnapshotHeader {
             None => StoredMembershipOf::<Config>::default(),
             Some(Entry { at, bytes, .. }) => {
                 let members = membership::decode(&bytes).ok_or_else(|| missing("membership"))?;
-                StoredMembershipOf::<Config>::new(
-                    Some(at.ok_or_else(|| missing("log position"))?.validate()?),
-                    members,
-                )
+                let at = at.ok_or_else(|| missing("log position"))?.validate()?;
+                StoredMembershipOf::<Config>::new(Some(at), members)
             }
         };
         let last_log_id = self.last.map(Point::validate).transpose()?;

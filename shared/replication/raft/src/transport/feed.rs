@@ -29,48 +29,49 @@ pub(crate) struct Feed {
 }
 
 /// The reason why a feed ends.
-enum End {
+enum FeedEnd {
     Disconnected,
     Failed(Status),
 }
 
-impl<E: Into<StoreError>> From<E> for End {
-    fn from(error: E) -> End {
-        End::Failed(Status::unavailable(error.into().to_string()))
+impl<E: Into<StoreError>> From<E> for FeedEnd {
+    fn from(error: E) -> FeedEnd {
+        FeedEnd::Failed(Status::unavailable(error.into().to_string()))
     }
 }
 
 impl Feed {
     /// Streams from the requested position until the replica disconnects. Blocks the thread.
     pub(crate) fn run(self, since: FollowRequest) {
-        if let Err(End::Failed(status)) = self.send_from(since) {
+        if let Err(FeedEnd::Failed(status)) = self.send_from(since) {
             tracing::debug!(error = status.message(), "feed to a read replica failed");
             // The replica may have disconnected too.
             let _ = self.sender.blocking_send(Err(status));
         }
     }
 
-    fn send_from(
-        &self,
-        FollowRequest {
+    fn send_from(&self, since: FollowRequest) -> Result<(), FeedEnd> {
+        let FollowRequest {
             version,
             time_ms,
             with_history,
-        }: FollowRequest,
-    ) -> Result<(), End> {
+        } = since;
         let store = &self.node.store;
         let log = self.node.log();
         let mut last = Version(version);
         self.wait_for_commit_after(Version(version.saturating_sub(1)))?;
         let mut reader = EntryReader::new(self.node.clone());
+        // The commit time of the replica's last version shows whether both have the same history.
         if last > log.start()? && reader.point(last)?.1 != time_ms {
             let reason = "the cluster's history has diverged from the read replica's, as after a restore: delete the read replica";
-            return Err(End::Failed(Status::failed_precondition(reason)));
+            return Err(FeedEnd::Failed(Status::failed_precondition(reason)));
         }
+
         loop {
             let started = Instant::now();
             self.wait_for_commit_after(last)?;
             let is_busy = started.elapsed() < BATCH_DELAY / 2;
+
             // A store without pages has no checkpoint, but its log may create branches.
             if (last == Version(0) && store.page_size() > 0) || last < log.start()? {
                 last = if with_history {
@@ -82,8 +83,9 @@ impl Feed {
                     continue;
                 }
             }
+
             let entries = match reader.committed::<TokioRuntime>(last) {
-                // The entries were purged after the check above.
+                // The entries were purged after the check above, so check again.
                 Err(LogError::Purged { .. }) => continue,
                 entries => entries?,
             };
@@ -97,42 +99,45 @@ impl Feed {
     }
 
     /// Waits until a version after `last` is committed.
-    fn wait_for_commit_after(&self, last: Version) -> Result<(), End> {
+    fn wait_for_commit_after(&self, last: Version) -> Result<(), FeedEnd> {
         while !self
             .node
             .store
             .wait_until(Some(POLL_INTERVAL), || self.node.store.head() > last)?
         {
             if self.sender.is_closed() {
-                return Err(End::Disconnected);
+                return Err(FeedEnd::Disconnected);
             }
         }
         Ok(())
     }
 
     /// Sends the oldest checkpoint that the log continues, or none if the log is complete.
-    fn send_oldest_checkpoint(&self) -> Result<Version, End> {
+    fn send_oldest_checkpoint(&self) -> Result<Version, FeedEnd> {
         let log = self.node.log();
         let purged = self
             .node
             .purged()?
             .map_or(Version(0), |purged| purged.version);
-        // The term of the checkpoint's version must be known.
-        let min = log
-            .start()
-            .map(|start| if start > purged { start.next() } else { purged })?;
+        // The term of the checkpoint's version must be known, so it is either the purge point or
+        // the version of an entry in the log.
+        let start = log.start()?;
+        let min = if start > purged { start.next() } else { purged };
         if min == Version(0) {
             return Ok(min);
         }
-        let oldest = CheckpointImage::oldest(log, min)?.map(|image| (image.version(), Some(image)));
-        self.send_checkpoint(oldest.map_or_else(|| checkpoint(&self.node), Ok)?)
+        match CheckpointImage::oldest(log, min)? {
+            Some(image) => self.send_checkpoint((image.version(), Some(image))),
+            None => self.send_checkpoint(checkpoint(&self.node)?),
+        }
     }
 
     fn send_checkpoint(
         &self,
         (version, image): (Version, Option<CheckpointImage>),
-    ) -> Result<Version, End> {
+    ) -> Result<Version, FeedEnd> {
         if let Some(image) = image {
+            // The callback can only return a `StoreError`, so keep the real reason beside it.
             let mut ended = Ok(());
             let sent = image.pieces(self.node.log(), &[], &mut |pack, bytes| {
                 self.send(FeedMessage::of_checkpoint(pack, bytes))
@@ -155,10 +160,10 @@ impl Feed {
         Ok(version)
     }
 
-    fn send(&self, message: FeedMessage) -> Result<(), End> {
+    fn send(&self, message: FeedMessage) -> Result<(), FeedEnd> {
         let message = message.encrypted_with(self.node.log().keys())?;
         self.sender
             .blocking_send(Ok(message))
-            .map_err(|_| End::Disconnected)
+            .map_err(|_| FeedEnd::Disconnected)
     }
 }

@@ -39,17 +39,24 @@ impl Leasing {
     /// Acquires a lease without waiting: one that this node has kept, or a free one on the leader.
     pub(crate) fn try_acquire(&self, branch: BranchId) -> Option<Lease> {
         let leads = self.proposer.leads();
-        // A leader that has removed itself stays in office briefly.
-        if leads && !(self.proposer.check_member().is_ok() && self.proposer.proposals.has_quorum())
-        {
+        if leads {
+            // A leader that has removed itself stays in office briefly, but must not write.
+            let is_member = self.proposer.check_member().is_ok();
+            if !is_member || !self.proposer.proposals.has_quorum() {
+                return None;
+            }
+        }
+        if let Some(lease) = self.cache.get(branch, self.proposer.term()) {
+            return Some(lease);
+        }
+        if !leads {
             return None;
         }
-        let cached = self.cache.get(branch, self.proposer.term());
-        cached.or_else(|| leads.then(|| self.leases.try_take(branch, self.proposer.id))?)
+        self.leases.try_take(branch, self.proposer.id)
     }
 
-    /// Acquires a lease, and waits for the entries of its earlier holders. Returns `None` if another
-    /// node keeps it for too long.
+    /// Acquires a lease, and waits for the entries of its earlier holders. Returns `None` if
+    /// another node keeps it for too long.
     pub(crate) async fn acquire(
         &self,
         branch: BranchId,
@@ -59,6 +66,7 @@ impl Leasing {
         if let Some(lease) = self.try_acquire(branch) {
             return Ok(Some(lease));
         }
+
         let Proposer {
             id,
             store,
@@ -69,35 +77,38 @@ impl Leasing {
         let term = self.proposer.term();
         let slice = time_slice(reachability.round_trip());
         let timeout = busy_timeout.max(slice * SLICES_IN_QUEUE);
-        let granted = match self
+        let (leader, address) = self
             .proposer
             .leader()
-            .ok_or_else(|| Status::unavailable(NO_LEADER))?
-        {
-            (leader, _) if leader == *id => self.grant(branch, leader, timeout).await?,
-            _ if health.is_lagging(term) => return Err(Status::unavailable(LAGGING)),
-            (leader, address) => {
-                let peer = self.proposer.peers.at(leader, &address)?;
-                let request = peer.lease(branch, Some(*id), timeout);
-                // If the leader seems to be down, do not wait longer than SQLite's busy handler allows.
-                let limit = if self.proposer.is_in_contact_with(leader) {
-                    Duration::MAX
-                } else {
-                    busy_timeout
-                };
-                let response = async {
-                    tokio::time::timeout(limit, request)
-                        .await
-                        .map_err(timed_out)?
-                };
-                self.proposer
-                    .while_leads(leader, &address, response)
-                    .await?
+            .ok_or_else(|| Status::unavailable(NO_LEADER))?;
+        let granted = if leader == *id {
+            self.grant(branch, leader, timeout).await?
+        } else {
+            if health.is_lagging(term) {
+                return Err(Status::unavailable(LAGGING));
             }
+            let peer = self.proposer.peers.at(leader, &address)?;
+            let request = peer.lease(branch, Some(*id), timeout);
+            // If the leader seems to be down, do not wait longer than SQLite's busy handler allows.
+            let limit = if self.proposer.is_in_contact_with(leader) {
+                Duration::MAX
+            } else {
+                busy_timeout
+            };
+            let response = async {
+                tokio::time::timeout(limit, request)
+                    .await
+                    .map_err(timed_out)?
+            };
+            self.proposer
+                .while_leads(leader, &address, response)
+                .await?
         };
         let Some(grant) = granted else {
             return Ok(None);
         };
+
+        // The writer must build on the earlier holders' entries, so wait until they have arrived.
         let deadline = Instant::now() + MAX_WRITER_LAG;
         if !self.proposer.receives(grant.written, deadline).await {
             health.record_lag(term, grant.written);
@@ -123,22 +134,27 @@ impl Leasing {
         node: u64,
         timeout: Duration,
     ) -> Result<Option<LeaseGrant>, Status> {
-        let refusal = match () {
-            () if !self.proposer.leads() => NO_LEADER,
-            () if !self.proposer.proposals.has_quorum() => NO_QUORUM,
-            () if self.proposer.has_lost_contact_with(node) => {
-                "the leader cannot reach this node: check its address and its firewall"
-            }
-            () => match self
-                .leases
-                .take(&self.proposer.store, branch, node, timeout)
-                .await
-            {
-                granted if self.proposer.leads() => return Ok(granted),
-                _ => NO_LEADER,
-            },
-        };
-        Err(Status::unavailable(refusal))
+        if !self.proposer.leads() {
+            return Err(Status::unavailable(NO_LEADER));
+        }
+        if !self.proposer.proposals.has_quorum() {
+            return Err(Status::unavailable(NO_QUORUM));
+        }
+        if self.proposer.has_lost_contact_with(node) {
+            return Err(Status::unavailable(
+                "the leader cannot reach this node: check its address and its firewall",
+            ));
+        }
+
+        let granted = self
+            .leases
+            .take(&self.proposer.store, branch, node, timeout)
+            .await;
+        // The leadership may have ended during the wait.
+        if !self.proposer.leads() {
+            return Err(Status::unavailable(NO_LEADER));
+        }
+        Ok(granted)
     }
 
     /// Returns when a node can no longer use or release its lease. A report of a failed link may
@@ -157,7 +173,8 @@ impl Leasing {
         }
     }
 
-    /// Lets the open transactions of all nodes finish, and admits no others while the result is held.
+    /// Lets the open transactions of all nodes finish, and admits no others while the result is
+    /// held.
     pub(crate) async fn drain(&self) -> Lease {
         let slice = time_slice(self.proposer.reachability.round_trip());
         self.leases

@@ -69,7 +69,7 @@ impl RaftNetworkFactory<Config> for Network {
     }
 }
 
-fn failed(to: u64, status: &Status) -> RPCError<Config> {
+fn rpc_error(to: u64, status: &Status) -> RPCError<Config> {
     tracing::debug!(to, error = status.message(), "Raft request failed");
     match status.code() {
         // A timeout does not mean that the node is down, so openraft should not back off.
@@ -80,7 +80,9 @@ fn failed(to: u64, status: &Status) -> RPCError<Config> {
 
 impl Link {
     fn peer(&self) -> Result<&Peer, RPCError<Config>> {
-        self.peer.as_ref().map_err(|status| failed(self.to, status))
+        self.peer
+            .as_ref()
+            .map_err(|status| rpc_error(self.to, status))
     }
 }
 
@@ -110,7 +112,7 @@ impl RaftNetworkV2<Config> for Link {
     {
         Box::pin(async move {
             if self.network.reachability.is_isolated() {
-                return Err(failed(self.to, &Status::unavailable(NO_QUORUM)));
+                return Err(rpc_error(self.to, &Status::unavailable(NO_QUORUM)));
             }
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
                 let peer = self.peer()?.clone();
@@ -122,16 +124,18 @@ impl RaftNetworkV2<Config> for Link {
                     self.is_remote,
                 ));
             }
+
             let to = self.to;
             let responses = stream::unfold(
                 (&mut self.pipeline, requests.fuse()),
                 move |(pipeline, mut requests)| async move {
                     let response = pipeline.as_mut()?.next(&mut requests).await.transpose()?;
+                    // A pipeline is unusable after an error or a rejected batch, so discard it.
                     if !matches!(response, Ok(Ok(_))) {
                         *pipeline = None;
                     }
                     Some((
-                        response.map_err(|status| failed(to, &status)),
+                        response.map_err(|status| rpc_error(to, &status)),
                         (pipeline, requests),
                     ))
                 },
@@ -154,7 +158,7 @@ impl RaftNetworkV2<Config> for Link {
             .await;
         response
             .and_then(proto::VoteResponse::validate)
-            .map_err(|status| failed(self.to, &status))
+            .map_err(|status| rpc_error(self.to, &status))
     }
 
     async fn pre_vote(
@@ -171,7 +175,7 @@ impl RaftNetworkV2<Config> for Link {
             .await;
         response
             .and_then(proto::VoteResponse::validate)
-            .map_err(|status| failed(self.to, &status))
+            .map_err(|status| rpc_error(self.to, &status))
     }
 
     async fn full_snapshot(
@@ -184,7 +188,7 @@ impl RaftNetworkV2<Config> for Link {
         let peer = self.peer()?;
         let version = snapshot.meta.last_log_id.next_index();
         if self.network.node.is_outdated(version) {
-            return Err(failed(
+            return Err(rpc_error(
                 self.to,
                 &Status::unavailable("a newer checkpoint is about to be made"),
             )
@@ -202,7 +206,7 @@ impl RaftNetworkV2<Config> for Link {
             Either::Left((response, _)) => {
                 let response = response
                     .and_then(proto::VoteResponse::validate)
-                    .map_err(|status| failed(self.to, &status))?;
+                    .map_err(|status| rpc_error(self.to, &status))?;
                 tracing::info!(to = self.to, version, "snapshot sent");
                 Ok(SnapshotResponse::new(response.vote))
             }
@@ -224,6 +228,6 @@ impl RaftNetworkV2<Config> for Link {
             .await;
         response
             .map(|Empty {}| Ok(()))
-            .map_err(|status| failed(self.to, &status))
+            .map_err(|status| rpc_error(self.to, &status))
     }
 }

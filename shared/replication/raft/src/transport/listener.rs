@@ -25,11 +25,10 @@ fn server(credentials: Option<&Credentials>) -> Result<Server, tonic::transport:
     let server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(BULK_TIMEOUT));
-    credentials
-        .into_iter()
-        .try_fold(server, |server, credentials| {
-            server.tls_config(credentials.server())
-        })
+    match credentials {
+        Some(credentials) => server.tls_config(credentials.server()),
+        None => Ok(server),
+    }
 }
 
 impl Listener {
@@ -38,6 +37,7 @@ impl Listener {
         address: SocketAddr,
         tls: Option<Arc<Tls>>,
     ) -> Result<Listener, StoreError> {
+        // Build a server once, so that invalid TLS files are reported to the caller.
         server(tls.as_deref().map(Tls::current).as_deref()).map_err(|error| {
             misconfigured(format!(
                 "tls_cert, tls_key or tls_ca is invalid: {}",

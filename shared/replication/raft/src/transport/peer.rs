@@ -118,8 +118,8 @@ async fn final_version(
     while let Some(update) = updates.try_next().await.map_err(with_causes)? {
         match update.stage() {
             Stage::Decided => {
-                // Read to the end. A stream that is dropped early is reset, and HTTP/2 limits
-                // resets.
+                // A stream that is dropped early is reset, and HTTP/2 limits resets, so read to the
+                // end.
                 drop(updates.try_next().await);
                 return Ok(Version(update.version));
             }
@@ -142,6 +142,7 @@ impl Peers {
         }
     }
 
+    /// Returns the client of `node`. It shares the connections to `address` with earlier clients.
     pub(crate) fn at(&self, node: u64, address: &str) -> Result<Peer, Status> {
         let peer = match self.by_address.lock().entry(address.to_owned()) {
             Entry::Occupied(entry) => entry.get().clone(),
@@ -182,12 +183,12 @@ impl Peer {
         node: u64,
     ) -> Result<Peer, Status> {
         let control = Connection::unix(socket).await?;
-        Ok(Peer {
+        let peer = Peer {
             bulk: control.clone(),
             control,
             headers: Vec::new(),
-        }
-        .addressed_to(store, node))
+        };
+        Ok(peer.addressed_to(store, node))
     }
 
     /// Returns a client whose append requests do not queue behind entries.
@@ -198,13 +199,16 @@ impl Peer {
         }
     }
 
-    /// Like `nodes`, and also maintains the second connection. A new leader must find that one open,
-    /// and its own timeout is too long to notice a partition.
+    /// Like `nodes`, and also maintains the second connection. A new leader must find that one
+    /// open, and its own timeout is too long to notice a partition.
     pub(crate) async fn probe(self) -> Result<Vec<MemberState>, Status> {
-        let view = self
-            .nodes(PEER_TIMEOUT)
-            .await
-            .inspect_err(|_| self.bulk.reset())?;
+        let view = match self.nodes(PEER_TIMEOUT).await {
+            Ok(view) => view,
+            Err(status) => {
+                self.bulk.reset();
+                return Err(status);
+            }
+        };
         drop(tokio::spawn(async move {
             unary(
                 BULK_TIMEOUT,
@@ -259,6 +263,7 @@ impl Peer {
                 .await,
         )?;
         let version = final_version(progress, |_, version| on_acknowledged(version)).await?;
+        // Version 0 means that the node is not the leader.
         Ok((version > Version(0)).then_some(version))
     }
 
@@ -296,6 +301,8 @@ impl Peer {
             let Some(head) = responses.try_next().await? else {
                 return Ok(None);
             };
+            // The lease lasts as long as the stream is open, and a second message means that
+            // another node wants it. Both parts of the grant therefore share the stream.
             let responses = Arc::new(tokio::sync::Mutex::new(responses));
             let lease = Box::new(responses.clone());
             let contended = Box::pin(async move { drop(responses.lock().await.next().await) });
@@ -317,11 +324,8 @@ impl Peer {
 
     /// Returns the cluster's members as the node sees them.
     pub(crate) async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
-        Ok(
-            unary(within, client(&self.control).nodes(self.request(Empty {})))
-                .await?
-                .nodes,
-        )
+        let response = unary(within, client(&self.control).nodes(self.request(Empty {}))).await?;
+        Ok(response.nodes)
     }
 
     /// Changes the cluster. The leader limits the time.
@@ -329,8 +333,8 @@ impl Peer {
         client(&self.control)
             .change(self.request(change))
             .await
-            .map(drop)
-            .map_err(with_causes)
+            .map_err(with_causes)?;
+        Ok(())
     }
 
     /// Streams the committed data after a read replica's position.
@@ -453,6 +457,7 @@ impl Peer {
         )
     }
 
+    /// Wraps a message in a request with this client's headers and the protocol version.
     fn request<T>(&self, body: T) -> Request<T> {
         let mut request = Request::new(body);
         let headers = self

@@ -48,7 +48,7 @@ pub(crate) struct Pipeline {
     batches: mpsc::UnboundedSender<AppendRequest>,
     /// The mutex is never locked. It only makes the type `Sync`, as openraft requires.
     responses: Mutex<BoxStream<'static, Result<AppendResponse, Status>>>,
-    in_flight: VecDeque<Sent>,
+    in_flight: VecDeque<SentBatch>,
     node: Arc<Node>,
     pace: Arc<BatchPacer>,
     /// The follower is on another machine. Over loopback the CPU is the bottleneck, so neither
@@ -60,7 +60,7 @@ pub(crate) struct Pipeline {
     spare_since: Option<Instant>,
 }
 
-struct Sent {
+struct SentBatch {
     previous: Option<LogId<TokioRuntime>>,
     last: Option<LogId<TokioRuntime>>,
     at: Instant,
@@ -85,12 +85,15 @@ impl Pipeline {
         let responses = once(open)
             .try_flatten()
             .try_filter_map(move |response: AppendResponse| {
-                let record = |at| leader.appender.record_receipt(to, at);
-                ready(
-                    response
-                        .receipt()
-                        .map(|receipt| receipt.map(record).is_none().then_some(response)),
-                )
+                // A receipt does not answer a batch, so record it and do not pass it on.
+                ready(match response.receipt() {
+                    Ok(Some(at)) => {
+                        leader.appender.record_receipt(to, at);
+                        Ok(None)
+                    }
+                    Ok(None) => Ok(Some(response)),
+                    Err(status) => Err(status),
+                })
             });
         Pipeline {
             batches,
@@ -106,12 +109,16 @@ impl Pipeline {
 
     /// Returns the number of batches that may be in flight.
     fn window(&self) -> usize {
-        match () {
-            () if self.spare_since.is_some() => 1,
-            () if self.in_flight.iter().any(|sent| sent.wants_receipt) => WIDE_WINDOW,
-            () if self.round_trip > SLOW_ROUND_TRIP => DISTANT_WINDOW,
-            () if self.is_remote => WINDOW,
-            () => 1,
+        if self.spare_since.is_some() {
+            1
+        } else if self.in_flight.iter().any(|sent| sent.wants_receipt) {
+            WIDE_WINDOW
+        } else if self.round_trip > SLOW_ROUND_TRIP {
+            DISTANT_WINDOW
+        } else if self.is_remote {
+            WINDOW
+        } else {
+            1
         }
     }
 
@@ -165,10 +172,14 @@ impl Pipeline {
                     }
                 }
             };
-            request.map_or(Ok(()), |request| self.send(&request))?;
+            if let Some(request) = request {
+                self.send(&request)?;
+            }
         };
+
+        // Responses arrive in order, so this one answers the oldest batch.
         let response = response.map_err(timed_out)??.ok_or_else(stopped)?;
-        let Sent {
+        let SentBatch {
             previous, last, at, ..
         } = self.in_flight.pop_front().expect("a batch is in flight");
         self.round_trip = at.elapsed();
@@ -209,7 +220,9 @@ impl Pipeline {
                 _ => break,
             };
             if more.prev_log_id != last_of(&batch) {
-                return self.send(&batch).map(|()| Some(more));
+                // The two requests are not contiguous, so they cannot be merged.
+                self.send(&batch)?;
+                return Ok(Some(more));
             }
             batch.entries.extend(more.entries);
             batch.leader_commit = more.leader_commit;
@@ -223,14 +236,16 @@ impl Pipeline {
         let wants_receipt = self.node.appender.awaits_receipts();
         batch.wants_receipt = wants_receipt;
         let last = last_of(request);
-        let deadline = (Instant::now() + TIMEOUT).max(
-            self.in_flight
-                .back()
-                .map_or_else(Instant::now, |sent| sent.deadline),
-        );
+
+        // This batch queues behind the earlier ones, so its deadline is never before theirs.
+        let timeout_ends = Instant::now() + TIMEOUT;
+        let previous_deadline = self
+            .in_flight
+            .back()
+            .map_or_else(Instant::now, |sent| sent.deadline);
         let at = Instant::now();
-        let deadline = deadline + transfer_time(batch.encoded_len());
-        self.in_flight.push_back(Sent {
+        let deadline = timeout_ends.max(previous_deadline) + transfer_time(batch.encoded_len());
+        self.in_flight.push_back(SentBatch {
             previous,
             last,
             at,

@@ -88,10 +88,12 @@ impl Proposer {
                 self.propose_to_leader(&entry, durability, &on_acknowledged),
             )
             .await;
-            match response.map_or_else(
-                |_| Err(CommitError::in_doubt(NO_QUORUM)),
-                |response| response.map_err(CommitError::from),
-            ) {
+            let outcome = match response {
+                Ok(response) => response.map_err(CommitError::from),
+                Err(_elapsed) => Err(CommitError::in_doubt(NO_QUORUM)),
+            };
+            match outcome {
+                // No leader has taken the entry.
                 Ok(None) => (),
                 Ok(Some(version)) => return Ok(version),
                 Err(failure) if failure.is_in_doubt => in_doubt_error = Some(failure),
@@ -102,6 +104,7 @@ impl Proposer {
                     });
                 }
             }
+
             // Do not acknowledge a retry early: the writer could mistake the acknowledgement for
             // one of the version from the previous attempt.
             durability = Durability::Full;
@@ -115,9 +118,10 @@ impl Proposer {
             }
             // Do not start an attempt that has no time to finish.
             if Instant::now() + 2 * RETRY_DELAY >= deadline {
-                let refusal = self
-                    .check_member()
-                    .map_or_else(CommitError::from, |()| CommitError::rejected(NO_LEADER));
+                let refusal = match self.check_member() {
+                    Ok(()) => CommitError::rejected(NO_LEADER),
+                    Err(status) => CommitError::from(status),
+                };
                 return Err(in_doubt_error.unwrap_or(refusal));
             }
             let in_doubt = in_doubt_error.as_ref().map(|error| error.reason.as_str());
@@ -126,6 +130,7 @@ impl Proposer {
         }
     }
 
+    /// Makes one attempt. Returns `None` if no leader is known, or that node no longer leads.
     async fn propose_to_leader(
         self: &Arc<Self>,
         entry: &EntryCopy,
@@ -167,21 +172,26 @@ impl Proposer {
     ) -> Result<T, Status> {
         let mut metrics = self.raft.server_metrics();
         let deposed = async {
-            let stays = |now: Option<u64>| now.is_none_or(|now| now == leader);
-            while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok()
-            {
+            loop {
+                let current_leader = metrics.borrow_watched().current_leader;
+                if current_leader.is_some_and(|current| current != leader) {
+                    return;
+                }
+                if metrics.changed().await.is_err() {
+                    return;
+                }
             }
         };
         match select(pin!(response), pin!(deposed)).await {
-            Either::Left((Err(failed), _)) if is_unanswered(&failed) => {
+            Either::Left((Err(status), _)) if is_unanswered(&status) => {
                 let message = format!(
                     "node {leader} is not responding at {address}: {}",
-                    failed.message()
+                    status.message()
                 );
-                Err(Status::new(failed.code(), message))
+                Err(Status::new(status.code(), message))
             }
-            Either::Left((Err(failed), _)) if failed.code() == Code::Unavailable => Err(
-                Status::unavailable(format!("node {leader}: {}", failed.message())),
+            Either::Left((Err(status), _)) if status.code() == Code::Unavailable => Err(
+                Status::unavailable(format!("node {leader}: {}", status.message())),
             ),
             Either::Left((response, _)) => response,
             Either::Right(_) => Err(Status::unavailable(format!(
@@ -231,12 +241,13 @@ impl Proposer {
             .borrow_watched()
             .membership_config
             .clone();
-        members
-            .get_node(&self.id)
-            .map(drop)
-            .ok_or_else(|| not_a_member(self.id))
+        if members.get_node(&self.id).is_none() {
+            return Err(not_a_member(self.id));
+        }
+        Ok(())
     }
 
+    /// Returns the id and the address of the current leader, if one is known.
     pub(crate) fn leader(&self) -> Option<(u64, String)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -263,14 +274,9 @@ impl Proposer {
         if leader == self.id {
             return self.head(confirmed).await;
         }
-        self.while_leads(
-            leader,
-            &address,
-            self.peers
-                .at(leader, &address)?
-                .head(confirmed, REQUEST_TIMEOUT),
-        )
-        .await
+        let peer = self.peers.at(leader, &address)?;
+        self.while_leads(leader, &address, peer.head(confirmed, REQUEST_TIMEOUT))
+            .await
     }
 
     /// Returns the leader's committed version, confirmed by a quorum, for the node's own regular
@@ -284,6 +290,7 @@ impl Proposer {
             self.head(true).await?
         } else {
             // The leader stops batching after `Head`, because it assumes that a client is waiting.
+            // No client waits for this check, so ask with `LeaderHead` instead.
             let peer = self.peers.at(leader, &address)?;
             self.while_leads(leader, &address, peer.leader_head(true, REQUEST_TIMEOUT))
                 .await?
@@ -305,14 +312,12 @@ impl Proposer {
         let committed = version(read.read_log_id().index());
         if confirmed && acknowledged > committed {
             let wait = self.raft.wait(Some(REQUEST_TIMEOUT));
-            let applied = wait
-                .applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements")
-                .await;
-            return applied
-                .map(|_| HeadResponse {
-                    version: acknowledged.0,
-                })
-                .map_err(|_| Status::unavailable(NO_QUORUM));
+            wait.applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements")
+                .await
+                .map_err(|_| Status::unavailable(NO_QUORUM))?;
+            return Ok(HeadResponse {
+                version: acknowledged.0,
+            });
         }
         Ok(HeadResponse {
             version: committed.0,
@@ -343,7 +348,7 @@ impl Proposer {
     pub(crate) fn nodes(&self) -> Vec<MemberState> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
-        let state = |(id, Address(address)): (&u64, &Address)| {
+        let member_state = |(id, Address(address)): (&u64, &Address)| {
             let is_here = *id == self.id;
             let matched = metrics
                 .replication
@@ -353,28 +358,36 @@ impl Proposer {
                 .heartbeat
                 .as_ref()
                 .and_then(|last_contact| last_contact.get(id)?.as_ref());
-            let role = match () {
-                () if metrics.current_leader == Some(*id) => "leader",
-                () if membership.voter_ids().any(|voter| voter == *id) => "follower",
-                () => "learner",
+            let is_leader = metrics.current_leader == Some(*id);
+            let role = if is_leader {
+                "leader"
+            } else if membership.voter_ids().any(|voter| voter == *id) {
+                "follower"
+            } else {
+                "learner"
             };
-            let silence = match () {
-                () if is_here => None,
-                () if metrics.current_leader == Some(*id) => Some(
+            let silence = if is_here {
+                None
+            } else if is_leader {
+                Some(
                     self.last_contact
                         .lock()
                         .elapsed()
                         .max(self.reachability.cut_off_for()),
-                ),
-                () => last_contact.map(|last_contact| last_contact.elapsed()),
+                )
+            } else {
+                last_contact.map(|last_contact| last_contact.elapsed())
             };
-            let report = is_here.then(|| self.health.report.lock());
+            let (problem, certificate_expiry) = if is_here {
+                let report = self.health.report.lock();
+                (report.problem(&self.store), report.certificate_expiry)
+            } else {
+                (self.reachability.probe_error(*id), None)
+            };
+
             MemberState {
-                problem: report.as_ref().map_or_else(
-                    || self.reachability.probe_error(*id),
-                    |report| report.problem(&self.store),
-                ),
-                certificate_expiry: report.and_then(|report| report.certificate_expiry),
+                problem,
+                certificate_expiry,
                 id: *id,
                 address: address.clone(),
                 role: role.into(),
@@ -391,7 +404,7 @@ impl Proposer {
                 write_locks: Vec::new(),
             }
         };
-        membership.nodes().map(state).collect()
+        membership.nodes().map(member_state).collect()
     }
 
     /// Like `nodes`, with the write locks that this node holds, and those that the others held at
@@ -425,6 +438,7 @@ impl Proposer {
         if has_tag || self.store.branch_head(branch).is_ok_and(|head| head <= at) {
             return Ok(());
         }
+
         let metrics = self.raft.metrics().borrow_watched().clone();
         let purged = metrics.purged.next_index();
         // A version of the current term was replicated by this leader.
@@ -435,6 +449,7 @@ impl Proposer {
             .is_ok_and(|term| term == Some(Term(metrics.current_term)));
         // A node may have pruned a version that is outside the retention.
         let is_retained = self.store.refs().retains(branch, at).unwrap_or(false);
+
         for MemberState {
             id,
             address,
@@ -444,28 +459,32 @@ impl Proposer {
         } in self.nodes()
         {
             let is_behind = version.is_some_and(|version| version <= at.0);
-            let has = match () {
-                () if is_here => self.has_version(branch, at).await,
-                // The node will receive the version with the log.
-                () if is_new && is_behind && version >= Some(purged) => continue,
-                () => {
-                    self.peers
-                        .at(id, &address)?
-                        .has_version(branch, at, REQUEST_TIMEOUT / 2)
-                        .await
-                }
+            let answer = if is_here {
+                self.has_version(branch, at).await
+            } else if is_new && is_behind && version >= Some(purged) {
+                // The node will receive the version with the log, so there is no need to ask it.
+                continue;
+            } else {
+                self.peers
+                    .at(id, &address)?
+                    .has_version(branch, at, REQUEST_TIMEOUT / 2)
+                    .await
             };
-            let (code, reason) = match has {
+            let Err(status) = answer else {
+                continue;
+            };
+
+            let (code, reason) = if status.code() == Code::NotFound {
                 // A lagging node may receive the version soon, so the caller can retry.
-                Err(status) if status.code() == Code::NotFound => (
-                    if is_behind { Code::Aborted } else { REFUSED },
-                    format!("node {id} does not have version {at}"),
-                ),
-                Err(_) if !is_new || !is_retained => (
+                let code = if is_behind { Code::Aborted } else { REFUSED };
+                (code, format!("node {id} does not have version {at}"))
+            } else if !is_new || !is_retained {
+                (
                     REFUSED,
                     format!("node {id} did not confirm that it has version {at}"),
-                ),
-                _ => continue,
+                )
+            } else {
+                continue;
             };
             return Err(Status::new(code, format!("{reason}: use a newer version")));
         }
@@ -475,11 +494,11 @@ impl Proposer {
     /// Fails unless this node has a branch at a version.
     pub(crate) async fn has_version(&self, branch: BranchId, at: Version) -> Result<Empty, Status> {
         let store = self.store.clone();
-        let has = tokio::task::spawn_blocking(move || store.refs().has_version(branch, at))
+        let has_version = tokio::task::spawn_blocking(move || store.refs().has_version(branch, at))
             .await
             .map_err(unavailable)?;
-        let has = has.map_err(unavailable)?;
-        if has {
+        let has_version = has_version.map_err(unavailable)?;
+        if has_version {
             Ok(Empty {})
         } else {
             Err(Status::not_found("this node does not have the version"))
@@ -493,10 +512,13 @@ impl Proposer {
         durability: Durability,
         on_acknowledged: impl Fn(Version),
     ) -> Result<Option<Version>, Status> {
-        if let Some((branch, at)) = referenced_version(&entry).filter(|_| self.leads()) {
+        if let Some((branch, at)) = referenced_version(&entry)
+            && self.leads()
+        {
             self.check_on_all_nodes(branch, at).await?;
         }
-        // The hold ends when this call returns or is cancelled.
+        // Postpone elections while a large entry is replicated. The hold ends when this call
+        // returns or is cancelled.
         let mut hold = JoinSet::new();
         if entry.bytes().len() > LARGE_ENTRY {
             let others = self.nodes().into_iter().filter(|node| !node.is_here);

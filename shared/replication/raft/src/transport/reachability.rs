@@ -109,85 +109,104 @@ impl Reachability {
         loop {
             tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             let started = Instant::now();
-            let others = members().into_iter().filter(|node| !node.is_here);
-            let probes = others.map(|MemberState { id, address, .. }| async move {
-                let answer = async { peers.at(id, &address)?.probe().await }
-                    .await
-                    .map(|view| (started.elapsed(), view));
-                (id, address, answer)
-            });
-            let mut slowest = Duration::ZERO;
-            let mut views = Views::new();
-            let mut unreachable = BTreeMap::new();
-            for (node, address, answer) in join_all(probes).await {
-                match answer {
-                    Ok((round_trip, view)) => {
-                        slowest = slowest.max(round_trip);
-                        views.insert(node, view);
-                    }
-                    Err(status) => {
-                        if !self.is_unreachable(node) {
-                            tracing::warn!(
-                                node,
-                                address,
-                                error = status.message(),
-                                "cannot reach a node"
-                            );
-                        }
-                        unreachable.insert(
-                            node,
-                            format!(
-                                "node {node} cannot be reached at {address}: {}",
-                                status.message()
-                            ),
-                        );
-                    }
-                }
+            let views = self.probe_round(peers, members(), started).await;
+            let local_view = members();
+            let leads = is_view_of_leader(&local_view);
+
+            // A leader counts the rounds in which it hears from no majority.
+            let is_heard = |node: &MemberState| self.is_live(node) || views.contains_key(&node.id);
+            if leads && !is_majority(&local_view, is_heard) {
+                self.rounds_isolated.fetch_add(1, Relaxed);
+            } else {
+                self.rounds_isolated.store(0, Relaxed);
             }
-            *self.unreachable.lock() = unreachable;
-            let own_rows = views.values().flatten().filter(|node| node.is_here);
-            *self.write_locks.lock() = own_rows
-                .map(|node| (node.id, node.write_locks.clone()))
-                .collect();
-            let [_, previous] = *self.round_trips.lock();
-            *self.round_trips.lock() = [previous, slowest];
-            let misses_this = |id: &u64| {
-                views[id]
-                    .iter()
-                    .any(|node| node.id == peers.sender && node.is_unreachable)
-            };
-            *self.one_way.lock() = views.keys().copied().filter(misses_this).collect();
-            let own = members();
-            let leads = is_view_of_leader(&own);
-            let is_isolated = leads
-                && !is_majority(&own, |node| {
-                    self.is_live(node) || views.contains_key(&node.id)
-                });
-            self.rounds_isolated.store(
-                if is_isolated {
-                    self.rounds_isolated.load(Relaxed) + 1
-                } else {
-                    0
-                },
-                Relaxed,
-            );
+
+            // A follower records since when no leader has served it.
             let is_served = leads || views.values().any(|view| self.serves(view, peers.sender));
-            let cut_off_at = self.cut_off_at.lock().unwrap_or(started);
-            *self.cut_off_at.lock() = (!is_served).then_some(cut_off_at);
-            // Rounds are counted, because a leader that was frozen first receives outdated views.
-            let successor = successor(peers.sender, &own, &views).filter(|_| leads);
-            rounds_unreachable = successor.map_or(0, |_| rounds_unreachable + 1);
-            if let Some(to) =
-                successor.filter(|_| KEEPALIVE_INTERVAL * rounds_unreachable >= self.max_silence)
-            {
-                tracing::warn!(
-                    to,
-                    "most nodes cannot connect to this leader; transferring leadership"
-                );
-                transfer(to);
+            if is_served {
+                *self.cut_off_at.lock() = None;
+            } else {
+                self.cut_off_at.lock().get_or_insert(started);
+            }
+
+            // A leader that was frozen first receives outdated views, so transfer the leadership
+            // only after several rounds in a row have found a successor.
+            if leads && let Some(to) = successor(peers.sender, &local_view, &views) {
+                rounds_unreachable += 1;
+                if KEEPALIVE_INTERVAL * rounds_unreachable >= self.max_silence {
+                    tracing::warn!(
+                        to,
+                        "most nodes cannot connect to this leader; transferring leadership"
+                    );
+                    transfer(to);
+                    rounds_unreachable = 0;
+                }
+            } else {
                 rounds_unreachable = 0;
             }
         }
+    }
+
+    /// Probes each other member once, records the state of the links, and returns the answers.
+    async fn probe_round(
+        &self,
+        peers: &Peers,
+        members: Vec<MemberState>,
+        started: Instant,
+    ) -> Views {
+        let others = members.into_iter().filter(|node| !node.is_here);
+        let probes = others.map(|MemberState { id, address, .. }| async move {
+            let view = async { peers.at(id, &address)?.probe().await }.await;
+            let answer = view.map(|view| (started.elapsed(), view));
+            (id, address, answer)
+        });
+
+        let mut slowest = Duration::ZERO;
+        let mut views = Views::new();
+        let mut unreachable = BTreeMap::new();
+        for (node, address, answer) in join_all(probes).await {
+            match answer {
+                Ok((round_trip, view)) => {
+                    slowest = slowest.max(round_trip);
+                    views.insert(node, view);
+                }
+                Err(status) => {
+                    if !self.is_unreachable(node) {
+                        tracing::warn!(
+                            node,
+                            address,
+                            error = status.message(),
+                            "cannot reach a node"
+                        );
+                    }
+                    let reason = format!(
+                        "node {node} cannot be reached at {address}: {}",
+                        status.message()
+                    );
+                    unreachable.insert(node, reason);
+                }
+            }
+        }
+
+        *self.unreachable.lock() = unreachable;
+        // Take each node's write locks from its own row of its view.
+        let self_reports = views.values().flatten().filter(|node| node.is_here);
+        *self.write_locks.lock() = self_reports
+            .map(|node| (node.id, node.write_locks.clone()))
+            .collect();
+        let [_, previous] = *self.round_trips.lock();
+        *self.round_trips.lock() = [previous, slowest];
+        let cannot_reach_this_node = |id: &u64| {
+            views[id]
+                .iter()
+                .any(|node| node.id == peers.sender && node.is_unreachable)
+        };
+        *self.one_way.lock() = views
+            .keys()
+            .copied()
+            .filter(cannot_reach_this_node)
+            .collect();
+        views
     }
 
     /// Returns true if the view is that of a leader which hears from a quorum and from `follower`.
@@ -214,7 +233,7 @@ fn is_majority(view: &[MemberState], counts: impl Fn(&MemberState) -> bool) -> b
 }
 
 /// If the leader lacks two-way links with a majority, returns a voter that has them.
-fn successor(leader: u64, own: &[MemberState], views: &Views) -> Option<u64> {
+fn successor(leader: u64, leader_view: &[MemberState], views: &Views) -> Option<u64> {
     let reaches = |from: u64, to: u64| {
         if from == leader {
             to == leader || views.contains_key(&to)
@@ -225,12 +244,18 @@ fn successor(leader: u64, own: &[MemberState], views: &Views) -> Option<u64> {
             })
         }
     };
-    let has_majority =
-        |id: u64| is_majority(own, |node| reaches(id, node.id) && reaches(node.id, id));
+    let has_majority = |id: u64| {
+        is_majority(leader_view, |node| {
+            reaches(id, node.id) && reaches(node.id, id)
+        })
+    };
+    if has_majority(leader) {
+        return None;
+    }
     // Only a node that itself reports a failed link to the leader is chosen.
-    let candidates = voters(own).filter(|node| !reaches(node.id, leader) && has_majority(node.id));
+    let candidates =
+        voters(leader_view).filter(|node| !reaches(node.id, leader) && has_majority(node.id));
     candidates
         .max_by_key(|node| node.version)
         .map(|node| node.id)
-        .filter(|_| !has_majority(leader))
 }

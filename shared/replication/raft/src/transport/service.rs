@@ -48,6 +48,8 @@ use crate::runtime::blocking_if_large;
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A term further ahead than this is rejected, because it could exhaust the range of terms.
 const MAX_ELECTIONS: u64 = 1 << 32;
+/// How many responses of a stream may wait for a slow client.
+const QUEUED_RESPONSES: usize = 4;
 
 /// Checks the headers of each request, then passes it to the generated router.
 #[derive(Clone)]
@@ -144,6 +146,8 @@ impl tower::Service<http::Request<Body>> for Service {
             tracing::debug!(method, reason = status.message(), "request rejected");
             return Box::pin(ready(Ok(status.into_http())));
         }
+
+        // These requests from another node mean that a client there waits for replication.
         if request.headers().contains_key(header::SENDER)
             && matches!(method, "Lease" | "Propose" | "Head")
         {
@@ -175,14 +179,12 @@ where
     let message = join(request.into_inner())
         .try_fold(None, |_, message| ready(Ok(Some(message))))
         .await?;
-    let (sender, mut responses) = mpsc::channel(4);
-    spawn(
-        message.ok_or_else(|| Status::invalid_argument("the request is empty"))?,
-        sender,
-    );
-    Ok(Response::new(split_all(
-        stream::poll_fn(move |context| responses.poll_recv(context)).boxed(),
-    )))
+    let message = message.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
+
+    let (sender, mut receiver) = mpsc::channel(QUEUED_RESPONSES);
+    spawn(message, sender);
+    let responses = stream::poll_fn(move |context| receiver.poll_recv(context));
+    Ok(Response::new(split_all(responses.boxed())))
 }
 
 /// Returns a callback that reports a stage. A slow client may miss it, but gets the final outcome.
@@ -214,37 +216,33 @@ impl node_server::Node for Handler {
     type FollowStream = Messages<Fragment>;
 
     async fn append(self: Arc<Self>, request: Fragments) -> Reply<Messages<Fragment>> {
-        Ok(Response::new(split_all(
-            self.serve_append(join(request.into_inner())),
-        )))
+        let responses = self.serve_append(join(request.into_inner()));
+        Ok(Response::new(split_all(responses)))
     }
 
     async fn vote(self: Arc<Self>, request: Request<VoteRequest>) -> Reply<VoteResponse> {
-        let response = election::vote(&self.raft, self.check_vote(request.into_inner())?).await;
-        Ok(Response::new(VoteResponse::new(
-            &response.map_err(unavailable)?,
-        )))
+        let request = self.check_vote(request.into_inner())?;
+        let response = election::vote(&self.raft, request)
+            .await
+            .map_err(unavailable)?;
+        Ok(Response::new(VoteResponse::new(&response)))
     }
 
     async fn pre_vote(self: Arc<Self>, request: Request<VoteRequest>) -> Reply<VoteResponse> {
-        let response = self
-            .raft
-            .pre_vote(self.check_vote(request.into_inner())?)
-            .await;
-        Ok(Response::new(VoteResponse::new(
-            &response.map_err(unavailable)?,
-        )))
+        let request = self.check_vote(request.into_inner())?;
+        let response = self.raft.pre_vote(request).await.map_err(unavailable)?;
+        Ok(Response::new(VoteResponse::new(&response)))
     }
 
     async fn transfer(self: Arc<Self>, request: Request<TransferRequest>) -> Reply<Empty> {
+        let request = request.into_inner().validate()?;
         let response = self
             .raft
-            .handle_transfer_leader(request.into_inner().validate()?)
+            .handle_transfer_leader(request)
             .await
             .map_err(unavailable)?;
-        response
-            .map(|()| Response::new(Empty {}))
-            .map_err(unavailable)
+        response.map_err(unavailable)?;
+        Ok(Response::new(Empty {}))
     }
 
     async fn packs(self: Arc<Self>, _: Request<Empty>) -> Reply<PackList> {
@@ -336,13 +334,15 @@ impl node_server::Node for Handler {
 
     async fn change(self: Arc<Self>, request: Request<ChangeRequest>) -> Reply<Empty> {
         let sender = sender(request.metadata().as_ref());
-        if let Some(id) = sender.filter(|id| {
-            request.get_ref().kind() != ChangeKind::Admit && self.proposer.is_non_member(*id)
-        }) {
+        // A node outside the cluster may only ask for its admission.
+        if let Some(id) = sender
+            && request.get_ref().kind() != ChangeKind::Admit
+            && self.proposer.is_non_member(id)
+        {
             return Err(not_a_member(id));
         }
-        let apply =
-            move || (self.apply_change)(&self.node.store, request.get_ref(), sender.is_none());
+        let may_forward = sender.is_none();
+        let apply = move || (self.apply_change)(&self.node.store, request.get_ref(), may_forward);
         match spawn_blocking(apply).await.map_err(unavailable)? {
             Ok(()) => Ok(Response::new(Empty {})),
             Err(StoreError::BadNode { reason }) => Err(Status::invalid_argument(reason)),
@@ -351,13 +351,13 @@ impl node_server::Node for Handler {
     }
 
     async fn bucket(self: Arc<Self>, _: Request<Empty>) -> Reply<BucketSetting> {
-        self.node
+        let setting = self
+            .node
             .store
             .upload_state()
             .remote_setting()
-            .map(BucketSetting::from)
-            .map_err(unavailable)
-            .map(Response::new)
+            .map_err(unavailable)?;
+        Ok(Response::new(BucketSetting::from(setting)))
     }
 
     async fn attend(self: Arc<Self>, _: Request<Empty>) -> Reply<Empty> {
@@ -392,6 +392,7 @@ impl Handler {
             );
             return Err(Status::failed_precondition(reason));
         }
+        // A client that asks for the node's identity cannot name its store yet.
         if method == "Identify" && value_of(header::STORE).is_empty() {
             return Ok(());
         }
@@ -407,6 +408,8 @@ impl Handler {
                 value_of(header::NODE)
             )));
         }
+
+        // The remaining checks apply only to requests from other nodes.
         let Some(sender) = sender(headers) else {
             return Ok(());
         };
@@ -437,6 +440,7 @@ impl Handler {
         Ok(request)
     }
 
+    /// Rejects a term that is implausibly far ahead of this node's.
     fn check_term(&self, term: u64) -> Result<(), Status> {
         if term.saturating_sub(self.raft.metrics().borrow_watched().current_term) > MAX_ELECTIONS {
             Err(Status::invalid_argument(format!(
@@ -452,12 +456,12 @@ impl Handler {
         self: &Arc<Self>,
         batches: Messages<AppendRequest>,
     ) -> Messages<AppendResponse> {
-        let wanted = Arc::new(AtomicBool::new(false));
+        let wants_receipts = Arc::new(AtomicBool::new(false));
         let batches = unfold(
-            (batches, self.clone(), wanted.clone()),
-            |(mut batches, handler, wanted)| async move {
+            (batches, self.clone(), wants_receipts.clone()),
+            |(mut batches, handler, wants_receipts)| async move {
                 let batch = batches.try_next().await.ok()??;
-                wanted.store(batch.wants_receipt, Relaxed);
+                wants_receipts.store(batch.wants_receipt, Relaxed);
                 let log_invalid = |status: &Status| {
                     tracing::warn!(error = status.message(), "invalid append request")
                 };
@@ -467,13 +471,16 @@ impl Handler {
                     .inspect_err(log_invalid)
                     .ok()?;
                 handler.proposer.record_leader_contact();
-                Some((batch, (batches, handler, wanted)))
+                Some((batch, (batches, handler, wants_receipts)))
             },
         );
+
         let responses = self
             .raft
             .stream_append(batches)
-            .map(|done| Ok(AppendResponse::new(&done.map_err(unavailable)?)));
+            .map(|result| Ok(AppendResponse::new(&result.map_err(unavailable)?)));
+
+        // Report each new end of the log, but only while the leader's last batch asks for that.
         let receipts = unfold(
             self.node.appender.received.subscribe(),
             |mut received| async move {
@@ -482,7 +489,15 @@ impl Handler {
                 Some((at, received))
             },
         );
-        let receipts = receipts.filter_map(move |at| ready(at.filter(|_| wanted.load(Relaxed))));
+        let receipts = receipts.filter_map(move |at| {
+            ready(if wants_receipts.load(Relaxed) {
+                at
+            } else {
+                None
+            })
+        });
+
+        // Receipts never end, so mark the end of the responses with `None` and stop there.
         let receipts = receipts.map(|at| Some(Ok(AppendResponse::of_receipt(at))));
         let responses = responses.map(Some).chain(once(ready(None)));
         stream::select(responses, receipts)
@@ -539,32 +554,30 @@ impl Handler {
                 within.min(MAX_TIMEOUT),
                 notify(&sender, Stage::Acknowledged),
             );
-            Ok(CommitProgress::new(
-                committed
-                    .await
-                    .inspect_err(|_| self.leasing.evict(branch))?,
-                Stage::Decided,
-            ))
+            match committed.await {
+                Ok(version) => Ok(CommitProgress::new(version, Stage::Decided)),
+                Err(error) => {
+                    self.leasing.evict(branch);
+                    Err(Status::from(error))
+                }
+            }
         };
         let decided = decide.await;
-        // The process may have exited.
+        // The process may have exited, so ignore a failed send.
         let _ = sender.send(decided).await;
     }
 
     /// Acquires a lease and holds it until the client closes the stream, or stops answering
     /// heartbeats.
-    async fn serve_lease(
-        self: Arc<Self>,
-        LeaseRequest {
+    async fn serve_lease(self: Arc<Self>, request: LeaseRequest, sender: Sender<HeadResponse>) {
+        let LeaseRequest {
             branch,
             node,
             timeout_ms,
-        }: LeaseRequest,
-        sender: Sender<HeadResponse>,
-    ) {
+        } = request;
         let branch = BranchId(branch);
         let timeout = Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
-        let local = |lease| LeaseGrant {
+        let local_grant = |lease| LeaseGrant {
             lease,
             written: self.node.store.last_written(),
             contended: Box::pin(pending()),
@@ -575,7 +588,7 @@ impl Handler {
                 .leasing
                 .acquire(branch, timeout)
                 .await
-                .map(|lease| lease.map(local)),
+                .map(|lease| lease.map(local_grant)),
         };
         match granted {
             Ok(None) => (),
@@ -588,6 +601,7 @@ impl Handler {
                 let closed = pin!(sender.closed());
                 let lost = pin!(self.leasing.holder_lost(node.unwrap_or(self.id)));
                 let held = select(closed, lost);
+                // The first response grants the lease. A second one reports that it is contended.
                 respond();
                 if let Either::Right(((), held)) = select(held, contended).await {
                     respond();

@@ -15,6 +15,10 @@ use tonic::{Status, Streaming};
 use super::peer::{Peer, unavailable};
 use super::proto::{Pack, PackList, SnapshotHeader, SnapshotPiece, VoteResponse};
 
+/// How many pieces may be read ahead of the network.
+const QUEUED_PIECES: usize = 4;
+
+/// Returns a pack's number with the digest of its content.
 fn describe(image: &CheckpointImage, number: u32) -> Result<Pack, StoreError> {
     let mut digest = Context::new(&SHA256);
     image.pieces_of(number, &mut |_, bytes| {
@@ -27,8 +31,9 @@ fn describe(image: &CheckpointImage, number: u32) -> Result<Pack, StoreError> {
     })
 }
 
-fn has(image: &CheckpointImage, pack: &Pack) -> bool {
-    describe(image, pack.number).is_ok_and(|own| own == *pack)
+/// Returns true if the checkpoint has a pack with the same number and content.
+fn has_pack(image: &CheckpointImage, pack: &Pack) -> bool {
+    describe(image, pack.number).is_ok_and(|local| local == *pack)
 }
 
 /// Lists the readable packs of the store's latest checkpoint.
@@ -45,6 +50,7 @@ pub(crate) fn packs_of(store: &Arc<Store>) -> PackList {
     }
 }
 
+/// Sends the header, and then the manifest and those packs of `image` that the follower lacks.
 pub(crate) async fn send(
     peer: &Peer,
     store: Arc<Store>,
@@ -53,7 +59,7 @@ pub(crate) async fn send(
 ) -> Result<VoteResponse, Status> {
     // There is no timeout, because the follower hashes all its packs. Keep-alives detect a crash.
     let PackList { packs } = peer.packs().await?;
-    let (sender, mut pieces) = mpsc::channel(4);
+    let (sender, mut pieces) = mpsc::channel(QUEUED_PIECES);
     // If reading fails, the stream ends early and the follower rejects the incomplete snapshot.
     drop(spawn_blocking(move || {
         let send = |piece| {
@@ -65,24 +71,25 @@ pub(crate) async fn send(
         };
         header.reused = packs
             .into_iter()
-            .filter(|pack| image.as_ref().is_some_and(|image| has(image, pack)))
+            .filter(|pack| image.as_ref().is_some_and(|image| has_pack(image, pack)))
             .collect();
         let reused: Vec<u32> = header.reused.iter().map(|pack| pack.number).collect();
         send(SnapshotPiece {
             header: Some(header),
             ..SnapshotPiece::default()
         })?;
-        let mut take = |pack, bytes: &[u8]| {
+        let mut send_piece = |pack, bytes: &[u8]| {
             send(SnapshotPiece {
                 header: None,
                 pack,
                 bytes: bytes.to_vec(),
             })
         };
+        let Some(image) = image else {
+            return Ok(());
+        };
         image
-            .map_or(Ok(()), |image| {
-                image.pieces(store.log(), &reused, &mut take)
-            })
+            .pieces(store.log(), &reused, &mut send_piece)
             .inspect_err(|error| tracing::warn!(%error, "cannot send snapshot"))
     }));
     peer.send_snapshot(poll_fn(move |context| pieces.poll_recv(context)))
@@ -100,13 +107,14 @@ pub(crate) async fn receive(
             .replication_target()
             .begin_receive()
             .map_err(unavailable)?;
-        let own = store.replication_source().checkpoint_image().ok().flatten();
+        let local_image = store.replication_source().checkpoint_image().ok().flatten();
         for pack in reused {
-            let own = own
+            let local_image = local_image
                 .as_ref()
-                .filter(|own| has(own, &pack))
+                .filter(|local_image| has_pack(local_image, &pack))
                 .ok_or_else(|| unavailable("a pack was removed during the snapshot transfer"))?;
-            own.pieces_of(pack.number, &mut |pack, bytes| incoming.write(pack, bytes))
+            local_image
+                .pieces_of(pack.number, &mut |pack, bytes| incoming.write(pack, bytes))
                 .map_err(unavailable)?;
         }
         Ok::<_, Status>(incoming)

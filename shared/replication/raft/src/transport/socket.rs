@@ -35,9 +35,10 @@ pub(crate) fn listen(disk: &dyn Disk, store: &Path) -> io::Result<(UnixListener,
 /// Replaces any stale socket and gives the new one the store's permissions. The caller holds the
 /// node lock.
 fn bind(disk: &dyn Disk, path: &Path, store: &Path) -> io::Result<UnixListener> {
-    match disk.remove(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => (),
+    if let Err(error) = disk.remove(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
     }
     let listener = UnixListener::bind(path)?;
     copy_permissions(store, path)?;

@@ -21,13 +21,21 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The files are read at most this often.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// One failed reload is normal while the files are being replaced, so only the second is logged.
+const FAILURES_BEFORE_LOGGING: u64 = 2;
 
 /// The files of a certificate, its key and its authority, and their last valid content.
 pub(crate) struct Tls {
-    paths: [PathBuf; 3],
+    paths: TlsPaths,
     /// The host that the certificate must name.
     host: Option<ServerName<'static>>,
     loaded: Mutex<Loaded>,
+}
+
+struct TlsPaths {
+    certificate: PathBuf,
+    key: PathBuf,
+    authority: PathBuf,
 }
 
 struct Loaded {
@@ -47,10 +55,12 @@ pub(crate) struct Credentials {
 
 /// Returns a clause for error messages that names the likely TLS cause of a failed connection.
 pub(crate) fn tls_hint(tls: Option<&Tls>) -> String {
-    match tls.map(Tls::defect) {
-        None => "or requires a client certificate".into(),
-        Some(Some(defect)) => format!("or refuses {defect}"),
-        Some(None) => "or both sides don't trust each other's certificates".into(),
+    let Some(tls) = tls else {
+        return "or requires a client certificate".into();
+    };
+    match tls.defect() {
+        Some(defect) => format!("or refuses {defect}"),
+        None => "or both sides don't trust each other's certificates".into(),
     }
 }
 
@@ -63,9 +73,11 @@ impl Tls {
     ) -> Result<Option<Arc<Tls>>, StoreError> {
         let invalid = |reason| StoreError::BadNode { reason };
         let paths = match paths {
-            [Some(certificate), Some(key), Some(authority)] => {
-                [certificate, key, authority].map(PathBuf::clone)
-            }
+            [Some(certificate), Some(key), Some(authority)] => TlsPaths {
+                certificate: certificate.clone(),
+                key: key.clone(),
+                authority: authority.clone(),
+            },
             [None, None, None] => return Ok(None),
             _ => {
                 return Err(invalid(
@@ -75,13 +87,8 @@ impl Tls {
         };
         let current = Arc::new(Credentials::read(&paths).map_err(invalid)?);
         let host = address.and_then(|address| {
-            address
-                .rsplit_once(':')?
-                .0
-                .trim_matches(['[', ']'])
-                .to_owned()
-                .try_into()
-                .ok()
+            let (host, _port) = address.rsplit_once(':')?;
+            host.trim_matches(['[', ']']).to_owned().try_into().ok()
         });
         Ok(Some(Arc::new(Tls {
             paths,
@@ -104,41 +111,50 @@ impl Tls {
         } = &mut *self.loaded.lock();
         if read_at.elapsed() >= RELOAD_INTERVAL {
             *read_at = Instant::now();
-            let renewed = Credentials::read(&self.paths).and_then(|read| {
-                if read == **current {
-                    Ok(None)
-                } else {
-                    read.verify(UnixTime::now(), self.host.as_ref())
-                        .map(|()| Some(read))
-                        .map_err(|error| error.to_string())
+            match self.reload(current) {
+                Ok(renewed) => {
+                    *failures = 0;
+                    if let Some(renewed) = renewed {
+                        *current = Arc::new(renewed);
+                    }
                 }
-            });
-            *failures = if renewed.is_ok() { 0 } else { *failures + 1 };
-            match renewed {
-                Ok(Some(renewed)) => *current = Arc::new(renewed),
-                Err(error) if *failures == 2 => {
-                    tracing::error!(
-                        error,
-                        "cannot reload the TLS files; keeping the previous ones"
-                    )
+                Err(error) => {
+                    *failures += 1;
+                    if *failures == FAILURES_BEFORE_LOGGING {
+                        tracing::error!(
+                            error,
+                            "cannot reload the TLS files; keeping the previous ones"
+                        );
+                    }
                 }
-                _ => (),
             }
         }
         current.clone()
     }
 
-    /// Returns the reason why peers would refuse the certificate. They disconnect without giving one.
+    /// Reads and verifies the files. Returns `None` if their content is still `current`.
+    fn reload(&self, current: &Credentials) -> Result<Option<Credentials>, String> {
+        let credentials = Credentials::read(&self.paths)?;
+        if credentials == *current {
+            return Ok(None);
+        }
+        credentials
+            .verify(UnixTime::now(), self.host.as_ref())
+            .map_err(|error| error.to_string())?;
+        Ok(Some(credentials))
+    }
+
+    /// Returns the reason why peers would refuse the certificate. They disconnect without giving
+    /// one.
     pub(crate) fn defect(&self) -> Option<String> {
         let error = self
             .current()
             .verify(UnixTime::now(), self.host.as_ref())
             .err()?;
-        let [own, _, trusted] = &self.paths;
         Some(format!(
             "{}, which fails verification against {} ({error})",
-            own.display(),
-            trusted.display()
+            self.paths.certificate.display(),
+            self.paths.authority.display()
         ))
     }
 }
@@ -152,15 +168,15 @@ fn provider() -> CryptoProvider {
 }
 
 impl Credentials {
-    fn read([certificate, key, authority]: &[PathBuf; 3]) -> Result<Credentials, String> {
+    fn read(paths: &TlsPaths) -> Result<Credentials, String> {
         let read = |path: &Path| {
             read_whole(&Os, path, u64::MAX)
                 .map_err(|error| format!("cannot read {}: {error}", path.display()))
         };
         Ok(Credentials {
-            certificate: read(certificate)?,
-            key: read(key)?,
-            authority: read(authority)?,
+            certificate: read(&paths.certificate)?,
+            key: read(&paths.key)?,
+            authority: read(&paths.authority)?,
         })
     }
 
@@ -183,11 +199,9 @@ impl Credentials {
     /// Returns the certificate's `notAfter`, in seconds since the Unix epoch. rustls reports that
     /// field only in the error of a verification at a later time.
     pub(crate) fn expiry(&self) -> Option<u64> {
-        match self
-            .verify(UnixTime::since_unix_epoch(Duration::MAX), None)
-            .err()?
-            .downcast_ref()?
-        {
+        let end_of_time = UnixTime::since_unix_epoch(Duration::MAX);
+        let error = self.verify(end_of_time, None).err()?;
+        match error.downcast_ref()? {
             rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
                 not_after,
                 ..
@@ -207,14 +221,15 @@ impl Credentials {
                 .build()?;
         let chain =
             CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<Vec<_>, _>>()?;
-        let (own, others) = chain.split_first().ok_or("it has no certificate")?;
-        verifier.verify_client_cert(own, others, at)?;
-        host.map_or(Ok(()), |host| verify_server_name(&own.try_into()?, host))?;
-        Ok(CertifiedKey::from_der(
-            chain,
-            PrivateKeyDer::from_pem_slice(&self.key)?,
-            &provider(),
-        )
-        .map(drop)?)
+        let (leaf, intermediates) = chain.split_first().ok_or("it has no certificate")?;
+        verifier.verify_client_cert(leaf, intermediates, at)?;
+        if let Some(host) = host {
+            verify_server_name(&leaf.try_into()?, host)?;
+        }
+
+        // This fails unless the key belongs to the certificate.
+        let key = PrivateKeyDer::from_pem_slice(&self.key)?;
+        CertifiedKey::from_der(chain, key, &provider())?;
+        Ok(())
     }
 }

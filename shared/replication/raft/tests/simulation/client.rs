@@ -228,7 +228,7 @@ async fn deliver_receipts(links: Arc<Mutex<Links>>, leader: u64) {
             .filter(|(id, _)| **id != leader && !links.cut.contains(&(**id, leader)))
         {
             let received = *other.node.appender.received.borrow();
-            for at in received {
+            if let Some(at) = received {
                 here.node.appender.record_receipt(*id, at);
             }
         }

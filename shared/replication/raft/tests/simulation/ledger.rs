@@ -59,7 +59,7 @@ impl Ledger {
         while last < visible {
             let entry = log_reader.read(last, &mut cursor).unwrap();
             last = entry.header.version;
-            cursor.offset = cursor.offset + entry.header.length;
+            cursor.offset += entry.header.length;
             if last <= after {
                 continue;
             }
