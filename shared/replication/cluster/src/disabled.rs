@@ -13,7 +13,7 @@ fn refuse<T>(what: &str) -> Result<T> {
     Err(StoreError::BadNode { reason })
 }
 
-pub(crate) enum ChangeKind {
+pub enum ChangeKind {
     AddVoter,
     AddLearner,
     Remove,
@@ -21,22 +21,28 @@ pub(crate) enum ChangeKind {
     TransferLeader,
 }
 
-pub(crate) struct Config;
+pub struct Config;
 
 impl Config {
-    pub(crate) fn check_files(&self) -> Result<()> {
+    /// # Errors
+    /// Always `BadNode`.
+    pub fn check_files(&self) -> Result<()> {
         refuse("running a node")
     }
 
-    pub(crate) fn parse(_: &str) -> Result<Config> {
+    /// # Errors
+    /// Always `BadNode`.
+    pub fn parse(_: &str) -> Result<Config> {
         refuse("running a node")
     }
 }
 
-pub(crate) struct ClusterUrl;
+pub struct ClusterUrl;
 
 impl ClusterUrl {
-    pub(crate) fn parse(text: &str) -> Result<Option<ClusterUrl>> {
+    /// # Errors
+    /// `BadNode` for a `maniac://` URL.
+    pub fn parse(text: &str) -> Result<Option<ClusterUrl>> {
         if maniac_base::SourceKind::of(text) == maniac_base::SourceKind::Cluster {
             refuse("a maniac:// URL")
         } else {
@@ -45,7 +51,7 @@ impl ClusterUrl {
     }
 }
 
-pub(crate) struct MemberState {
+pub struct MemberState {
     pub id: u64,
     pub name: Option<String>,
     pub address: String,
@@ -58,12 +64,15 @@ pub(crate) struct MemberState {
     pub certificate_expiry: Option<u64>,
 }
 
-pub(crate) fn is_node(store: &Store) -> bool {
+pub fn is_node(store: &Store) -> bool {
     store.is_replica() && store.disk().stat(&store.path().join("NODE")).is_ok()
 }
 
 /// Refuses readers of a node too, because they could not confirm that they see the latest commit.
-pub(crate) fn check_supported(store: &Store) -> Result<()> {
+///
+/// # Errors
+/// `BadNode` if the store is a node of a cluster.
+pub fn check_supported(store: &Store) -> Result<()> {
     if is_node(store) {
         refuse(&format!(
             "{} is a node of a cluster, and",
@@ -75,41 +84,57 @@ pub(crate) fn check_supported(store: &Store) -> Result<()> {
 }
 
 /// Without a cluster attached, a node's store refuses every commit.
-pub(crate) fn attach(_: &Store) {}
+pub fn attach(_: &Store) {}
 
-pub(crate) fn nodes(store: &Store) -> Result<Vec<MemberState>> {
+/// # Errors
+/// `BadNode` if the store is a node of a cluster.
+pub fn nodes(store: &Store) -> Result<Vec<MemberState>> {
     check_supported(store)?;
     Ok(Vec::new())
 }
 
-pub(crate) fn lock_holders(store: &Store) -> Result<Vec<LockHolder>> {
+/// # Errors
+/// As for [`Store::lock_holders`].
+pub fn lock_holders(store: &Store) -> Result<Vec<LockHolder>> {
     store.lock_holders()
 }
 
-pub(crate) fn node_named(_: &Store, _: &str) -> Result<u64> {
+/// # Errors
+/// Always `BadNode`.
+pub fn node_named(_: &Store, _: &str) -> Result<u64> {
     refuse("changing a cluster")
 }
 
-pub(crate) fn create(_: &Arc<Store>, _: &Config) -> Result<u64> {
+/// # Errors
+/// Always `BadNode`.
+pub fn create(_: &Arc<Store>, _: &Config) -> Result<u64> {
     refuse("running a node")
 }
 
-pub(crate) fn start(_: &Store, _: &Config, _: &dyn Fn() -> bool) -> Result<u64> {
+/// # Errors
+/// Always `BadNode`.
+pub fn start(_: &Store, _: &Config, _: &dyn Fn() -> bool) -> Result<u64> {
     refuse("running a node")
 }
 
-pub(crate) fn is_started(_: &Store) -> bool {
+pub fn is_started(_: &Store) -> bool {
     false
 }
 
-pub(crate) fn stop(_: &Store, _: bool) -> Result<bool> {
+/// # Errors
+/// Always `BadNode`.
+pub fn stop(_: &Store, _: bool) -> Result<bool> {
     refuse("stopping a node")
 }
 
-pub(crate) fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Result<()> {
+/// # Errors
+/// Always `BadNode`.
+pub fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Result<()> {
     refuse("changing a cluster")
 }
 
-pub(crate) fn open_read_replica(_: &ClusterUrl, _: &KeyChoice, _: bool) -> Result<Arc<Store>> {
+/// # Errors
+/// Always `BadNode`.
+pub fn open_read_replica(_: &ClusterUrl, _: &KeyChoice, _: bool) -> Result<Arc<Store>> {
     refuse("a read replica")
 }

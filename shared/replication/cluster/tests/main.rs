@@ -1,6 +1,6 @@
 //! Tests the refusals of a build without Raft, whatever the features of this build are.
 
-#[allow(unused, reason = "only the hosts use the rest")]
+#[allow(unused, unreachable_pub, reason = "only the hosts use the rest")]
 #[path = "../src/disabled.rs"]
 mod disabled;
 
