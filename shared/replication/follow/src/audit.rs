@@ -24,6 +24,15 @@ use crate::wal::log_file::WalFile;
 const CONFIRMATIONS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Progress is reported once for this many pages.
+const PAGES_PER_REPORT: u32 = 256;
+
+/// The checksums of a page that differs. If they change, the page is being written.
+#[derive(PartialEq)]
+struct Difference {
+    in_file: u64,
+    in_store: u64,
+}
 
 /// Returns the first page in which `file` differs from the store that follows it. The header's
 /// page, free pages and pages that are in the WAL are not compared. `progress` receives the
@@ -38,8 +47,8 @@ pub fn first_difference(
     progress: &dyn Fn(u64, u64) -> bool,
 ) -> Result<Option<PageNo>> {
     let capture = FileCapture::start(store, file, false)?;
-    // The checksums in the file and in the store of each page that has differed in every round.
-    let mut suspects: Option<BTreeMap<u32, [u64; 2]>> = None;
+    // The pages that have differed in the same way in every round, or `None` before the first one.
+    let mut suspects: Option<BTreeMap<u32, Difference>> = None;
     let mut confirmations = 0;
     let mut deadline = None;
     while confirmations < CONFIRMATIONS && !suspects.as_ref().is_some_and(BTreeMap::is_empty) {
@@ -51,24 +60,40 @@ pub fn first_difference(
         };
         let skipped = skipped_pages(file, &head)?;
         let was_written = is_being_written(&database, &format)?;
+
+        // The first round compares all pages, and later rounds only the suspects.
         let mut page = vec![0; format.page_size];
         let mut differing = BTreeMap::new();
-        let is_open = |no: &u32| {
+        let needs_comparison = |no: &u32| {
             suspects.as_ref().is_none_or(|pages| pages.contains_key(no)) && !skipped.contains(no)
         };
-        for no in (2..=head.page_count()).filter(is_open) {
-            if no % 256 == 0 && !progress(format.offset(no), format.offset(head.page_count())) {
+        for no in (2..=head.page_count()).filter(needs_comparison) {
+            if no % PAGES_PER_REPORT == 0
+                && !progress(format.offset(no), format.offset(head.page_count()))
+            {
                 return Err(FollowError::Interrupted);
             }
             let length = database.file.read(&mut page, format.offset(no))?;
             page[length..].fill(0);
             let stored = head.page(PageNo(no)).map_err(ConnectionError::from)?;
             if !stored.starts_with(&page[..format.usable_size]) {
-                differing.insert(no, [checksum(&page), checksum(&stored)]);
+                differing.insert(
+                    no,
+                    Difference {
+                        in_file: checksum(&page),
+                        in_store: checksum(&stored),
+                    },
+                );
             }
         }
-        differing.retain(|no, sums| suspects.as_ref().is_none_or(|pages| pages[no] == *sums));
+        differing.retain(|no, difference| {
+            suspects
+                .as_ref()
+                .is_none_or(|pages| pages[no] == *difference)
+        });
         suspects = Some(differing);
+
+        // A round confirms the suspects only if no transaction was writing before or after it.
         if !was_written && !is_being_written(&database, &format)? {
             confirmations += 1;
         } else if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + TIMEOUT) {
@@ -81,30 +106,33 @@ pub fn first_difference(
 
 /// Returns true if the file may hold pages that are not committed.
 fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<bool> {
-    let journal = AppFile::open(&database.file.path, Role::Journal)?
-        .map(|journal| journal.read_array(0))
-        .transpose()?;
-    Ok(journal.flatten() == Some(MAGIC)
-        || (!format.is_wal && database.lock()? == Some(LockMode::Exclusive)))
+    if let Some(journal) = AppFile::open(&database.file.path, Role::Journal)?
+        && journal.read_array(0)? == Some(MAGIC)
+    {
+        return Ok(true);
+    }
+    Ok(!format.is_wal && database.lock()? == Some(LockMode::Exclusive))
 }
 
 /// Returns the pages of the WAL, and the free pages, which a rollback does not restore.
 fn skipped_pages(file: &Path, head: &Snapshot) -> Result<BTreeSet<u32>> {
-    let wal = AppFile::open(file, Role::Wal)?.map(|file| {
-        WalFile {
+    let mut pages = match AppFile::open(file, Role::Wal)? {
+        Some(file) => WalFile {
             file,
             page_size: head.page_size(),
         }
-        .page_numbers()
-    });
-    let mut pages = wal.transpose()?.unwrap_or_default();
-    let mut trunks = BTreeSet::new();
+        .page_numbers()?,
+        None => BTreeSet::new(),
+    };
+    if head.page_count() == 0 {
+        return Ok(pages);
+    }
+
+    // Walk the freelist. A corrupt one may have a cycle, so visit each trunk page only once.
     let read = |no| head.page(PageNo(no)).map_err(ConnectionError::from);
-    let header = (head.page_count() > 0).then(|| read(1)).transpose()?;
-    let mut trunk = header
-        .and_then(|page| DatabaseHeader::parse(&page).ok())
-        .map_or(0, |header| header.first_trunk);
-    while trunk != 0 && trunks.insert(trunk) {
+    let mut trunk = DatabaseHeader::parse(&read(1)?).map_or(0, |header| header.first_trunk);
+    let mut visited_trunks = BTreeSet::new();
+    while trunk != 0 && visited_trunks.insert(trunk) {
         let page = read(trunk)?;
         let Some((next, leaves)) = parse_trunk(&page, head.page_count()) else {
             break;

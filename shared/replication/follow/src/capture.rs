@@ -13,7 +13,7 @@ use crate::error::FollowError;
 use crate::files::app_file::with_suffix;
 use crate::files::database::DatabaseFile;
 use crate::heartbeat::Heartbeat;
-use crate::location::Location;
+use crate::location::FileLocation;
 use crate::scheduler::{PeriodicCheck, Scheduled, register};
 use crate::status_file::{Phase, StatusFile};
 use crate::worker::Worker;
@@ -51,14 +51,11 @@ pub fn open_store(
     access_for_copy(file, directory)
         .and_then(|access| Os.create_directory_for(directory, access))
         .map_err(FollowError::io(directory, "create the store"))?;
-    Ok(Store::open_with(
-        directory,
-        OpenOptions {
-            create: true,
-            ..maniac_remote::open_options()
-        },
-        key,
-    )?)
+    let options = OpenOptions {
+        create: true,
+        ..maniac_remote::open_options()
+    };
+    Ok(Store::open_with(directory, options, key)?)
 }
 
 fn check_in_place(store: &Store) -> Result<(), FollowError> {
@@ -75,6 +72,8 @@ fn check_in_place(store: &Store) -> Result<(), FollowError> {
     Ok(())
 }
 
+/// Fails unless `file` is an SQLite database that can be followed. A file that has no consistent
+/// state at the moment passes, because the capture will retry.
 fn check_format(file: &Path) -> Result<(), FollowError> {
     let path = Os.resolve(file).map_err(FollowError::io(file, "find"))?;
     if !is_plain_file(&path) {
@@ -112,25 +111,26 @@ impl FileCapture {
         let (location, status) = FileCapture::prepare(store, file, replaces)?;
         let path = location.path.clone();
         let heartbeat = Heartbeat::new(status.clone());
-        let worker =
-            register(Arc::downgrade(&heartbeat) as Weak<dyn PeriodicCheck>).and_then(|()| {
-                Scheduled::start(|waker| {
-                    Worker::new(store.clone(), location, status, heartbeat, waker)
-                })
-            });
+        let thread_error = || FollowError::io(file, "start a thread for");
+        register(Arc::downgrade(&heartbeat) as Weak<dyn PeriodicCheck>).map_err(thread_error())?;
+        let worker = Scheduled::start(|waker| {
+            Worker::new(store.clone(), location, status, heartbeat, waker)
+        })
+        .map_err(thread_error())?;
         Ok(FileCapture {
             store: store.clone(),
             path,
-            worker: worker.map_err(FollowError::io(file, "start a thread for"))?,
+            worker,
         })
     }
 
-    /// Like [`FileCapture::start`] with `replaces`, but leaves reading the file to the next capture.
+    /// Like [`FileCapture::start`] with `replaces`, but leaves reading the file to the next
+    /// capture.
     ///
     /// # Errors
     /// As for [`FileCapture::start`].
     pub fn assign(store: &Arc<Store>, file: &Path) -> Result<(), FollowError> {
-        let (Location { path, .. }, status) = FileCapture::prepare(store, file, true)?;
+        let (FileLocation { path, .. }, status) = FileCapture::prepare(store, file, true)?;
         if let Ok(Some(header)) = DatabaseFile::open(&path).and_then(|database| database.header()) {
             status.set_wal(header.is_wal)?;
         }
@@ -141,17 +141,20 @@ impl FileCapture {
         Ok(store.permissions().restrict_to(&path, access)?)
     }
 
+    /// Checks that the store may follow `file`. Unless a capture runs, saves it as the followed
+    /// file.
     fn prepare(
         store: &Arc<Store>,
         file: &Path,
         replaces: bool,
-    ) -> Result<(Location, Arc<StatusFile>), FollowError> {
+    ) -> Result<(FileLocation, Arc<StatusFile>), FollowError> {
         check_format(file)?;
         check_in_place(store)?;
-        let location = Location::of(file)?;
+        let location = FileLocation::of(file)?;
         let status = Arc::new(StatusFile::open(store, Open::Create)?);
         let path = location.path.clone();
         let is_running = is_running(store)?;
+
         let refuse = |reason: &str| {
             Err(FollowError::refused(
                 file,
@@ -174,6 +177,7 @@ impl FileCapture {
             None if store.branch_head(BranchId::MAIN)? == Version(0) => {}
             None => return refuse(&format!("has data, and follows no file. {advice}")),
         }
+
         if !is_running {
             location.save(store, &status)?;
         }
@@ -223,18 +227,21 @@ impl FileCapture {
                 "its store was deleted, or has stopped following it",
             ));
         }
-        StatusFile::open(&self.store, Open::Read)?
-            .read()?
-            .error
-            .map_or(Ok(()), Err)
+        let status = StatusFile::open(&self.store, Open::Read)?.read()?;
+        match status.error {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }
 
 impl Drop for FileCapture {
     fn drop(&mut self) {
         if self.store.check_process().is_err() {
-            // The watches and the locks belong to the parent of this forked child.
-            return std::mem::forget(self.worker.clone());
+            // The watches and the locks belong to the parent of this forked child, so leak the
+            // worker instead of releasing them.
+            std::mem::forget(self.worker.clone());
+            return;
         }
         if let Some(worker) = self.worker.stop() {
             worker.finish();
@@ -272,6 +279,7 @@ pub fn unfollow(store: &Store) -> Result<(), FollowError> {
     Ok(store.followed_file().set_path(None)?)
 }
 
+/// Returns true if any process runs a capture for the store.
 pub(crate) fn is_running(store: &Store) -> Result<bool, FollowError> {
     Ok(TaskLock::is_taken(
         &**store.disk(),
@@ -280,7 +288,8 @@ pub(crate) fn is_running(store: &Store) -> Result<bool, FollowError> {
     )?)
 }
 
-/// Returns false if `has_capture` does so before the capture has answered.
+/// Asks the capture to catch up, and waits for its answer. Returns false if `has_capture` returns
+/// false before that.
 fn wait(
     store: &Store,
     timeout: Duration,
@@ -289,18 +298,25 @@ fn wait(
 ) -> Result<bool, FollowError> {
     let file = StatusFile::open(store, Open::Create)?;
     let request = file.request(store)?;
-    let (mut earlier, mut progressed_at) = (file.read()?, Instant::now());
+    let mut earlier = file.read()?;
+    let mut progressed_at = Instant::now();
     while has_capture()? {
+        // A read error ends this wait, so that the read below can report it.
         store.wait_until(Some(WAIT_INTERVAL), || {
             file.read().map_or(true, |status| status.answer >= request)
         })?;
         let status = file.read()?;
         let (phase, bytes) = status.phase();
         if status.answer >= request {
-            return status.error.map_or(Ok(true), Err);
-        } else if !on_progress(phase, bytes) {
+            return match status.error {
+                Some(error) => Err(error),
+                None => Ok(true),
+            };
+        }
+        if !on_progress(phase, bytes) {
             return Err(FollowError::Interrupted);
-        } else if status.has_advanced_since(&earlier) {
+        }
+        if status.has_advanced_since(&earlier) {
             earlier = status;
             progressed_at = Instant::now();
         } else if progressed_at.elapsed() >= timeout {

@@ -45,7 +45,7 @@ pub(crate) struct CorruptionMonitor {
 
 impl CorruptionMonitor {
     pub(crate) fn new(store: &Store, status: Arc<StatusFile>) -> Result<CorruptionMonitor> {
-        // An earlier capture may have been killed during a check.
+        // An earlier capture may have been killed during a check, so reset the published progress.
         status.set_checked(0, 0)?;
         let condition = match read_reason(store)? {
             Some(_) => Condition::Corrupt {
@@ -85,16 +85,19 @@ impl CorruptionMonitor {
             transaction,
             page_count,
         };
-        let is_settled = match &mut self.condition {
+        // The incremental check needs a sound base. While the head is corrupt, only
+        // `look_for_repair` checks it.
+        let skips_full_check = match &mut self.condition {
             Condition::Unknown => false,
             Condition::Sound(structure) => structure
                 .advance(base, &pages, transaction.written().into_iter())
                 .is_ok(),
             Condition::Corrupt { .. } => true,
         };
-        if is_settled {
+        if skips_full_check {
             return Ok(());
         }
+
         let was_sound = matches!(self.condition, Condition::Sound(_));
         self.condition = match check_all(&pages, &self.status)? {
             Ok(structure) => {
@@ -105,7 +108,7 @@ impl CorruptionMonitor {
             }
             Err(reason) => {
                 if was_sound || (base.page_count() > 0 && check_all(base, &self.status)?.is_ok()) {
-                    keep(base)?;
+                    tag_as_last_sound(base)?;
                 }
                 write_reason(base.store(), Some(&reason))?;
                 tracing::error!(store = %base.store().path().display(), reason, "the followed file is corrupt");
@@ -134,7 +137,8 @@ impl CorruptionMonitor {
         }
         self.condition = match check_all(head, &self.status)? {
             Ok(structure) => {
-                write_reason(head.store(), None).map(|()| Condition::Sound(structure))?
+                write_reason(head.store(), None)?;
+                Condition::Sound(structure)
             }
             Err(_) => Condition::Corrupt {
                 checked: Some(head.version()),
@@ -177,7 +181,7 @@ fn tag_name(version: Version) -> String {
     format!("{TAG_PREFIX}{version}")
 }
 
-fn keep(head: &Snapshot) -> Result<()> {
+fn tag_as_last_sound(head: &Snapshot) -> Result<()> {
     match head
         .store()
         .refs()
@@ -188,12 +192,13 @@ fn keep(head: &Snapshot) -> Result<()> {
     }
 }
 
-/// The inner error describes corruption. A page that the store cannot supply is the outer one.
+/// Checks the structure of all pages. The inner error describes corruption, and the outer one a
+/// page that the store cannot supply.
 fn check_all(
     pages: &dyn PageSource,
     status: &StatusFile,
 ) -> Result<std::result::Result<Structure, String>> {
-    let checked = Structure::read(&Counted {
+    let checked = Structure::read(&CountingPages {
         pages,
         status,
         bytes: AtomicU64::new(0),
@@ -214,7 +219,8 @@ fn read_reason(store: &Store) -> Result<Option<String>> {
     }
 }
 
-/// The file needs no sync, because the first recorder after a reboot begins with a full check.
+/// Writes the file `CORRUPT`, or removes it for `None`. It needs no sync, because the first
+/// recorder after a reboot begins with a full check.
 fn write_reason(store: &Store, reason: Option<&str>) -> Result<()> {
     let disk = &**store.disk();
     let path = store.path().join(NAME);
@@ -226,13 +232,13 @@ fn write_reason(store: &Store, reason: Option<&str>) -> Result<()> {
 }
 
 /// Publishes how many bytes a full check has read.
-struct Counted<'a> {
+struct CountingPages<'a> {
     pages: &'a dyn PageSource,
     status: &'a StatusFile,
     bytes: AtomicU64,
 }
 
-impl PageSource for Counted<'_> {
+impl PageSource for CountingPages<'_> {
     fn page_size(&self) -> usize {
         self.pages.page_size()
     }
@@ -245,7 +251,7 @@ impl PageSource for Counted<'_> {
         let size = self.page_size() as u64;
         let done = self.bytes.fetch_add(size, Relaxed) + size;
         if done.is_multiple_of(CHUNK_BYTES as u64) {
-            // The write at the end of the check reports a lasting error.
+            // Ignore an error here: if it lasts, the write at the end of the check reports it.
             let _ = self
                 .status
                 .set_checked(done, size * u64::from(self.page_count()));

@@ -33,8 +33,10 @@ impl FileFingerprint {
             Some(index) => index.other_lock(WRITE_LOCK..WRITE_LOCK + 1).ok()?,
             None => None,
         };
-        (writer.is_none() && !stats.iter().flatten().any(is_recent))
-            .then_some(FileFingerprint { paths, stats })
+        if writer.is_some() || stats.iter().flatten().any(is_recent) {
+            return None;
+        }
+        Some(FileFingerprint { paths, stats })
     }
 
     /// Returns true if neither file has changed. It costs two system calls.

@@ -14,8 +14,13 @@ use crate::status_file::StatusFile;
 
 pub(crate) struct Heartbeat {
     status: Arc<StatusFile>,
-    /// The clock of the running step, and its time at the last check during that step.
-    step: Mutex<Option<(ThreadClock, Option<Duration>)>>,
+    step: Mutex<Option<RunningStep>>,
+}
+
+struct RunningStep {
+    clock: ThreadClock,
+    /// The thread's CPU time at the last check during this step.
+    cpu_time: Option<Duration>,
 }
 
 impl Heartbeat {
@@ -28,7 +33,10 @@ impl Heartbeat {
 
     /// Watches the calling thread until `step` returns.
     pub(crate) fn during<T>(&self, step: impl FnOnce() -> T) -> T {
-        *self.step.lock() = ThreadClock::current().map(|clock| (clock, None));
+        *self.step.lock() = ThreadClock::current().map(|clock| RunningStep {
+            clock,
+            cpu_time: None,
+        });
         let result = step();
         *self.step.lock() = None;
         result
@@ -37,10 +45,13 @@ impl Heartbeat {
 
 impl PeriodicCheck for Heartbeat {
     fn check(self: Arc<Self>) {
-        let has_worked = self.step.lock().as_mut().is_some_and(|(clock, time)| {
-            let earlier = std::mem::replace(time, clock.read());
-            earlier.is_some() && earlier < *time
-        });
+        let has_worked = match &mut *self.step.lock() {
+            Some(step) => {
+                let earlier = std::mem::replace(&mut step.cpu_time, step.clock.read());
+                earlier.is_some() && earlier < step.cpu_time
+            }
+            None => false,
+        };
         if has_worked && let Err(error) = self.status.record_work() {
             tracing::warn!(%error, "cannot update the capture's state");
         }

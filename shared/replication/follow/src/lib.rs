@@ -8,6 +8,27 @@
 //! The crate opens the application's files read-only, never locks the database file, and needs no
 //! SQLite library. The layouts and locks are those of <https://sqlite.org/fileformat.html> and
 //! <https://sqlite.org/walformat.html>. docs/design/capture.md#the-wal explains the protocol.
+//!
+//! Start from [`open_store`] and [`FileCapture`], which follows a file in the background. Another
+//! process waits for it with [`catch_up`], and [`capture()`] reports its state. The crate records
+//! pages only. It leaves committing them to `maniac-connection`, and storing them to
+//! `maniac-store`.
+//!
+//! ```no_run
+//! use std::path::Path;
+//! use std::time::Duration;
+//!
+//! use maniac_follow::{FileCapture, FollowError, default_store, open_store};
+//! use maniac_store::KeyChoice;
+//!
+//! // An application, in any process, writes this file with an ordinary SQLite.
+//! let file = Path::new("app.db");
+//! let store = open_store(file, &default_store(file), &KeyChoice::None)?;
+//! let capture = FileCapture::start(&store, file, false)?;
+//! capture.catch_up(Duration::from_secs(60), &mut |_phase, _bytes| true)?;
+//! println!("the store is at version {}", store.head());
+//! # Ok::<(), FollowError>(())
+//! ```
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,7 @@
 //! Identifies the followed file by its directory's inode and its name.
 //!
-//! Unlike the path, they are the same at each mount point. Unlike the file's own inode, they survive
-//! a replacement, and determine which WAL or journal SQLite uses.
+//! Unlike the path, they are the same at each mount point. Unlike the file's own inode, they
+//! survive a replacement, and determine which WAL or journal SQLite uses.
 
 use std::path::{Path, PathBuf};
 
@@ -12,24 +12,21 @@ use maniac_store::Store;
 use crate::error::{FollowError, Result};
 use crate::status_file::StatusFile;
 
-pub(crate) struct Location {
+pub(crate) struct FileLocation {
     /// The path without symbolic links.
     pub path: PathBuf,
     /// The absolute path that the user has named.
     named: PathBuf,
 }
 
-impl Location {
-    pub(crate) fn of(file: &Path) -> Result<Location> {
-        let location = Os.resolve(file).and_then(|path| {
-            Ok(Location {
-                path,
-                named: std::path::absolute(file)?,
-            })
-        });
-        location.map_err(FollowError::io(file, "find"))
+impl FileLocation {
+    pub(crate) fn of(file: &Path) -> Result<FileLocation> {
+        let path = Os.resolve(file).map_err(FollowError::io(file, "find"))?;
+        let named = std::path::absolute(file).map_err(FollowError::io(file, "find"))?;
+        Ok(FileLocation { path, named })
     }
 
+    /// Returns the device and the inode of the file's directory.
     fn directory(&self) -> Option<(u64, u64)> {
         Some(Os.stat(self.path.parent()?).ok()?.identity)
     }
@@ -42,8 +39,9 @@ impl Location {
 
     /// Makes this the store's followed file.
     pub(crate) fn save(&self, store: &Store, status: &StatusFile) -> Result<()> {
-        self.directory()
-            .map_or(Ok(()), |directory| status.set_directory(directory))?;
+        if let Some(directory) = self.directory() {
+            status.set_directory(directory)?;
+        }
         if store.followed_file().path()?.as_ref() != Some(&self.path) {
             store.followed_file().set_path(Some(&self.path))?;
         }
@@ -52,16 +50,17 @@ impl Location {
 
     /// Fails if the user has named a symbolic link that now leads to another file.
     pub(crate) fn check_link(&self) -> Result<()> {
-        match (self.named != self.path).then(|| Os.resolve(&self.named)) {
-            Some(Ok(other)) if other != self.path => {
-                let other = other.display();
-                let path = self.path.display();
-                let reason =
-                    format!("it now leads to {other} instead of {path}. Start following it again");
-                Err(FollowError::refused(&self.named, reason))
-            }
-            _ => Ok(()),
+        if self.named != self.path
+            && let Ok(other) = Os.resolve(&self.named)
+            && other != self.path
+        {
+            let other = other.display();
+            let path = self.path.display();
+            let reason =
+                format!("it now leads to {other} instead of {path}. Start following it again");
+            return Err(FollowError::refused(&self.named, reason));
         }
+        Ok(())
     }
 }
 

@@ -9,6 +9,8 @@ use maniac_sqlite_format::{
 
 /// The position of `rootpage` in a row of `sqlite_schema`.
 const ROOT_PAGE_FIELD: usize = 3;
+/// The size of a page number, with which each overflow page begins.
+const PAGE_NUMBER_BYTES: usize = 4;
 
 /// The content that a reference expects of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,33 +44,55 @@ fn read(
     (no, role): Link,
     check: impl Fn(&[u8]) -> Result<(), &'static str>,
 ) -> Result<Vec<Link>, FormatError> {
-    let number = |word: &[u8; 4]| PageNo(u32::from_be_bytes(*word));
-    let trunk = |no: PageNo| (no.0 != 0).then_some((no, Role::FreeTrunk));
     match role {
         Role::FreeLeaf | Role::Overflow(0) => Ok(Vec::new()),
-        Role::Overflow(rest) => Ok(vec![(
-            number(&db.page(no, no, 0)?.as_chunks().0[0]),
-            Role::Overflow(rest - 1),
-        )]),
-        Role::FreeTrunk => {
+        Role::Overflow(rest) => {
             let page = db.page(no, no, 0)?;
-            let words = page[..db.header().usable].as_chunks().0;
-            let leaves = words[2..].get(..u32::from_be_bytes(words[1]) as usize);
-            let leaves = leaves.ok_or_else(|| {
-                FormatError::malformed(no, 4, "a freelist page has too many entries")
-            })?;
-            Ok(leaves
-                .iter()
-                .map(|leaf| (number(leaf), Role::FreeLeaf))
-                .chain(trunk(number(&words[0])))
-                .collect())
+            let next = page_number(&page.as_chunks().0[0]);
+            Ok(vec![(next, Role::Overflow(rest - 1))])
         }
+        Role::FreeTrunk => trunk_links(db, no),
         Role::Schema | Role::Root | Role::Table | Role::Index => {
             let mut links = tree_links(db, &db.tree_page(no, no, 0)?, role, check)?;
-            links.extend(trunk(PageNo(db.header().freelist_trunk)).filter(|_| no.0 == 1));
+            // Page 1 also has the database header, which refers to the freelist.
+            let first_trunk = db.header().freelist_trunk;
+            if no.0 == 1 && first_trunk != 0 {
+                links.push((PageNo(first_trunk), Role::FreeTrunk));
+            }
             Ok(links)
         }
     }
+}
+
+fn page_number(word: &[u8; PAGE_NUMBER_BYTES]) -> PageNo {
+    PageNo(u32::from_be_bytes(*word))
+}
+
+/// Lists the references of a freelist trunk page. Its words are the next trunk page or 0, the
+/// number of leaves, and then the leaves.
+fn trunk_links(db: &Database<'_>, no: PageNo) -> Result<Vec<Link>, FormatError> {
+    let page = db.page(no, no, 0)?;
+    let words = page[..db.header().usable].as_chunks().0;
+    let next_trunk = page_number(&words[0]);
+    let leaf_count = u32::from_be_bytes(words[1]) as usize;
+    let Some(leaves) = words[2..].get(..leaf_count) else {
+        return Err(FormatError::malformed(
+            no,
+            4,
+            "a freelist page has too many entries",
+        ));
+    };
+
+    let mut links = Vec::with_capacity(leaf_count + 1);
+    links.extend(
+        leaves
+            .iter()
+            .map(|leaf| (page_number(leaf), Role::FreeLeaf)),
+    );
+    if next_trunk.0 != 0 {
+        links.push((next_trunk, Role::FreeTrunk));
+    }
+    Ok(links)
 }
 
 fn tree_links(
@@ -93,9 +117,11 @@ fn tree_links(
         .children()
         .map(|child| Ok((child?, child_role)))
         .collect::<Result<Vec<_>, FormatError>>()?;
+    // The cells of an interior table page have no payload, so they refer to nothing else.
     if page.kind() == PageKind::InteriorTable {
         return Ok(links);
     }
+
     let mut last_rowid = None;
     for index in 0..page.cell_count() {
         let cell = page.cell(index)?;
@@ -107,19 +133,17 @@ fn tree_links(
             Some(first) => links.push((first, Role::Overflow(overflow_pages(db, &cell) - 1))),
             None => check(cell.local).map_err(malformed)?,
         }
-        if role == Role::Schema {
-            links.extend(
-                root_page(&full_payload(db, &cell)?)
-                    .map_err(malformed)?
-                    .map(|root| (root, Role::Root)),
-            );
+        if role == Role::Schema
+            && let Some(root) = root_page(&full_payload(db, &cell)?).map_err(malformed)?
+        {
+            links.push((root, Role::Root));
         }
     }
     Ok(links)
 }
 
 fn overflow_pages(db: &Database<'_>, cell: &Cell<'_>) -> u32 {
-    (cell.len - cell.local.len()).div_ceil(db.header().usable - 4) as u32
+    (cell.len - cell.local.len()).div_ceil(db.header().usable - PAGE_NUMBER_BYTES) as u32
 }
 
 fn check_record(payload: &[u8]) -> Result<(), &'static str> {
@@ -128,6 +152,7 @@ fn check_record(payload: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// Returns the root page in a row of `sqlite_schema`. Views and triggers have none.
 fn root_page(payload: &[u8]) -> Result<Option<PageNo>, &'static str> {
     let mut fields = FieldReader::new(payload)?;
     for _ in 0..ROOT_PAGE_FIELD {

@@ -74,10 +74,12 @@ impl Recorder {
         }
         self.rollback()?;
         let base = self.writer.pending().base();
-        match file_bytes.saturating_sub(u64::from(base.page_count()) * base.page_size() as u64) {
-            0 => Ok(()),
-            growth => Ok(self.store.space_guard().check_copy(growth)?),
+        let branch_bytes = u64::from(base.page_count()) * base.page_size() as u64;
+        let growth = file_bytes.saturating_sub(branch_bytes);
+        if growth > 0 {
+            self.store.space_guard().check_copy(growth)?;
         }
+        Ok(())
     }
 
     /// Records the owner and the mode of the file.
@@ -136,7 +138,7 @@ impl Recorder {
         }
         self.last_maintenance = Instant::now();
         restore_min_free(&self.store);
-        // A snapshot from before a checkpoint keeps pruned files allocated.
+        // A snapshot from before a checkpoint keeps pruned files allocated. A rollback replaces it.
         if self.writer.pending().is_empty() && !self.writer.pending().base().is_in_current_epoch() {
             self.rollback()?;
         }
@@ -157,7 +159,8 @@ impl Recorder {
     }
 }
 
-/// If this fails, the next write reports the cause.
+/// Prunes history to regain `min_free`. A failure is only logged, because the next write reports
+/// its cause.
 fn restore_min_free(store: &Arc<Store>) {
     if let Err(error) = store.space_guard().restore_min_free() {
         tracing::warn!(%error, "cannot prune the history");

@@ -40,25 +40,32 @@ pub fn capture(store: &Arc<Store>) -> Result<Rows, FollowError> {
     };
     let status = StatusFile::open(store, Open::Read)?.read()?;
     let corruption = corruption::describe(store, &file)?;
-    let state = match &status.error {
-        _ if !is_running(store)? => "stopped",
-        Some(error) if error.kind() == Kind::Full => "paused",
-        Some(_) => "error",
-        None if store
+    let heartbeat_age_ns = || {
+        store
             .disk()
             .monotonic_ns()
             .saturating_sub(status.heartbeat_ns)
-            > HEARTBEAT_TIMEOUT_NS =>
-        {
-            "unresponsive"
-        }
-        None if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? => {
-            "waiting"
-        }
-        None if status.progress.0 < status.progress.1 => "comparing",
-        None if corruption.is_some() => "corrupt",
-        None => "following",
     };
+    let state = if !is_running(store)? {
+        "stopped"
+    } else if let Some(error) = &status.error {
+        if error.kind() == Kind::Full {
+            "paused"
+        } else {
+            "error"
+        }
+    } else if heartbeat_age_ns() > HEARTBEAT_TIMEOUT_NS {
+        "unresponsive"
+    } else if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? {
+        "waiting"
+    } else if status.compared.done < status.compared.total {
+        "comparing"
+    } else if corruption.is_some() {
+        "corrupt"
+    } else {
+        "following"
+    };
+
     let error = status.error.map(|error| error.to_string());
     let journal_mode = if status.is_wal { "wal" } else { "rollback" };
     let row = vec![

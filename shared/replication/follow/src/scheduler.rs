@@ -40,11 +40,9 @@ impl Timing {
     /// Returns true if the next step has become earlier.
     fn schedule(&mut self, time: Instant) -> bool {
         let is_earlier = self.next_step.is_none_or(|next| time < next);
-        self.next_step = if is_earlier {
-            Some(time)
-        } else {
-            self.next_step
-        };
+        if is_earlier {
+            self.next_step = Some(time);
+        }
         is_earlier
     }
 }
@@ -61,7 +59,9 @@ impl<J: Job> Scheduled<J> {
         let scheduled = Arc::new_cyclic(|weak: &Weak<Scheduled<J>>| {
             let weak = weak.clone();
             let job = job(Arc::new(move |is_urgent| {
-                weak.upgrade().iter().for_each(|job| job.wake(is_urgent))
+                if let Some(scheduled) = weak.upgrade() {
+                    scheduled.wake(is_urgent);
+                }
             }));
             let timing = Timing {
                 next_step: None,
@@ -84,14 +84,14 @@ impl<J: Job> Scheduled<J> {
         self.timing.lock().is_alive
     }
 
+    /// Schedules a step, and starts a thread if there is none. An urgent step is due at once.
     pub(crate) fn wake(self: &Arc<Self>, is_urgent: bool) {
         let mut timing = self.timing.lock();
-        let time = timing.last_step
-            + if is_urgent {
-                Duration::ZERO
-            } else {
-                MIN_POLL_INTERVAL
-            };
+        let time = if is_urgent {
+            timing.last_step
+        } else {
+            timing.last_step + MIN_POLL_INTERVAL
+        };
         if timing.schedule(time) {
             self.rescheduled.notify_all();
         }
@@ -111,9 +111,12 @@ impl<J: Job> Scheduled<J> {
         self.job.lock().take()
     }
 
+    /// Runs steps on the current thread until the job is idle or has ended.
     fn run(&self) {
         let mut timing = self.timing.lock();
-        while let Some(time) = timing.next_step.filter(|_| timing.is_alive) {
+        while timing.is_alive
+            && let Some(time) = timing.next_step
+        {
             if Instant::now() < time {
                 self.rescheduled
                     .wait_for(&mut timing, time.saturating_duration_since(Instant::now()));
@@ -121,19 +124,21 @@ impl<J: Job> Scheduled<J> {
             }
             timing.next_step = None;
             let next = MutexGuard::unlocked(&mut timing, || self.step());
-            // A file event during the step must not end the pause after it.
+
+            // A file event during the step must not end the pause after it, so postpone the step
+            // that it has scheduled. An urgent one, which `wake` schedules at `last_step`, stays.
             let now = Instant::now();
-            let is_urgent = timing.next_step == Some(timing.last_step);
-            timing.next_step = timing.next_step.map(|time| {
-                if is_urgent {
-                    time
-                } else {
-                    now + MIN_POLL_INTERVAL
-                }
-            });
+            if timing
+                .next_step
+                .is_some_and(|time| time != timing.last_step)
+            {
+                timing.next_step = Some(now + MIN_POLL_INTERVAL);
+            }
             timing.last_step = now;
             match next {
-                Next::After(pause) => _ = timing.schedule(now + pause),
+                Next::After(pause) => {
+                    timing.schedule(now + pause);
+                }
                 Next::Idle => {}
                 Next::Never => timing.is_alive = false,
             }
@@ -146,7 +151,9 @@ impl<J: Job> Scheduled<J> {
         let mut job = self.job.lock();
         let next =
             threads::catch(|| job.as_mut().map_or(Next::Never, J::step)).unwrap_or(Next::Never);
-        job.take_if(|_| matches!(next, Next::Never));
+        if matches!(next, Next::Never) {
+            drop(job.take());
+        }
         next
     }
 }
@@ -202,12 +209,13 @@ fn check_idle_jobs() {
         let mut all = JOBS.lock();
         all.jobs.retain(|job| job.strong_count() > 0);
         if all.jobs.is_empty() {
-            return all.has_timer_thread = false;
+            all.has_timer_thread = false;
+            return;
         }
         let jobs = all.jobs.clone();
         drop(all);
-        jobs.iter()
-            .filter_map(Weak::upgrade)
-            .for_each(PeriodicCheck::check);
+        for job in jobs.iter().filter_map(Weak::upgrade) {
+            job.check();
+        }
     }
 }

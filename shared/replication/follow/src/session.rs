@@ -50,9 +50,10 @@ impl Reader {
     /// The last poll must have been current. The result holds unless the file has been written
     /// since that poll began.
     fn common_pages(&self, recorder: &Recorder) -> Result<Option<CommonPages>> {
-        let stored_pages = self.file().map_or(Ok(0), |(database, format)| {
-            database.stored_pages(format.page_size)
-        })?;
+        let Some((database, format)) = self.file() else {
+            return Ok(None);
+        };
+        let stored_pages = database.stored_pages(format.page_size)?;
         let last = stored_pages.min(recorder.head().page_count());
         match self {
             Reader::Empty => Ok(None),
@@ -85,15 +86,16 @@ impl Session {
         let file_bytes = database.file.stat()?.length;
         let page_size = store.page_size() as usize;
         let Some(header) = database.header()? else {
-            return match store.newest_snapshot(BranchId::MAIN)?.1.page_count() {
-                0 => Ok(Session {
-                    reader: Reader::Empty,
-                    verifier: None,
-                    page_size: 0,
-                    file_bytes,
-                }),
-                _ => Err(database.busy(EMPTIED)),
-            };
+            let (_, head) = store.newest_snapshot(BranchId::MAIN)?;
+            if head.page_count() > 0 {
+                return Err(database.busy(EMPTIED));
+            }
+            return Ok(Session {
+                reader: Reader::Empty,
+                verifier: None,
+                page_size: 0,
+                file_bytes,
+            });
         };
         if page_size != 0 && header.page_size != page_size {
             let reason = format!(
@@ -104,14 +106,17 @@ impl Session {
             return Err(FollowError::refused(path, reason));
         }
         let verifier = baseline.is_some().then(Verifier::new);
-        // SQLite first rolls back a journal, and then uses an existing WAL whatever the header says.
-        let journal = AppFile::open(path, Role::Journal)?
-            .map(|journal| journal.read_array(0))
-            .transpose()?;
+
+        // SQLite first rolls back a journal, and then uses an existing WAL whatever the header
+        // says. Select the reader in the same way.
+        let has_active_journal = match AppFile::open(path, Role::Journal)? {
+            Some(journal) => journal.read_array(0)? == Some(MAGIC),
+            None => false,
+        };
         let has_wal = Os
             .stat(&Role::Wal.path(path))
             .is_ok_and(|wal| wal.length > 0);
-        let reader = if has_wal || (header.is_wal && journal.flatten() != Some(MAGIC)) {
+        let reader = if has_wal || (header.is_wal && !has_active_journal) {
             Reader::Wal(Box::new(WalReader::new(
                 database, header, file_bytes, baseline,
             )))
@@ -172,28 +177,32 @@ impl Session {
 
     /// Returns a baseline if the file still has `stat`, which was read before a current poll.
     pub(crate) fn baseline(&self, stat: Stat, recorder: &Recorder) -> Result<Option<Baseline>> {
-        let Some(((database, _), pages)) =
-            self.reader.file().zip(self.reader.common_pages(recorder)?)
-        else {
+        let Some((database, _)) = self.reader.file() else {
             return Ok(None);
         };
-        let (stamp, now) = FileStamp::read(database)?;
-        Ok((now == stat).then_some(Baseline { stamp, pages }))
+        let Some(pages) = self.reader.common_pages(recorder)? else {
+            return Ok(None);
+        };
+        let (stamp, current_stat) = FileStamp::read(database)?;
+        Ok((current_stat == stat).then_some(Baseline { stamp, pages }))
     }
 
+    /// Polls the reader, and continues the background comparison if that is due.
     pub(crate) fn poll(
         &mut self,
         events: &mut FileEvents,
         recorder: &mut Recorder,
     ) -> Attempt<Poll> {
         let poll = self.poll_reader(events, recorder)?;
-        self.verifier.take_if(|_| !self.reader.is_resumed());
-        if let Some(verifier) = self
-            .verifier
-            .as_mut()
-            .filter(|verifier| poll == Poll::Current && verifier.is_due())
-            && let Some((file, common)) =
-                self.reader.file().zip(self.reader.common_pages(recorder)?)
+        if !self.reader.is_resumed() {
+            // The reader has not used the baseline, so there are no skipped pages to compare.
+            self.verifier = None;
+        }
+        if poll == Poll::Current
+            && let Some(verifier) = &mut self.verifier
+            && verifier.is_due()
+            && let Some(file) = self.reader.file()
+            && let Some(common) = self.reader.common_pages(recorder)?
             && verifier.step(file, &common, recorder)?
         {
             self.verifier = None;

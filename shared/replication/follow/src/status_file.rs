@@ -16,6 +16,7 @@ use crate::poll::CHUNK_BYTES;
 const NAME: &str = "FOLLOWER";
 const MAX_BYTES: usize = 4096;
 
+/// Byte offsets in the file.
 mod at {
     pub(crate) const REQUEST: usize = 0;
     pub(crate) const ANSWER: usize = 8;
@@ -27,7 +28,9 @@ mod at {
     pub(crate) const ERROR: usize = 41;
     pub(crate) const LAST_WORK: usize = 4056;
     pub(crate) const CHECKED_BYTES: usize = 4064;
-    pub(crate) const DIRECTORY: usize = 4080;
+    pub(crate) const BYTES_TO_CHECK: usize = 4072;
+    pub(crate) const DIRECTORY_DEVICE: usize = 4080;
+    pub(crate) const DIRECTORY_INODE: usize = 4088;
 }
 
 /// The work for which a caller is waiting.
@@ -41,12 +44,21 @@ pub enum Phase {
     Recording,
 }
 
-pub(crate) struct Status {
+/// The completed and the total bytes of a long operation.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct ByteProgress {
+    pub done: u64,
+    pub total: u64,
+}
+
+/// The content of the status file.
+pub(crate) struct CaptureStatus {
+    /// The last request that the capture has answered.
     pub answer: u64,
-    /// The completed and the total bytes of the newest comparison.
-    pub progress: (u64, u64),
-    /// The same for a running check of the structure.
-    checked: (u64, u64),
+    /// The progress of the newest comparison.
+    pub compared: ByteProgress,
+    /// The progress of a running check of the structure.
+    checked: ByteProgress,
     /// Changes while the capture works on something that has no other measure of progress.
     last_work: u64,
     /// When the capture was last active, by the monotonic clock, which no one can set.
@@ -57,21 +69,25 @@ pub(crate) struct Status {
     pub error: Option<FollowError>,
 }
 
-impl Status {
+impl CaptureStatus {
     /// Returns the phase, with its completed and its total bytes.
     pub(crate) fn phase(&self) -> (Phase, (u64, u64)) {
-        if self.checked.1 > 0 {
-            (Phase::Checking, self.checked)
-        } else if self.progress.1.saturating_sub(self.progress.0) > CHUNK_BYTES as u64 {
-            (Phase::Comparing, self.progress)
+        let CaptureStatus {
+            compared, checked, ..
+        } = self;
+        if checked.total > 0 {
+            (Phase::Checking, (checked.done, checked.total))
+        } else if compared.total.saturating_sub(compared.done) > CHUNK_BYTES as u64 {
+            (Phase::Comparing, (compared.done, compared.total))
         } else {
             (Phase::Recording, (0, 0))
         }
     }
 
-    pub(crate) fn has_advanced_since(&self, earlier: &Status) -> bool {
-        (self.progress, self.checked, self.last_work)
-            != (earlier.progress, earlier.checked, earlier.last_work)
+    pub(crate) fn has_advanced_since(&self, earlier: &CaptureStatus) -> bool {
+        self.compared != earlier.compared
+            || self.checked != earlier.checked
+            || self.last_work != earlier.last_work
     }
 }
 
@@ -107,6 +123,7 @@ impl StatusFile {
         Ok(u64::from_le_bytes(self.read_at(at::REQUEST)?))
     }
 
+    /// Reports that the capture has handled all requests up to `request`, and wakes the callers.
     pub(crate) fn answer(&self, store: &Store, request: u64) -> Result<()> {
         self.write(&request.to_le_bytes(), at::ANSWER)?;
         store.interrupt();
@@ -120,7 +137,7 @@ impl StatusFile {
         )
     }
 
-    /// A total of 0 ends the check.
+    /// Publishes the progress of a check of the structure. A total of 0 ends the check.
     pub(crate) fn set_checked(&self, done: u64, total: u64) -> Result<()> {
         self.write(
             [done.to_le_bytes(), total.to_le_bytes()].as_flattened(),
@@ -134,8 +151,8 @@ impl StatusFile {
 
     /// Writes a heartbeat that also restarts the timeouts of waiting callers.
     pub(crate) fn record_work(&self) -> Result<()> {
-        self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK)
-            .and_then(|()| self.heartbeat())
+        self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK)?;
+        self.heartbeat()
     }
 
     pub(crate) fn set_wal(&self, is_wal: bool) -> Result<()> {
@@ -145,17 +162,18 @@ impl StatusFile {
     pub(crate) fn set_directory(&self, (device, inode): (u64, u64)) -> Result<()> {
         self.write(
             [device.to_le_bytes(), inode.to_le_bytes()].as_flattened(),
-            at::DIRECTORY,
+            at::DIRECTORY_DEVICE,
         )
     }
 
     /// Sets the error. An empty message clears it.
     pub(crate) fn set_error(&self, message: &str) -> Result<()> {
+        // Cut the message so that it and its zero byte end before the next field.
         let message = &message[..message.floor_char_boundary(at::LAST_WORK - at::ERROR - 1)];
         self.write(&[message.as_bytes(), &[0]].concat(), at::ERROR)
     }
 
-    pub(crate) fn read(&self) -> Result<Status> {
+    pub(crate) fn read(&self) -> Result<CaptureStatus> {
         let bytes: [u8; MAX_BYTES] = self.read_at(0)?;
         let number =
             |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("eight bytes"));
@@ -163,14 +181,20 @@ impl StatusFile {
             .split(|byte| *byte == 0)
             .next()
             .filter(|error| !error.is_empty());
-        Ok(Status {
+        Ok(CaptureStatus {
             answer: number(at::ANSWER),
-            progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
-            checked: (number(at::CHECKED_BYTES), number(at::CHECKED_BYTES + 8)),
+            compared: ByteProgress {
+                done: number(at::COMPARED_BYTES),
+                total: number(at::TOTAL_BYTES),
+            },
+            checked: ByteProgress {
+                done: number(at::CHECKED_BYTES),
+                total: number(at::BYTES_TO_CHECK),
+            },
             last_work: number(at::LAST_WORK),
             heartbeat_ns: number(at::HEARTBEAT),
             is_wal: bytes[at::IS_WAL] == 1,
-            directory: (number(at::DIRECTORY), number(at::DIRECTORY + 8)),
+            directory: (number(at::DIRECTORY_DEVICE), number(at::DIRECTORY_INODE)),
             error: error.map(String::from_utf8_lossy).map(|error| {
                 let (kind, message) =
                     Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));

@@ -27,6 +27,8 @@ const ROLES: [Role; 6] = [
     Role::FreeLeaf,
 ];
 const FIRST_OVERFLOW: u64 = ROLES.len() as u64 + 1;
+/// The stored number of a page to which nothing refers.
+const UNUSED: u64 = 0;
 
 type Result<T> = std::result::Result<T, FormatError>;
 
@@ -52,6 +54,15 @@ pub(crate) struct Structure {
     loose: Vec<PageNo>,
 }
 
+/// Returns the number under which a role is stored.
+fn role_number(role: Role) -> u64 {
+    if let Role::Overflow(rest) = role {
+        return FIRST_OVERFLOW + u64::from(rest);
+    }
+    let index = ROLES.iter().position(|other| *other == role);
+    1 + index.expect("all roles are listed") as u64
+}
+
 impl Structure {
     /// Checks a whole database. `Malformed` means that it is corrupt.
     pub(crate) fn read(pages: &dyn PageSource) -> Result<Structure> {
@@ -70,20 +81,23 @@ impl Structure {
         new: &dyn PageSource,
         written: impl Iterator<Item = PageNo>,
     ) -> Result<()> {
-        let databases = Database::open(old)?.zip(Database::open(new)?);
-        let Some((old, new)) =
-            databases.filter(|(old, new)| old.header().usable == new.header().usable)
-        else {
-            return Structure::read(new).map(|structure| *self = structure);
+        let (old, new) = match (Database::open(old)?, Database::open(new)?) {
+            (Some(old), Some(new)) if old.header().usable == new.header().usable => (old, new),
+            _ => {
+                // The two versions cannot be compared page by page, so check the new one in full.
+                *self = Structure::read(new)?;
+                return Ok(());
+            }
         };
+
         self.loosen(FIRST, NO_PARENT);
-        for no in
-            written.chain((new.page_count()..old.page_count()).map(|before| PageNo(before + 1)))
-        {
+        let truncated = (new.page_count()..old.page_count()).map(|before| PageNo(before + 1));
+        for no in written.chain(truncated) {
             let Some(Node { role, .. }) = self.node(no) else {
                 continue;
             };
-            // A page that is invalid in its old role may have been freed or reused.
+            // A page that is invalid in its old role may have been freed or reused, so treat it as
+            // changed instead of as corrupt.
             if no.0 > new.page_count()
                 || checked_links(&new, (no, role)).ok() != Some(links(&old, (no, role))?)
             {
@@ -95,26 +109,17 @@ impl Structure {
 
     /// Writes each run of pages that have the same role and parent. docs/format.md has the layout.
     pub(crate) fn encode(&self, page_count: u32, mut write: impl FnMut(u64)) {
-        for run in self
-            .nodes
-            .get(1..=page_count as usize)
-            .unwrap_or_default()
-            .chunk_by(PartialEq::eq)
-        {
-            let role = run[0].map_or(0, |node| match node.role {
-                Role::Overflow(rest) => FIRST_OVERFLOW + u64::from(rest),
-                role => {
-                    1 + ROLES
-                        .iter()
-                        .position(|other| *other == role)
-                        .expect("all roles are listed") as u64
-                }
-            });
-            write(role << 1 | u64::from(run.len() > 1));
-            if run.len() > 1 {
+        let nodes = self.nodes.get(1..=page_count as usize).unwrap_or_default();
+        for run in nodes.chunk_by(PartialEq::eq) {
+            let node = run[0];
+            let role = node.map_or(UNUSED, |node| role_number(node.role));
+            // The lowest bit says whether the length of the run follows.
+            let has_length = run.len() > 1;
+            write((role << 1) | u64::from(has_length));
+            if has_length {
                 write(run.len() as u64);
             }
-            for node in run[0].iter() {
+            if let Some(node) = node {
                 write(node.parent.0.into());
             }
         }
@@ -139,7 +144,7 @@ impl Structure {
             };
             let run = rest.split_off_mut(..length as usize)?;
             let role = match tag >> 1 {
-                0 => continue,
+                UNUSED => continue,
                 number @ 1..FIRST_OVERFLOW => ROLES[number as usize - 1],
                 number => Role::Overflow((number - FIRST_OVERFLOW).try_into().ok()?),
             };
@@ -148,7 +153,9 @@ impl Structure {
                 role,
             };
             run.fill(Some(node));
-            structure.free_pages += if node.is_on_freelist() { length } else { 0 };
+            if node.is_on_freelist() {
+                structure.free_pages += length;
+            }
         }
         Some(structure)
     }
@@ -169,8 +176,11 @@ impl Structure {
         self.nodes[no.0 as usize] = node;
     }
 
+    /// Marks a page as loose, if `parent` is still its parent.
     fn loosen(&mut self, no: PageNo, parent: PageNo) {
-        if let Some(node) = self.node(no).filter(|node| node.parent == parent) {
+        if let Some(node) = self.node(no)
+            && node.parent == parent
+        {
             self.set(
                 no,
                 Some(Node {
@@ -188,9 +198,11 @@ impl Structure {
         let mut path = Vec::new();
         let mut next = no;
         while next != LOOSE {
-            let node = self.node(next).filter(|_| path.len() < self.nodes.len());
-            let node =
-                node.ok_or_else(|| FormatError::malformed(no, 0, "the page is used twice"))?;
+            // A path with more pages than the database has is a cycle.
+            let node = match self.node(next) {
+                Some(node) if path.len() < self.nodes.len() => node,
+                _ => return Err(FormatError::malformed(no, 0, "the page is used twice")),
+            };
             path.push((next, node.role));
             next = node.parent;
         }
@@ -216,10 +228,14 @@ impl Structure {
                     "refers to a page outside the database",
                 ));
             }
-            let known = self.node(no);
-            if known.is_none_or(|node| (node.parent, node.role) != (LOOSE, role)) {
-                known.map_or(Ok(()), |_| self.open_path(old, no))?;
-                // In reverse, so that a b-tree is read in key order.
+            // A loose page in its old role is adopted without reading it. Any other is checked.
+            let old_node = self.node(no);
+            let is_adopted = old_node.is_some_and(|node| node.parent == LOOSE && node.role == role);
+            if !is_adopted {
+                if old_node.is_some() {
+                    self.open_path(old, no)?;
+                }
+                // Push the links in reverse, so that a b-tree is read in key order.
                 pending.extend(
                     checked_links(new, (no, role))?
                         .into_iter()
@@ -229,11 +245,14 @@ impl Structure {
             }
             self.set(no, Some(Node { parent, role }));
         }
+
+        // Nothing refers to the pages that are still loose, so forget them.
         while let Some(no) = self.loose.pop() {
             if self.node(no).is_some_and(|node| node.parent == LOOSE) {
                 self.open_path(old, no)?;
             }
         }
+
         if self.free_pages == new.header().freelist_count {
             Ok(())
         } else {

@@ -7,12 +7,13 @@ use maniac_disk::os::Os;
 use maniac_disk::{Disk, Stat};
 use maniac_store::{Store, Task, TaskLock};
 
+use crate::capture::is_running;
 use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseHeader, check_writers};
 use crate::files::events::{CLOCK_TICK, FileEvents, time_to_next_tick};
 use crate::files::watcher::BATCH_INTERVAL;
 use crate::heartbeat::Heartbeat;
-use crate::location::{Location, file_system_warning};
+use crate::location::{FileLocation, file_system_warning};
 use crate::poll::{Attempt, Poll, Stop};
 use crate::recorder::Recorder;
 use crate::resume::baseline::FileStamp;
@@ -45,6 +46,14 @@ const PAUSE_FACTOR: u32 = 4;
 /// The time for which a stopping capture records the remaining transactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A request whose transactions are queued, but not all recorded yet.
+#[derive(Clone, Copy)]
+struct PendingRequest {
+    number: u64,
+    /// The number of polls after which it is served.
+    polls_left: usize,
+}
+
 /// The capture's side of the status file.
 struct Reporter {
     status: Arc<StatusFile>,
@@ -52,8 +61,7 @@ struct Reporter {
     answered: u64,
     /// The newest request when the current session began.
     attempted: u64,
-    /// A request, and the number of polls after which it is served.
-    pending: Option<(u64, usize)>,
+    pending: Option<PendingRequest>,
     /// The time of the first failure since the capture was last current.
     stale_since: Option<Instant>,
     /// The error that the status file has, which is unknown at first.
@@ -86,9 +94,10 @@ impl Reporter {
     }
 }
 
+/// The job of one capture. It stands by until it gets the store's lock, and then runs sessions.
 pub(crate) struct Worker {
     store: Arc<Store>,
-    location: Location,
+    location: FileLocation,
     reporter: Reporter,
     heartbeat: Arc<Heartbeat>,
     resume_file: ResumeFile,
@@ -111,47 +120,27 @@ pub(crate) struct Worker {
 
 impl Job for Worker {
     fn step(&mut self) -> Next {
-        self.heartbeat
-            .clone()
-            .during(|| self.try_step())
-            .unwrap_or_else(|error| {
+        let heartbeat = self.heartbeat.clone();
+        match heartbeat.during(|| self.try_step()) {
+            Ok(next) => next,
+            Err(error) => {
                 tracing::warn!(%error, "cannot update the capture's state");
                 self.close_session();
                 Next::After(RETRY_DELAY)
-            })
+            }
+        }
     }
 
     fn has_work(&mut self) -> bool {
-        let mut is_idle = || -> Result<bool> {
-            if self.session.is_none() {
-                return Ok(self.is_wanted()?
-                    && TaskLock::is_taken(
-                        &**self.store.disk(),
-                        self.store.path(),
-                        Task::FollowFile,
-                    )?);
-            }
-            let stat = self.events.database_stat();
-            let is_checked = self.check_store()? && self.check_file().is_ok();
-            let is_unchanged =
-                is_checked && self.events.is_empty() && self.events.database_stat() == stat;
-            let is_due = self.reporter.status.last_request()? != self.reporter.answered
-                || self
-                    .recorder
-                    .as_ref()
-                    .is_some_and(Recorder::is_maintenance_due);
-            Ok(is_unchanged
-                && !is_due
-                && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
-        };
-        !is_idle().unwrap_or(false)
+        // An error counts as work, so that a step can report it.
+        !self.is_idle().unwrap_or(false)
     }
 }
 
 impl Worker {
     pub(crate) fn new(
         store: Arc<Store>,
-        location: Location,
+        location: FileLocation,
         status: Arc<StatusFile>,
         heartbeat: Arc<Heartbeat>,
         waker: Waker,
@@ -182,6 +171,31 @@ impl Worker {
         }
     }
 
+    /// Returns true if a step would find nothing to do.
+    fn is_idle(&mut self) -> Result<bool> {
+        if self.session.is_none() {
+            // A standby is idle for as long as it is wanted and another capture holds the lock.
+            return Ok(self.is_wanted()? && is_running(&self.store)?);
+        }
+
+        let stat = self.events.database_stat();
+        let is_checked = self.check_store()? && self.check_file().is_ok();
+        let is_unchanged =
+            is_checked && self.events.is_empty() && self.events.database_stat() == stat;
+        let is_due = self.reporter.status.last_request()? != self.reporter.answered
+            || self
+                .recorder
+                .as_ref()
+                .is_some_and(Recorder::is_maintenance_due);
+        if !is_unchanged || is_due {
+            return Ok(false);
+        }
+        match &self.session {
+            Some(session) => Ok(!session.has_work()?),
+            None => Ok(false),
+        }
+    }
+
     fn try_step(&mut self) -> Result<Next> {
         if self.lock.is_none() {
             return self.stand_by();
@@ -193,6 +207,7 @@ impl Worker {
             }
             self.next_check = Instant::now() + CHECK_INTERVAL;
         }
+
         self.look_for_reader();
         let request = self.reporter.status.last_request()?;
         let is_awaited = request != self.reporter.answered && self.reporter.pending.is_none();
@@ -202,6 +217,7 @@ impl Worker {
         if self.session.is_none() {
             self.reporter.attempted = request;
         }
+
         let busy = |worker: &Worker, reason| FollowError::Busy {
             path: worker.location.path.clone(),
             reason,
@@ -215,7 +231,8 @@ impl Worker {
                 tracing::info!(file = %self.location.path.display(), reason, "the file must be compared again");
                 self.close_session();
                 self.reporter.status.set_progress(0, 1)?;
-                // A request fails only after a comparison of its own.
+                // A request fails only after a comparison of its own, so answer only the requests
+                // from before this session.
                 self.report(
                     &busy(self, reason),
                     self.reporter.attempted.max(self.reporter.answered),
@@ -243,6 +260,7 @@ impl Worker {
             .is_some_and(|time| time.elapsed() < period)
     }
 
+    /// Tries to take the capture's lock.
     fn stand_by(&mut self) -> Result<Next> {
         if !self.is_wanted()? {
             return Ok(Next::Never);
@@ -264,23 +282,22 @@ impl Worker {
 
     /// Returns false if the store was deleted, or no longer names the file.
     fn is_wanted(&self) -> Result<bool> {
-        match self
-            .store
-            .followed_file()
-            .path()?
-            .filter(|_| self.store.is_in_place())
-        {
-            Some(path) => Ok(path == self.location.path
-                || self.location.is_same_file(&path, &self.reporter.status)?),
-            None => Ok(false),
+        let Some(path) = self.store.followed_file().path()? else {
+            return Ok(false);
+        };
+        if !self.store.is_in_place() {
+            return Ok(false);
         }
+        Ok(path == self.location.path
+            || self.location.is_same_file(&path, &self.reporter.status)?)
     }
 
     /// Writes the heartbeat and starts the uploads, unless the capture is no longer wanted.
     fn check_store(&self) -> Result<bool> {
         if !self.is_wanted()? {
             return Ok(false);
-        } else if let Err(error) = maniac_remote::resume(&self.store) {
+        }
+        if let Err(error) = maniac_remote::resume(&self.store) {
             tracing::error!(%error, "cannot start the uploader");
         }
         self.reporter.status.heartbeat()?;
@@ -293,9 +310,8 @@ impl Worker {
         if self.events.is_empty() {
             self.events.verify();
         }
-        self.location
-            .check_link()
-            .and_then(|()| check_writers(&self.location.path))
+        self.location.check_link()?;
+        check_writers(&self.location.path)
     }
 
     /// Returns the time until a new session may begin.
@@ -305,7 +321,8 @@ impl Worker {
         }
         self.events.stop();
         let stale_time = self.reporter.stale_time();
-        // A program that overwrites the file in place takes no lock, so its pause is the only sign.
+        // A program that overwrites the file in place takes no lock, so wait for a pause in its
+        // writes, which is the only sign that it has finished.
         let is_written = self.events.ends_with_write() && stale_time < RETRY_DELAY;
         let quiet = if is_written {
             CLOCK_TICK.saturating_sub(self.events.idle_time())
@@ -317,13 +334,14 @@ impl Worker {
         } else {
             self.comparison_time * PAUSE_FACTOR
         };
-        Some(pause.saturating_sub(self.compared_at.elapsed()).max(quiet))
-            .filter(|delay| !delay.is_zero())
+        let delay = pause.saturating_sub(self.compared_at.elapsed()).max(quiet);
+        (!delay.is_zero()).then_some(delay)
     }
 
     fn poll(&mut self, checks_file: bool) -> Attempt<Poll> {
         let poll = self.poll_session(checks_file);
-        // The cause may be a change that the file's stamp does not show.
+        // The cause of a failure may be a change that the file's stamp does not show, so discard
+        // the baseline.
         if poll.is_err()
             && let Err(error) = self.resume_file.remove(&self.store)
         {
@@ -339,6 +357,8 @@ impl Worker {
         let mut baseline = None;
         self.location.check_link()?;
         self.location.save(&self.store, status)?;
+
+        // Only a new recorder starts from the baseline that an earlier capture has saved.
         let recorder = match &mut self.recorder {
             Some(recorder) => recorder,
             none => {
@@ -363,7 +383,8 @@ impl Worker {
 
     /// Saves a baseline if one can be proved. `stat` was read before a poll that was current.
     fn save_baseline(&mut self, stat: Stat) -> Result<()> {
-        if let Some((session, recorder)) = self.session.as_ref().zip(self.recorder.as_ref())
+        if let Some(session) = &self.session
+            && let Some(recorder) = &self.recorder
             && let Some(structure) = recorder.structure()
             && self.events.is_empty()
             && let Some(baseline) = session.baseline(stat, recorder)?
@@ -391,14 +412,13 @@ impl Worker {
             .as_mut()
             .zip(self.recorder.as_mut())
             .expect("both have been opened");
-        if let Some(stat) = self
-            .events
-            .database_stat()
-            .filter(|_| is_new || checks_file)
+        if (is_new || checks_file)
+            && let Some(stat) = self.events.database_stat()
         {
             recorder.set_access(&self.location.path, stat.access)?;
         }
         recorder.maintain()?;
+
         let start = Instant::now();
         let was_comparing = session.compared_bytes().is_some();
         let stat = self
@@ -406,10 +426,12 @@ impl Worker {
             .stable_database_stat()
             .filter(|stat| self.is_baseline_due && FileStamp::is_useful(stat));
         let poll = session.poll(&mut self.events, recorder);
+
+        // Publish the comparison's progress. It counts as incomplete until it is committed.
         match session.compared_bytes() {
             Some(bytes) => {
                 if !matches!(poll, Ok(Poll::Unproven(_))) {
-                    self.comparison_time = self.comparison_time + start.elapsed();
+                    self.comparison_time += start.elapsed();
                     self.compared_at = Instant::now();
                 }
                 self.reporter
@@ -424,7 +446,9 @@ impl Worker {
             }
             None => {}
         }
-        if let (Ok(Poll::Current), Some(stat)) = (&poll, stat)
+
+        if matches!(poll, Ok(Poll::Current))
+            && let Some(stat) = stat
             && let Err(error) = self.save_baseline(stat)
         {
             tracing::warn!(%error, "cannot save the capture's baseline");
@@ -443,24 +467,29 @@ impl Worker {
         self.events.stop();
     }
 
-    /// Answers a request once its transactions are recorded.
+    /// Answers a request once its transactions are recorded, and returns the time of the next step.
     fn serve(&mut self, poll: Poll, request: u64) -> Result<Next> {
         let backlog = self.backlog();
         let reporter = &mut self.reporter;
-        reporter.pending = reporter
-            .pending
-            .map(|(request, polls)| (request, polls - 1));
+        if let Some(pending) = &mut reporter.pending {
+            pending.polls_left -= 1;
+        }
         if poll == Poll::Current {
             reporter.stale_since = None;
             reporter.set_error(String::new())?;
-            reporter.pending = reporter
-                .pending
-                .or((request != reporter.answered).then_some((request, backlog)));
+            if reporter.pending.is_none() && request != reporter.answered {
+                reporter.pending = Some(PendingRequest {
+                    number: request,
+                    polls_left: backlog,
+                });
+            }
         }
-        if let Some((request, 0)) = reporter.pending {
-            reporter.answer(&self.store, request)?;
+        if let Some(pending) = reporter.pending
+            && pending.polls_left == 0
+        {
+            reporter.answer(&self.store, pending.number)?;
         } else if request != reporter.answered {
-            // A large transaction takes many short steps.
+            // A large transaction takes many short steps, so show the caller that work goes on.
             reporter.status.record_work()?;
         }
 
@@ -555,10 +584,9 @@ impl Worker {
     }
 
     fn record_last_transactions(&mut self) {
-        if let Some(stat) = Os
-            .stat(&self.location.path)
-            .ok()
-            .filter(FileStamp::is_useful)
+        // A baseline needs a stamp that the next write changes, so let the clock tick first.
+        if let Ok(stat) = Os.stat(&self.location.path)
+            && FileStamp::is_useful(&stat)
         {
             Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
             self.is_baseline_due = true;

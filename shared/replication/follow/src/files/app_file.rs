@@ -22,7 +22,13 @@ impl Role {
     pub(crate) const ALL: [Role; 4] = [Role::Database, Role::Wal, Role::Index, Role::Journal];
 
     pub(crate) fn path(self, database: &Path) -> PathBuf {
-        with_suffix(database, ["", "-wal", "-shm", "-journal"][self as usize])
+        let suffix = match self {
+            Role::Database => "",
+            Role::Wal => "-wal",
+            Role::Index => "-shm",
+            Role::Journal => "-journal",
+        };
+        with_suffix(database, suffix)
     }
 }
 
@@ -30,6 +36,7 @@ impl Role {
 pub(crate) struct AppFile {
     pub path: PathBuf,
     file: ForeignFile,
+    /// The device and the inode.
     identity: (u64, u64),
 }
 
@@ -74,7 +81,8 @@ impl AppFile {
     /// Returns `None` if the file ends before the last byte.
     pub(crate) fn read_array<const N: usize>(&self, offset: u64) -> Result<Option<[u8; N]>> {
         let mut bytes = [0; N];
-        Ok((self.read(&mut bytes, offset)? == N).then_some(bytes))
+        let length = self.read(&mut bytes, offset)?;
+        Ok((length == N).then_some(bytes))
     }
 
     pub(crate) fn try_share(&self, bytes: Range<u64>) -> Result<bool> {

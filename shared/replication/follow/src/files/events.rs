@@ -19,21 +19,23 @@ use crate::scheduler::Waker;
 pub(crate) const CLOCK_TICK: Duration = Duration::from_millis(20);
 /// Replaces `CLOCK_TICK` on a file system that records whole seconds.
 const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
+const NS_PER_SECOND: i128 = 1_000_000_000;
+const NS_PER_MS: i128 = 1_000_000;
 
 type ByRole<T> = [T; Role::ALL.len()];
 
 /// Returns the time after which another write will certainly change the file's change time.
 pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
-    let tick = if stat.changed_ns % 1_000_000_000 == 0 {
+    let tick = if stat.changed_ns % NS_PER_SECOND == 0 {
         COARSE_CLOCK_TICK
     } else {
         CLOCK_TICK
     };
-    tick.saturating_sub(Duration::from_millis(
-        now_ms.abs_diff((stat.changed_ns / 1_000_000) as i64),
-    ))
+    let changed_ms = (stat.changed_ns / NS_PER_MS) as i64;
+    tick.saturating_sub(Duration::from_millis(now_ms.abs_diff(changed_ms)))
 }
 
+/// Queues the events of one database's files, from the kernel or from comparing their metadata.
 pub(crate) struct FileEvents {
     paths: ByRole<PathBuf>,
     status_file: PathBuf,
@@ -95,31 +97,39 @@ impl FileEvents {
     pub(crate) fn restart(&mut self) {
         self.stop();
         self.subscribe();
-        (self.verified_ms, self.stats) = (Os.now_ms(), self.read_stats());
+        self.verified_ms = Os.now_ms();
+        self.stats = self.read_stats();
         self.touched = ByRole::default();
         if let Some((subscription, _)) = &self.subscription {
             subscription.start();
         } else {
-            for role in Role::ALL
-                .into_iter()
-                .skip(1)
-                .filter(|role| self.stats[*role as usize].is_some())
-            {
-                let file = AppFile::open(&self.paths[Role::Database as usize], role)
-                    .ok()
-                    .flatten();
-                // Only an open file keeps its inode from being reused.
-                let identity = self.stats[role as usize].map(|stat| stat.identity);
-                let file =
-                    file.filter(|file| file.stat().ok().map(|stat| stat.identity) == identity);
-                self.queue
-                    .push_back(Event::Created(role, file.map(Box::new)));
-            }
+            self.queue_existing_files();
         }
-        if let Some(stat) =
-            self.stats[Role::Database as usize].filter(|_| self.is_reported != Some(true))
+
+        // Without the kernel's events, only the metadata reveals a write. Wait until the next write
+        // is certain to change it.
+        if self.is_reported != Some(true)
+            && let Some(stat) = self.database_stat()
         {
             Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
+        }
+    }
+
+    /// Queues a creation event for each file that exists beside the database.
+    fn queue_existing_files(&mut self) {
+        for role in [Role::Wal, Role::Index, Role::Journal] {
+            let Some(stat) = self.stats[role as usize] else {
+                continue;
+            };
+            let file = AppFile::open(self.database(), role).ok().flatten();
+            // The file may have been replaced since its metadata was read, so keep the handle only
+            // if its identity is the same. Only an open file keeps its inode from being reused.
+            let file = file.filter(|file| {
+                file.stat()
+                    .is_ok_and(|opened| opened.identity == stat.identity)
+            });
+            self.queue
+                .push_back(Event::Created(role, file.map(Box::new)));
         }
     }
 
@@ -127,23 +137,26 @@ impl FileEvents {
         let Ok(Stat { identity, .. }) = Os.stat(self.directory()) else {
             return;
         };
-        // A new directory may have the inode of a deleted one, so missing events renew the watch too.
-        if self.is_polled()
-            || self
-                .subscription
-                .as_ref()
-                .is_some_and(|(_, watched)| *watched != identity)
-        {
-            match Subscription::new(self.database(), &self.status_file, self.waker.clone()) {
-                Ok(subscription) => self.subscription = Some((subscription, identity)),
-                Err(error) if self.is_reported != Some(false) => {
-                    if error.kind() != std::io::ErrorKind::Unsupported {
-                        tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
-                    }
-                    self.subscription = None;
-                    self.is_reported = Some(false);
+        // A new directory may have the inode of a deleted one, so missing events renew the watch
+        // too.
+        let is_other_directory = self
+            .subscription
+            .as_ref()
+            .is_some_and(|(_, watched)| *watched != identity);
+        if !self.is_polled() && !is_other_directory {
+            return;
+        }
+        match Subscription::new(self.database(), &self.status_file, self.waker.clone()) {
+            Ok(subscription) => self.subscription = Some((subscription, identity)),
+            Err(error) => {
+                // Warn only when the capture changes to polling, and not on each restart.
+                if self.is_reported != Some(false)
+                    && error.kind() != std::io::ErrorKind::Unsupported
+                {
+                    tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
                 }
-                Err(_) => self.subscription = None,
+                self.subscription = None;
+                self.is_reported = Some(false);
             }
         }
     }
@@ -151,15 +164,15 @@ impl FileEvents {
     /// Discards all events until the next restart.
     pub(crate) fn stop(&mut self) {
         self.end_batching();
-        for (subscription, _) in self.subscription.iter() {
+        if let Some((subscription, _)) = &self.subscription {
             subscription.stop();
         }
         self.receive();
         self.queue.clear();
     }
 
-    /// Keeps commits to the WAL from waking the capture. Returns false if a checkpoint could then go
-    /// unnoticed, in which case the capture must poll as usual.
+    /// Keeps commits to the WAL from waking the capture. Returns false if a checkpoint could then
+    /// go unnoticed, in which case the capture must poll as usual.
     pub(crate) fn begin_batching(&self) -> bool {
         match &self.subscription {
             Some((subscription, _)) if !self.is_polled() => subscription.begin_batching(),
@@ -221,12 +234,16 @@ impl FileEvents {
         let old_ms = std::mem::replace(&mut self.verified_ms, Os.now_ms());
         let new = self.read_stats();
         let old = std::mem::replace(&mut self.stats, new);
-        let earlier = std::mem::take(&mut self.touched);
+        let touched_earlier = std::mem::take(&mut self.touched);
         self.receive();
+        // A file is silent if its metadata has changed without any event.
         let is_silent = |events: &FileEvents, role: Role| {
             let index = role as usize;
-            old[index] != new[index] && !earlier[index] && !events.touched[index]
+            old[index] != new[index] && !touched_earlier[index] && !events.touched[index]
         };
+
+        // If a file was replaced, its event may still be on its way. If it does not arrive, or the
+        // file is the database itself, the sequence of events is lost.
         let identity = |stats: &ByRole<Option<Stat>>, role: Role| {
             stats[role as usize].map(|stat| stat.identity)
         };
@@ -243,9 +260,10 @@ impl FileEvents {
                 self.queue.push_back(Event::Lost);
             }
         }
-        // The files are not examined at one instant, so any log may have been written before and after
-        // the database. Its own change time counts only without events, because opening it as root
-        // changes that too.
+
+        // The files are not examined at one instant, so any log may have been written before and
+        // after the database. Queue the events in that order. A log's own change time counts only
+        // without events, because opening the log as root changes that too.
         let database = is_silent(self, Role::Database).then_some(Role::Database);
         let is_written = |role: &Role| {
             let was_recent =
@@ -289,7 +307,8 @@ impl FileEvents {
         self.queue.extend(inbox.events);
     }
 
-    /// The kernel reports a creation or a removal under the directory's lock, for which a listing waits.
+    /// Waits for creations and removals in progress. The kernel reports them under the directory's
+    /// lock, for which a listing waits.
     fn await_directory(&self) {
         drop(Os.list(self.directory()));
     }

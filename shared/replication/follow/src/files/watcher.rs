@@ -65,8 +65,7 @@ pub(crate) struct Inbox {
 
 struct Subscriber {
     database: PathBuf,
-    /// The directory in `ordered`, and the directory and the status file in `urgent`.
-    watches: [WatchId; 3],
+    watches: Watches,
     waker: Waker,
     inbox: Inbox,
     is_queuing: bool,
@@ -74,16 +73,39 @@ struct Subscriber {
     batching: Option<WatchId>,
 }
 
+/// The kernel's watches for one subscriber. Subscribers of the same directory or store share them.
+#[derive(Clone, Copy)]
+struct Watches {
+    /// All changes of the directory, in `ordered`.
+    changes: WatchId,
+    /// New files in the directory, in `urgent`.
+    creations: WatchId,
+    /// Closes of the status file, in `urgent`.
+    requests: WatchId,
+}
+
+/// A file that was created, and that the watcher has yet to open.
+struct UnopenedFile {
+    subscriber: u64,
+    role: Role,
+    /// The position of its event in the subscriber's inbox.
+    index: usize,
+}
+
 impl Subscriber {
-    /// Returns the index of an event whose file must be opened.
+    /// Queues an event. Returns its index if it is the creation of a file, which must be opened.
     fn push(&mut self, event: Event) -> Option<usize> {
         let inbox = &mut self.inbox;
         let is_full = inbox.open_files >= MAX_OPEN_FILES || inbox.events.len() >= MAX_EVENTS;
         let event = if is_full { Event::Lost } else { event };
-        let is_repeated = matches!((&event, inbox.events.last()), (Event::Written(new), Some(Event::Written(old))) if new == old);
+        let is_repeated = match (&event, inbox.events.last()) {
+            (Event::Written(new), Some(Event::Written(old))) => new == old,
+            _ => false,
+        };
         if !self.is_queuing || is_repeated {
             return None;
         }
+        // No event can follow a loss, so stop queuing until the capture restarts.
         self.is_queuing = !matches!(event, Event::Lost);
         let index = matches!(event, Event::Created(..)).then_some(inbox.events.len());
         inbox.events.push(event);
@@ -94,9 +116,9 @@ impl Subscriber {
 #[derive(Default)]
 struct Routes {
     subscribers: BTreeMap<u64, Subscriber>,
+    /// The subscribers of each file name in each watched directory.
     names: BTreeMap<WatchId, BTreeMap<OsString, Vec<(u64, Role)>>>,
-    /// The subscriber, the role and the event of each file that must be opened.
-    unopened: VecDeque<(u64, Role, usize)>,
+    unopened: VecDeque<UnopenedFile>,
     /// The subscribers to wake, and whether a caller waits for them.
     due: BTreeMap<u64, bool>,
 }
@@ -108,6 +130,7 @@ impl Routes {
             .expect("a subscription is registered until it is dropped")
     }
 
+    /// Moves the queue's events to the inboxes of their subscribers.
     fn distribute(&mut self, queue: &ChangeQueue) {
         let Routes {
             subscribers,
@@ -116,29 +139,31 @@ impl Routes {
             due,
         } = self;
         let is_complete = queue.read(|watch, name, change| {
-            for &(id, role) in names
-                .get(&watch)
-                .and_then(|names| names.get(name))
-                .into_iter()
-                .flatten()
-            {
+            let Some(recipients) = names.get(&watch).and_then(|names| names.get(name)) else {
+                return;
+            };
+            for &(id, role) in recipients {
                 let subscriber = subscribers.get_mut(&id).expect("a name has its subscriber");
                 if change != Change::Closed {
                     subscriber.inbox.touched[role as usize] = true;
                     subscriber.inbox.ends_with_write =
                         Some((role, change) == (Role::Database, Change::Written));
                 }
-                unopened.extend(
-                    subscriber
-                        .push(Event::of(role, change))
-                        .map(|index| (id, role, index)),
-                );
+                if let Some(index) = subscriber.push(Event::of(role, change)) {
+                    unopened.push_back(UnopenedFile {
+                        subscriber: id,
+                        role,
+                        index,
+                    });
+                }
                 let is_commit = (role, change) == (Role::Wal, Change::Written);
                 if subscriber.batching.is_none() || !is_commit {
                     due.entry(id).or_default();
                 }
             }
         });
+
+        // The kernel has dropped events, which may have concerned any subscriber.
         if !is_complete {
             for (id, subscriber) in subscribers {
                 subscriber.push(Event::Lost);
@@ -151,7 +176,12 @@ impl Routes {
     /// Distributes the events, and opens the files that were created.
     fn drain(&mut self, queue: &ChangeQueue) {
         self.distribute(queue);
-        while let Some((id, role, index)) = self.unopened.pop_front() {
+        while let Some(UnopenedFile {
+            subscriber: id,
+            role,
+            index,
+        }) = self.unopened.pop_front()
+        {
             if let Some(file) = self.open(queue, id, role, index) {
                 let inbox = &mut self.subscriber(id).inbox;
                 inbox.events[index] = Event::Created(role, Some(Box::new(file)));
@@ -162,6 +192,7 @@ impl Routes {
 
     /// Returns `None` unless the handle is certainly the file of the event, and not a later one.
     fn open(&mut self, queue: &ChangeQueue, id: u64, role: Role, index: usize) -> Option<AppFile> {
+        // Counts the later creations and removals of this file. A loss may hide both.
         let later_events = |routes: &mut Routes| {
             let weights = routes.subscriber(id).inbox.events[index + 1..]
                 .iter()
@@ -177,7 +208,8 @@ impl Routes {
         if later_events(self) == 0 {
             return Some(file);
         }
-        // A file is visible before its creation is reported, but cannot be deleted before that.
+        // A file is visible before its creation is reported, but cannot be deleted before that. If
+        // the handle's file is deleted and only one event follows, that event is its removal.
         let is_deleted = !file.is_in_place();
         self.distribute(queue);
         (is_deleted && later_events(self) == 1).then_some(file)
@@ -235,8 +267,11 @@ impl Watcher {
                 return;
             }
             for (id, subscriber) in &mut routes.subscribers {
-                let is_checkpoint = subscriber.batching.take_if(|own| *own == watch).is_some();
-                if is_checkpoint || subscriber.watches[2] == watch {
+                let is_checkpoint = subscriber
+                    .batching
+                    .take_if(|batching| *batching == watch)
+                    .is_some();
+                if is_checkpoint || subscriber.watches.requests == watch {
                     routes.due.insert(*id, true);
                 }
             }
@@ -261,6 +296,7 @@ impl Watcher {
         let due: Vec<_> = due
             .map(|(id, is_urgent)| (routes.subscriber(id).waker.clone(), is_urgent))
             .collect();
+        // Wake the subscribers only after the lock is released.
         drop(routes);
         for (waker, is_urgent) in due {
             waker(is_urgent);
@@ -276,7 +312,8 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// Has `waker` called for each change of the database's files, and when `status_file` is closed.
+    /// Has `waker` called for each change of the database's files, and when `status_file` is
+    /// closed.
     pub(crate) fn new(
         database: &Path,
         status_file: &Path,
@@ -287,11 +324,13 @@ impl Subscription {
         let id = watcher.with_routes(|routes| {
             let requests = watcher.urgent.watch(status_file, Interest::Closes)?;
             let creations = watcher.urgent.watch(directory, Interest::Creations)?;
-            let watches = [
-                watcher.ordered.watch(directory, Interest::All)?,
+            let changes = watcher.ordered.watch(directory, Interest::All)?;
+            let watches = Watches {
+                changes,
                 creations,
                 requests,
-            ];
+            };
+
             let id = routes
                 .subscribers
                 .last_key_value()
@@ -304,7 +343,7 @@ impl Subscription {
                     .to_owned();
                 routes
                     .names
-                    .entry(watches[0])
+                    .entry(changes)
                     .or_default()
                     .entry(name)
                     .or_default()
@@ -334,11 +373,14 @@ impl Subscription {
             routes.subscriber(self.id).is_queuing = true;
             for role in [Role::Wal, Role::Index, Role::Journal] {
                 let subscriber = routes.subscriber(self.id);
-                if Os.stat(&role.path(&subscriber.database)).is_ok() {
-                    let index = subscriber.push(Event::Created(role, None));
-                    routes
-                        .unopened
-                        .extend(index.map(|index| (self.id, role, index)));
+                if Os.stat(&role.path(&subscriber.database)).is_ok()
+                    && let Some(index) = subscriber.push(Event::Created(role, None))
+                {
+                    routes.unopened.push_back(UnopenedFile {
+                        subscriber: self.id,
+                        role,
+                        index,
+                    });
                 }
             }
             routes.drain(&self.watcher.ordered);
@@ -372,7 +414,7 @@ impl Subscription {
         };
         let has_events = !subscriber.inbox.events.is_empty();
         let waker = subscriber.waker.clone();
-        // Two captures of one file share the watch.
+        // Two captures of one file share the watch, so only the last one removes it.
         let mut subscribers = routes.subscribers.values();
         if subscribers.all(|other| other.batching != Some(watch)) {
             self.watcher.urgent.unwatch(watch);
@@ -403,15 +445,19 @@ impl Drop for Subscription {
         let Some(Subscriber { watches, .. }) = routes.subscribers.remove(&self.id) else {
             return;
         };
-        for (index, queue) in [ordered, urgent, urgent].into_iter().enumerate() {
-            if routes
-                .subscribers
-                .values()
-                .all(|other| other.watches[index] != watches[index])
-            {
-                queue.unwatch(watches[index]);
-            }
+
+        // Remove the watches that no other subscriber shares.
+        let others = || routes.subscribers.values().map(|other| other.watches);
+        if others().all(|other| other.changes != watches.changes) {
+            ordered.unwatch(watches.changes);
         }
+        if others().all(|other| other.creations != watches.creations) {
+            urgent.unwatch(watches.creations);
+        }
+        if others().all(|other| other.requests != watches.requests) {
+            urgent.unwatch(watches.requests);
+        }
+
         routes.names.retain(|_, names| {
             names.retain(|_, subscribers| {
                 subscribers.retain(|(id, _)| *id != self.id);

@@ -27,16 +27,9 @@ impl FileStamp {
             .read_array::<HEADER_BYTES>(0)?
             .map_or(0, |header| checksum(&header));
         let stat = database.file.stat()?;
-        Ok((
-            FileStamp([
-                stat.identity.0,
-                stat.identity.1,
-                stat.length,
-                stat.changed_ns as u64,
-                header,
-            ]),
-            stat,
-        ))
+        let (device, inode) = stat.identity;
+        let stamp = FileStamp([device, inode, stat.length, stat.changed_ns as u64, header]);
+        Ok((stamp, stat))
     }
 }
 
@@ -67,7 +60,8 @@ impl Baseline {
         database: &DatabaseFile,
         backfilled: u32,
     ) -> Result<Option<(u32, BTreeSet<u32>)>> {
-        if FileStamp::read(database)?.0 != self.stamp || backfilled > self.pages.backfilled {
+        let (stamp, _) = FileStamp::read(database)?;
+        if stamp != self.stamp || backfilled > self.pages.backfilled {
             return Ok(None);
         }
         tracing::info!(file = %database.file.path.display(), "resuming without a full comparison");

@@ -26,7 +26,7 @@ pub(crate) struct ResumeFile {
     /// The hour in which the loaded baseline was last saved by a capture that had read all pages.
     verified_hour: u64,
     /// The checksum of the file up to the structure, if this capture has read or written it.
-    known: Option<u64>,
+    known_checksum: Option<u64>,
 }
 
 impl ResumeFile {
@@ -34,7 +34,7 @@ impl ResumeFile {
         ResumeFile {
             path: store.path().join(NAME),
             verified_hour: 0,
-            known: None,
+            known_checksum: None,
         }
     }
 
@@ -43,7 +43,10 @@ impl ResumeFile {
         let Ok(bytes) = read_whole(&**head.store().disk(), &self.path, u64::MAX) else {
             return Ok(None);
         };
-        let loaded = identity(head)?.and_then(|identity| self.decode(&bytes, &identity, head));
+        let loaded = match identity(head)? {
+            Some(identity) => self.decode(&bytes, &identity, head),
+            None => None,
+        };
         if loaded.is_none() {
             self.remove(head.store())?;
         }
@@ -56,31 +59,36 @@ impl ResumeFile {
         identity: &[u8],
         head: &Snapshot,
     ) -> Option<(Baseline, Structure)> {
-        let (body, _) = bytes
-            .split_last_chunk()
-            .filter(|(body, sum)| checksum(body).to_le_bytes() == **sum)?;
+        let (body, stored_checksum) = bytes.split_last_chunk()?;
+        if checksum(body).to_le_bytes() != *stored_checksum {
+            return None;
+        }
         let mut rest = body.strip_prefix(identity)?;
+
         let mut next = || take_varint(&mut rest);
-        self.verified_hour =
-            next().filter(|then| hour(head.store()).wrapping_sub(*then) < MAX_AGE_HOURS)?;
+        let verified_hour = next()?;
+        if hour(head.store()).wrapping_sub(verified_hour) >= MAX_AGE_HOURS {
+            return None;
+        }
+        self.verified_hour = verified_hour;
         let stamp = FileStamp([next()?, next()?, next()?, next()?, next()?]);
-        let mut next = || u32::try_from(next()?).ok();
-        let last = next()?;
-        let backfilled = next()?;
-        let except = (0..next()?).map(|_| next()).collect::<Option<_>>()?;
-        self.known = Some(checksum(&body[..body.len() - rest.len()]));
+
+        let mut next_u32 = || u32::try_from(next()?).ok();
+        let last = next_u32()?;
+        let backfilled = next_u32()?;
+        let except_count = next_u32()?;
+        let except = (0..except_count)
+            .map(|_| next_u32())
+            .collect::<Option<_>>()?;
+        let pages = CommonPages {
+            last,
+            except,
+            backfilled,
+        };
+
+        self.known_checksum = Some(checksum(&body[..body.len() - rest.len()]));
         let structure = Structure::decode(head.page_count(), || take_varint(&mut rest))?;
-        Some((
-            Baseline {
-                stamp,
-                pages: CommonPages {
-                    last,
-                    except,
-                    backfilled,
-                },
-            },
-            structure,
-        ))
+        Some((Baseline { stamp, pages }, structure))
     }
 
     /// Writes the file, unless it is current or space is short. `is_verified` is false if the
@@ -106,33 +114,42 @@ impl ResumeFile {
         } else {
             self.verified_hour
         };
-        let pages = [*last, *backfilled, except.len() as u32]
-            .into_iter()
-            .chain(except.iter().copied());
-        for number in [verified_hour]
-            .into_iter()
-            .chain(baseline.stamp.0)
-            .chain(pages.map(u64::from))
-        {
+
+        write_varint(&mut bytes, verified_hour);
+        for number in baseline.stamp.0 {
             write_varint(&mut bytes, number);
         }
-        let known = Some(checksum(&bytes));
-        if known == self.known || store.space_guard().is_short()? {
+        write_varint(&mut bytes, u64::from(*last));
+        write_varint(&mut bytes, u64::from(*backfilled));
+        write_varint(&mut bytes, except.len() as u64);
+        for page in except {
+            write_varint(&mut bytes, u64::from(*page));
+        }
+
+        // These bytes identify the head, and with it the structure. If they are unchanged, so is
+        // the file.
+        let new_checksum = checksum(&bytes);
+        if self.known_checksum == Some(new_checksum) || store.space_guard().is_short()? {
             return Ok(());
         }
         structure.encode(head.page_count(), |number| write_varint(&mut bytes, number));
         bytes.extend(checksum(&bytes).to_le_bytes());
-        let written = store
+
+        // After a failed write, the file's content is unknown.
+        self.known_checksum = None;
+        let file = store
             .disk()
             .open(&self.path, Open::Replace)
-            .and_then(|file| file.write_all_at(&bytes, 0));
-        self.known = known.filter(|_| written.is_ok());
-        written.map_err(FollowError::io(&self.path, "write"))
+            .map_err(FollowError::io(&self.path, "write"))?;
+        file.write_all_at(&bytes, 0)
+            .map_err(FollowError::io(&self.path, "write"))?;
+        self.known_checksum = Some(new_checksum);
+        Ok(())
     }
 
     /// Makes the next capture compare all pages.
     pub(crate) fn remove(&mut self, store: &Store) -> Result<()> {
-        self.known = None;
+        self.known_checksum = None;
         match store.disk().remove(&self.path) {
             Err(error) if error.kind() != NotFound => {
                 Err(FollowError::io(&self.path, "remove")(error))
@@ -150,7 +167,8 @@ fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
     if boot == [0; 2] || head.page_count() == 0 {
         return Ok(None);
     }
-    // Two copies of a store may have different versions with one number. The entry may be pruned.
+    // Two copies of a store may have different versions with one number, so add the commit time and
+    // a checksum of page 1. If the entry is pruned, the time is 0.
     let entry = store
         .entries(BranchId::MAIN, Version(version - 1))?
         .local()
@@ -161,19 +179,20 @@ fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
         .map_or(0, |entry| entry.time_ms as u64);
     let first_page = checksum(&head.page(PageNo(1)).map_err(ConnectionError::from)?);
     let mut bytes = Vec::new();
-    for number in [
+    let numbers = [
         &[FORMAT][..],
         &boot,
         &store.id().halves(),
         &[version, time_ms, first_page],
     ]
-    .concat()
-    {
+    .concat();
+    for number in numbers {
         write_varint(&mut bytes, number);
     }
     Ok(Some(bytes))
 }
 
+/// Returns the hours since the Unix epoch.
 fn hour(store: &Store) -> u64 {
     (store.now_ms() / HOUR_MS) as u64
 }

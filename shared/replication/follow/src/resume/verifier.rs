@@ -10,7 +10,7 @@ use crate::poll::{Attempt, CHUNK_BYTES, Stop};
 use crate::recorder::Recorder;
 use crate::resume::baseline::CommonPages;
 
-/// Most commands have ended by then.
+/// The comparison waits this long before it starts, because most commands have ended by then.
 const START_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a chunk is this multiple of its duration, within the following limits.
 const PAUSE_FACTOR: u32 = 19;
@@ -23,9 +23,16 @@ const DIFFERS: &str = "it has changed without a change of its time";
 
 pub(crate) struct Verifier {
     next_page: u32,
-    /// The checksum with which the next page has differed, and how often in a row.
-    suspect: Option<(u64, u32)>,
+    /// Set if the next page has differed in the last step.
+    suspect: Option<Suspect>,
     next_step: Instant,
+}
+
+struct Suspect {
+    /// The checksum of the page in the file.
+    checksum: u64,
+    /// The number of steps in a row in which the page has differed with that checksum.
+    count: u32,
 }
 
 impl Verifier {
@@ -61,12 +68,11 @@ impl Verifier {
         let length = database
             .file
             .read(&mut chunk, format.offset(self.next_page))?;
-        for (no, page) in
-            (self.next_page..=common.last).zip(chunk[..length].chunks_exact(format.page_size))
-        {
+        let pages = chunk[..length].chunks_exact(format.page_size);
+        for (no, page) in (self.next_page..=common.last).zip(pages) {
             let content = &page[..format.usable_size];
             let suspect = self.suspect.take();
-            // A rollback does not restore the content of free pages.
+            // A rollback does not restore the content of free pages, so skip those too.
             let is_skipped = common.except.contains(&no)
                 || recorder
                     .structure()
@@ -78,18 +84,24 @@ impl Verifier {
                     .starts_with(content)
             {
                 let sum = checksum(content);
-                let count = 1 + suspect
-                    .filter(|(earlier, _)| *earlier == sum)
-                    .map_or(0, |(_, count)| count);
+                let count = match suspect {
+                    Some(earlier) if earlier.checksum == sum => earlier.count + 1,
+                    _ => 1,
+                };
                 if count == CONFIRMATIONS {
                     tracing::warn!(file = %database.file.path.display(), page = no, "the file differs from its store");
                     return Err(Stop::Gap(DIFFERS));
                 }
-                self.suspect = Some((sum, count));
+                // The next step compares this page again.
+                self.suspect = Some(Suspect {
+                    checksum: sum,
+                    count,
+                });
                 break;
             }
             self.next_page += 1;
         }
+
         self.next_step =
             Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
         let is_finished = self.next_page > common.last;

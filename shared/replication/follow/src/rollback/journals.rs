@@ -35,7 +35,8 @@ struct Journal {
     /// The journal was written after the database. Its transaction has spilled, or it has ended and
     /// the next one has reused the file.
     is_continued: bool,
-    /// The header was read before the journal was continued, so it is that of the first transaction.
+    /// The header was read before the journal was continued, so it is that of the first
+    /// transaction.
     is_identified: bool,
     /// Another process has rolled the journal back.
     is_recovered: bool,
@@ -60,6 +61,7 @@ pub(crate) struct Pages {
     pub lost: Vec<u32>,
 }
 
+/// A database file with the journals of the transactions that have not been recorded yet.
 pub(crate) struct Journals {
     pub database: DatabaseFile,
     pub format: DatabaseHeader,
@@ -99,6 +101,7 @@ impl Journals {
 
     /// Moves the target past the next finished transaction, and returns its journal.
     pub(crate) fn advance(&mut self) -> Option<&JournalFile> {
+        // Close the journals that are already applied, except those whose late write is unchecked.
         while self.applied > 0
             && self
                 .queue
@@ -117,19 +120,23 @@ impl Journals {
 
     /// Closes the journals before the target state.
     pub(crate) fn mark_recorded(&mut self) {
-        self.queue.drain(..std::mem::take(&mut self.applied));
+        self.queue.drain(..self.applied);
+        self.applied = 0;
+    }
+
+    /// Returns the journal that still exists, if there is one.
+    fn open_journal(&self) -> Option<&Journal> {
+        self.queue.back().filter(|journal| !journal.is_removed)
     }
 
     /// Returns the reason if the transaction of the remaining journal may be committed.
     pub(crate) fn doubt(&self) -> Result<Option<&'static str>> {
-        let open = self
-            .queue
-            .back()
-            .filter(|journal| !journal.is_removed)
-            .and_then(Journal::active_file);
-        Ok(open
-            .map_or(Ok(false), JournalFile::has_super_journal)?
-            .then_some(UNREADABLE))
+        if let Some(file) = self.open_journal().and_then(Journal::active_file)
+            && file.has_super_journal()?
+        {
+            return Ok(Some(UNREADABLE));
+        }
+        Ok(None)
     }
 
     /// Applies the file events, and reads the new records. Returns true if there was a late write.
@@ -156,12 +163,10 @@ impl Journals {
         Ok(has_late_write)
     }
 
-    /// Returns true for a late write.
+    /// Applies one event to the open journal. Returns true for a late write.
     fn absorb(&mut self, event: Event) -> Attempt<bool> {
-        match (
-            event,
-            self.queue.back_mut().filter(|journal| !journal.is_removed),
-        ) {
+        let open_journal = self.queue.back_mut().filter(|journal| !journal.is_removed);
+        match (event, open_journal) {
             (Event::Created(Role::Journal, file), None) => {
                 let file = file.map(|file| JournalFile::new(*file, self.format.page_size));
                 self.queue.push_back(Journal {
@@ -174,7 +179,8 @@ impl Journals {
             }
             (Event::Closed(Role::Journal), Some(journal)) => journal.is_closed = true,
             (Event::Written(Role::Database), Some(journal)) => {
-                (journal.has_written_database, journal.is_recovered) = (true, journal.is_closed);
+                journal.has_written_database = true;
+                journal.is_recovered = journal.is_closed;
             }
             (Event::Removed(Role::Journal), Some(journal)) => {
                 journal.is_removed = true;
@@ -183,15 +189,15 @@ impl Journals {
                     .pop_back_if(|journal| journal.active_file().is_none());
             }
             (Event::Written(Role::Database), None) => {
-                // A transaction that has spilled or crashed may have been rolled back.
-                let is_commit = |last: &&mut Journal| {
-                    last.has_written_database && !last.is_continued && !last.is_recovered
+                // Only a commit is followed by a truncation. A transaction that has spilled or
+                // crashed may have been rolled back, so it does not explain this write.
+                let Some(last) = self.queue.back_mut() else {
+                    return Err(Stop::Gap(CHANGING));
                 };
-                self.queue
-                    .back_mut()
-                    .filter(is_commit)
-                    .ok_or(Stop::Gap(CHANGING))?
-                    .has_late_write = true;
+                let is_commit =
+                    last.has_written_database && !last.is_continued && !last.is_recovered;
+                require(is_commit, CHANGING)?;
+                last.has_late_write = true;
                 return Ok(true);
             }
             (Event::Lost | Event::Written(Role::Wal) | Event::Created(Role::Journal, _), _) => {
@@ -212,6 +218,7 @@ impl Journals {
         events: &mut FileEvents,
         numbers: &[u32],
     ) -> Attempt<Option<Pages>> {
+        // Read each run of consecutive pages from the file, which may end before the run does.
         let size = self.format.page_size;
         let mut bytes = vec![0; numbers.len() * size];
         let mut is_stored = Vec::with_capacity(numbers.len());
@@ -226,10 +233,13 @@ impl Journals {
             .read_array(0)?
             .ok_or(Stop::Gap(CHANGING))?;
         let is_locked = self.database.lock()? == Some(LockMode::Exclusive);
+
+        // Then read the journals, and check that they account for every write.
         if self.refresh(events)? || !self.is_journaled(events, is_locked)? {
             return Ok(None);
         }
         self.check_late_writes(file_header)?;
+
         let mut lost = Vec::new();
         for ((no, page), is_stored) in numbers
             .iter()
@@ -240,28 +250,27 @@ impl Journals {
                 lost.push(*no);
             }
         }
-        require(
-            self.later()
-                .last()
-                .map_or(Ok(true), JournalFile::is_unchanged)?,
-            CHANGING,
-        )?;
+        // The transaction may have ended and its journal been overwritten during these reads.
+        if let Some(last) = self.later().last() {
+            require(last.is_unchanged()?, CHANGING)?;
+        }
         Ok(Some(Pages { bytes, lost }))
     }
 
-    /// Changes a page of the file to its state before the journal `first`. Returns false if it is lost.
+    /// Changes a page of the file to its state before the journal `first`. Returns false if it is
+    /// lost.
     fn undo(&self, first: usize, no: u32, page: &mut [u8], is_stored: bool) -> Result<bool> {
-        for (distance, file) in self
-            .queue
-            .range(first..)
-            .filter_map(Journal::active_file)
-            .enumerate()
-        {
+        let files = self.queue.range(first..).filter_map(Journal::active_file);
+        for (distance, file) in files.enumerate() {
             if file.header.is_none_or(|header| no > header.original_pages) {
+                // The page did not exist when this transaction began.
                 return Ok(false);
-            } else if file.read_original(no, page)? {
+            }
+            if file.read_original(no, page)? {
                 return Ok(true);
-            } else if distance > 0 && file.leaves.contains(&no) {
+            }
+            if distance > 0 && file.leaves.contains(&no) {
+                // The page was freed, and this transaction may have reused it without a record.
                 return Ok(false);
             }
         }
@@ -270,21 +279,21 @@ impl Journals {
 
     /// Returns true if there is no writer, or if its changes are in the open journal.
     fn is_journaled(&self, events: &FileEvents, is_locked: bool) -> Attempt<bool> {
-        match self
-            .queue
-            .back()
-            .filter(|journal| !journal.is_removed)
-            .map(|journal| &journal.file)
-        {
-            None => Ok(!is_locked),
-            Some(None) => {
-                AppFile::open(events.database(), Role::Journal).map(|_| Err(Stop::Gap(CHANGING)))?
-            }
-            Some(Some(journal)) if !is_locked || journal.is_active() => Ok(true),
-            // In the exclusive locking mode, a commit ends by truncating or overwriting the journal.
-            Some(Some(journal)) => Ok(!events.ends_with_write()
-                && self.database.file.stat()?.changed_ns <= journal.file.stat()?.changed_ns),
+        let Some(journal) = self.open_journal() else {
+            return Ok(!is_locked);
+        };
+        let Some(journal) = &journal.file else {
+            // Open the journal again, so that a lasting error is reported instead of a gap.
+            AppFile::open(events.database(), Role::Journal)?;
+            return Err(Stop::Gap(CHANGING));
+        };
+        if !is_locked || journal.is_active() {
+            return Ok(true);
         }
+        // In the exclusive locking mode, a commit ends by truncating or overwriting the journal.
+        // The database is therefore committed if its last change is not after the journal's.
+        Ok(!events.ends_with_write()
+            && self.database.file.stat()?.changed_ns <= journal.file.stat()?.changed_ns)
     }
 
     /// Checks that each late write is a truncation, and not a commit without a journal.
@@ -315,21 +324,17 @@ impl Journals {
 
 /// Reads a journal's new records, and checks that it accounts for the writes to the database.
 fn read_records(journal: &mut Journal, is_new: bool) -> Attempt<()> {
-    let is_valid = journal
-        .file
-        .as_mut()
-        .map_or(Ok(true), JournalFile::refresh)?;
-    require(
-        is_valid,
-        if is_new && !journal.has_written_database {
+    if let Some(file) = &mut journal.file
+        && !file.refresh()?
+    {
+        let reason = if is_new && !journal.has_written_database {
             UNREADABLE
         } else {
             CHANGING
-        },
-    )?;
-    let is_first = is_new || journal.is_identified || !journal.is_continued;
-    require(
-        is_first && (journal.active_file().is_some() || !journal.has_written_database),
-        CHANGING,
-    )
+        };
+        return Err(Stop::Gap(reason));
+    }
+    let is_first_transaction = is_new || journal.is_identified || !journal.is_continued;
+    let covers_writes = journal.active_file().is_some() || !journal.has_written_database;
+    require(is_first_transaction && covers_writes, CHANGING)
 }

@@ -19,6 +19,8 @@ use crate::rollback::journals::{CHANGING, Journals, LOCKED};
 
 /// If more journals wait, they become one version.
 const MAX_BACKLOG: usize = 64;
+/// The search for free pages ends after this many trunk pages without a former leaf.
+const MAX_TRUNK_MISSES: usize = 2;
 
 /// The pages that must still be read for the next version.
 struct Pending {
@@ -27,6 +29,7 @@ struct Pending {
     leaves: BTreeSet<u32>,
     /// All pages after this number must be read too.
     known_pages: u32,
+    /// The number of transactions that the version will contain.
     journals: usize,
     target: Option<Target>,
 }
@@ -53,9 +56,13 @@ struct Target {
 
 /// The outcome of reading one batch of pages.
 enum Batch {
+    /// The batch was read, and the version needs more pages.
     Read,
+    /// The version is complete and committed.
     Recorded,
+    /// A writer without a journal may have changed the pages.
     Locked,
+    /// A page of the target state can no longer be read.
     Lost,
 }
 
@@ -93,8 +100,10 @@ impl RollbackReader {
 
     /// Returns the common pages up to `last`, if the file has the recorded state and no writer.
     pub(crate) fn common_pages(&self, last: u32) -> Result<Option<CommonPages>> {
-        let is_recorded = self.pending.is_none() && !self.has_writer()?;
-        Ok(is_recorded.then(|| CommonPages {
+        if self.pending.is_some() || self.has_writer()? {
+            return Ok(None);
+        }
+        Ok(Some(CommonPages {
             last,
             except: BTreeSet::new(),
             backfilled: 0,
@@ -108,10 +117,10 @@ impl RollbackReader {
 
     /// Returns the number of compared pages, until the comparison has been committed.
     pub(crate) fn compared_pages(&self) -> Option<u32> {
-        self.pending
-            .as_ref()
-            .filter(|_| self.is_comparing)
-            .map(|pending| pending.known_pages)
+        if !self.is_comparing {
+            return None;
+        }
+        self.pending.as_ref().map(|pending| pending.known_pages)
     }
 
     /// Returns the recorded header, if the file's change counter continues from it.
@@ -137,18 +146,22 @@ impl RollbackReader {
             });
             self.is_resumed = true;
         }
+
+        // Record only the transactions that have finished by now, so that the poll ends.
         let mut remaining = self.journals.finished();
         while remaining > 0 || self.pending.is_some() {
+            // A comparison or a long backlog takes all finished transactions into one version.
+            // Otherwise each version has one.
             let finished = self.journals.finished();
-            let skipped = if self.is_comparing || finished > MAX_BACKLOG {
+            let taken = if self.is_comparing || finished > MAX_BACKLOG {
                 finished
             } else {
                 usize::from(self.pending.is_none())
             };
-            for _ in 0..skipped {
+            for _ in 0..taken {
                 self.advance();
             }
-            remaining = remaining.saturating_sub(skipped);
+            remaining = remaining.saturating_sub(taken);
             match self.read_batch(events, recorder)? {
                 Batch::Read => return Ok(Poll::Deferred),
                 Batch::Recorded => {}
@@ -162,6 +175,8 @@ impl RollbackReader {
                 }
             }
         }
+
+        // A file that has changed to WAL mode needs the other reader.
         let is_wal = self.recorded.is_some_and(|header| header.is_wal)
             && self.journals.later().next().is_none();
         require(!is_wal, CHANGING)?;
@@ -177,10 +192,11 @@ impl RollbackReader {
         pending.known_pages = pending
             .known_pages
             .min(journal.header.map_or(0, |header| header.original_pages));
-        pending.journals = pending.journals + 1;
+        pending.journals += 1;
         pending.target = None;
     }
 
+    /// Reads up to one chunk of the pending pages, and commits the version if it is complete.
     fn read_batch(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Batch> {
         let pending = self.pending.as_mut().expect("a version is pending");
         if pending.target.is_none() {
@@ -194,6 +210,8 @@ impl RollbackReader {
             page_count,
             ref free,
         } = *pending.target.as_ref().expect("the target has been read");
+
+        // Read the changed pages among the known ones, and then all pages after those.
         let known_pages = pending.known_pages.min(page_count);
         let numbers = pending
             .pages
@@ -204,6 +222,7 @@ impl RollbackReader {
         let Some(pages) = self.journals.read(events, &numbers)? else {
             return Ok(Batch::Locked);
         };
+
         let mut is_complete = true;
         for (no, page) in numbers
             .iter()
@@ -220,20 +239,21 @@ impl RollbackReader {
         }
         if !is_complete {
             return Ok(Batch::Lost);
-        } else if pages.bytes.len() == CHUNK_BYTES {
+        }
+        if pages.bytes.len() == CHUNK_BYTES {
             return Ok(Batch::Read);
         }
+
         if !self.is_comparing && pending.journals == 1 {
             recorder.commit(page_count)?;
         } else {
-            // In the exclusive locking mode, only the first of several commits increments the counter.
+            // In the exclusive locking mode, only the first of several commits increments the
+            // counter. While the file is locked, the counter thus cannot prove a single commit.
             let is_next = self
                 .recorded
                 .is_some_and(|old| old.change_counter.wrapping_add(1) == header.change_counter);
-            recorder.commit_comparison(
-                page_count,
-                !is_next || self.journals.database.lock()?.is_some(),
-            )?;
+            let is_resync = !is_next || self.journals.database.lock()?.is_some();
+            recorder.commit_comparison(page_count, is_resync)?;
         }
         self.journals.mark_recorded();
         self.pending = None;
@@ -262,20 +282,22 @@ fn read_target(
         .and_then(|journal| journal.header)
         .map(|header| header.original_pages);
     let page_count = header.page_count.or(original_pages).unwrap_or(stored_pages);
-    // SQLite reuses the leaves of the first trunks, so the search ends at the second one without any.
+
+    // SQLite reuses the leaves of the first trunks, so the search need not read the whole freelist.
     let mut free = BTreeSet::new();
     let mut trunk = header.first_trunk;
     let mut misses = 0;
     while (2..=page_count).contains(&trunk)
-        && misses < 2
+        && misses < MAX_TRUNK_MISSES
         && (free.is_empty() || !pending.leaves.is_empty())
     {
         let Some(page) = journals.read(events, &[trunk])? else {
             return Ok(Batch::Locked);
         };
-        let Some((next, leaves)) =
-            parse_trunk(&page.bytes, page_count).filter(|_| page.lost.is_empty())
-        else {
+        if !page.lost.is_empty() {
+            break;
+        }
+        let Some((next, leaves)) = parse_trunk(&page.bytes, page_count) else {
             break;
         };
         let candidates = pending.leaves.len();
@@ -284,8 +306,12 @@ fn read_target(
             free.insert(leaf);
         }
         trunk = next;
-        misses = misses + usize::from(pending.leaves.len() == candidates);
+        if pending.leaves.len() == candidates {
+            misses += 1;
+        }
     }
+
+    // The remaining leaves may have been reused, so they must be read.
     pending.pages.extend(std::mem::take(&mut pending.leaves));
     pending.target = Some(Target {
         header,

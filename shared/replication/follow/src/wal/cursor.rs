@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use maniac_disk::os::LockMode;
 
-use crate::error::{FollowError, Result};
+use crate::error::Result;
 use crate::files::app_file::{AppFile, Role};
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::{CLOCK_TICK, FileEvents};
@@ -14,13 +14,16 @@ use crate::poll::{Attempt, Poll, Stop, require};
 use crate::resume::baseline::CommonPages;
 use crate::wal::files::{Exposure, MISSED, Presence, REWRITTEN, WalFiles};
 use crate::wal::frame_queue::FrameQueue;
-use crate::wal::index::{Hold, IndexHeader, WalIndex};
+use crate::wal::index::{Hold, IndexHeader};
 use crate::wal::log_file::{End, FrameHeader, Recovery, Salt, WalFile};
 
 /// The cursor spins for a checkpoint's end, because the next commit may follow within microseconds.
 const SPIN_TIME: Duration = Duration::from_millis(1);
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_micros(50);
 const MAX_CHECKPOINT_WAIT: Duration = Duration::from_millis(50);
+/// A checkpoint lets a commit exceed the pages of the file and the WAL by this many bytes, which
+/// allows for the unused page of the lock bytes.
+const SIZE_MARGIN_BYTES: u32 = 1 << 16;
 /// Beyond this limit, the cursor stops preventing restarts.
 const WAL_LIMIT: WalLimit = WalLimit {
     frames: 16_000,
@@ -45,7 +48,7 @@ struct WalLimit {
 
 /// The frames of the current generation that have been read.
 #[derive(Default)]
-struct Position {
+struct WalPosition {
     end: End,
     /// The header of the last one. It changes if a recovery has taken that frame back.
     last_frame: Option<FrameHeader>,
@@ -74,13 +77,14 @@ fn backfill_of(header: IndexHeader) -> (Salt, u32, u32) {
     (header.salt, header.backfilled, header.attempted)
 }
 
+/// The reading position in a database's current WAL, with the evidence that it has missed nothing.
 pub(crate) struct WalCursor {
     pub database: DatabaseFile,
     pub format: DatabaseHeader,
     /// The number of frames that were not read, because they were checkpointed at the start.
     pub skipped_frames: u32,
     files: WalFiles,
-    position: Position,
+    position: WalPosition,
     /// The index's header at the last poll.
     last_header: Option<IndexHeader>,
     /// The largest size of the database that has been seen.
@@ -91,13 +95,12 @@ pub(crate) struct WalCursor {
 
 impl WalCursor {
     pub(crate) fn new(database: DatabaseFile, format: DatabaseHeader) -> WalCursor {
-        let (files, position) = Default::default();
         WalCursor {
             database,
             format,
             skipped_frames: 0,
-            files,
-            position,
+            files: WalFiles::default(),
+            position: WalPosition::default(),
             last_header: None,
             max_page_count: format.page_count.unwrap_or(0),
             is_new: true,
@@ -112,13 +115,14 @@ impl WalCursor {
         }
     }
 
-    /// Returns true if new frames may stay unread until the next checkpoint begins. None can be lost
-    /// meanwhile, and the cursor's lock does not hinder the application.
+    /// Returns true if new frames may stay unread until the next checkpoint begins. None can be
+    /// lost meanwhile, and the cursor's lock does not hinder the application.
     pub(crate) fn can_wait(&self) -> bool {
         let (Some(index), Some(header)) = (&self.files.index, &self.last_header) else {
             return false;
         };
-        // A checkpoint that has no frames to copy would wait for the lock without writing a file.
+        // A checkpoint that has no frames to copy would wait for the lock without writing a file,
+        // so no event would wake the capture.
         let has_frames_to_copy = header.backfilled.max(header.attempted) < header.frames;
         has_frames_to_copy && index.holds_unused_lock(header) && !self.files.is_index_final
     }
@@ -126,7 +130,10 @@ impl WalCursor {
     /// Returns the pages up to `last` in which the database file has the state that was read.
     /// Returns `None` while a write to the file is unexplained.
     pub(crate) fn common_pages(&self, last: u32) -> Option<CommonPages> {
-        (!self.files.evidence.has_unexplained_write).then(|| CommonPages {
+        if self.files.evidence.has_unexplained_write {
+            return None;
+        }
+        Some(CommonPages {
             last: last.min(self.position.min_page_count.unwrap_or(last)),
             except: self.position.pages.clone(),
             backfilled: self.last_header.map_or(0, |header| header.backfilled),
@@ -142,40 +149,61 @@ impl WalCursor {
         // Events are taken only when these have been applied, so that the watcher's limit holds.
         if events.is_empty() {
             events.refresh();
-            // A read-only connection closes its database without an event.
+            // A read-only connection closes its database without an event, so stop expecting one
+            // once the files are quiet.
             if events.is_empty() && events.idle_time() >= CLOCK_TICK {
                 self.files.evidence.closing = 0;
             }
         }
+
         loop {
             self.files.absorb(events, self.format.page_size)?;
             let presence = self.files.presence;
-            let is_open = self.files.wal.is_some();
-            let poll = match presence {
-                _ if is_open => self.read(events, queue)?,
-                Presence::Absent if self.has_work()? => Some(Poll::Unproven(HIDDEN)),
-                Presence::Absent => (!self.refresh(events)?).then_some(Poll::Current),
-                Presence::Removed => Some(Poll::Current),
-                Presence::Present => {
-                    let is_present = AppFile::open(events.database(), Role::Wal)?.is_some();
-                    require(self.refresh(events)? || !is_present, MISSED)?;
-                    Some(Poll::Unproven(MISSED))
-                }
+            let poll = if self.files.wal.is_some() {
+                self.read(events, queue)?
+            } else {
+                self.poll_without_wal(events)?
             };
-            match poll {
-                Some(Poll::Current) if presence == Presence::Removed => {
-                    // A WAL that was deleted without a checkpoint takes its commits back.
-                    require(self.is_checkpointed()?, MISSED)?;
-                    self.files.wal = None;
-                    self.files.presence = Presence::Absent;
-                    self.files.index.take_if(|_| self.files.is_index_final);
-                    (self.position, self.last_header) = Default::default();
+            let Some(poll) = poll else {
+                // The files have changed, so look at them again.
+                continue;
+            };
+
+            if poll == Poll::Current && presence == Presence::Removed {
+                // A WAL that was deleted without a checkpoint takes its commits back, which is a
+                // gap. Otherwise continue with the next WAL.
+                require(self.is_checkpointed()?, MISSED)?;
+                self.files.wal = None;
+                self.files.presence = Presence::Absent;
+                self.files.close_final_index();
+                self.position = WalPosition::default();
+                self.last_header = None;
+                continue;
+            }
+            self.is_new = false;
+            return Ok(poll);
+        }
+    }
+
+    /// Polls while no WAL is open. Returns `None` if the files have changed meanwhile.
+    fn poll_without_wal(&mut self, events: &mut FileEvents) -> Attempt<Option<Poll>> {
+        match self.files.presence {
+            Presence::Absent => {
+                if self.has_work()? {
+                    // A connection has the database open, so it must have a WAL elsewhere.
+                    return Ok(Some(Poll::Unproven(HIDDEN)));
                 }
-                Some(poll) => {
-                    self.is_new = false;
-                    return Ok(poll);
+                if self.refresh(events)? {
+                    return Ok(None);
                 }
-                None => {}
+                Ok(Some(Poll::Current))
+            }
+            Presence::Removed => Ok(Some(Poll::Current)),
+            Presence::Present => {
+                // The WAL was created, but the watcher could not open it.
+                let is_present = AppFile::open(events.database(), Role::Wal)?.is_some();
+                require(self.refresh(events)? || !is_present, MISSED)?;
+                Ok(Some(Poll::Unproven(MISSED)))
             }
         }
     }
@@ -196,8 +224,10 @@ impl WalCursor {
     fn read(&mut self, events: &mut FileEvents, queue: &mut FrameQueue) -> Attempt<Option<Poll>> {
         let has_finished_write =
             self.files.evidence.has_unexplained_write && !self.may_be_checkpointing()?;
+
+        // Find the end of the committed frames: from the index, or else from the checksums.
         let header = self.locked_header()?;
-        // A writer updates the index after its last event.
+        // A writer updates the index after its last event, so assume that a frame is on its way.
         self.files.evidence.recent_exposure = if header.is_some() {
             Exposure::Written
         } else {
@@ -220,6 +250,8 @@ impl WalCursor {
         if self.refresh(events)? || (header.is_none() && self.trusted_header()?.is_some()) {
             return Ok(None);
         }
+
+        // Prove that nothing was missed before the new frames.
         require(
             header.is_some() || !self.position.has_invalid_frame,
             INVALID_COMMIT,
@@ -231,6 +263,8 @@ impl WalCursor {
         )?;
         self.check_database_writes(header, end, has_finished_write)?;
         self.continue_at(end, header)?;
+
+        // Queue the new frames. If this stops early, the remaining ones count as overwritten.
         if self.position.end != end {
             self.files.evidence.exposure = Exposure::Overwritten;
             self.files.evidence.commits = None;
@@ -246,24 +280,26 @@ impl WalCursor {
             self.files.evidence.exposure = self.files.evidence.exposure.max(Exposure::Written);
             return Ok(Some(Poll::Unproven(INVALID_COMMIT)));
         }
+
+        // All frames are read, so only the events since the start of this attempt still matter.
         self.position.is_recovered = header.is_none();
         self.files.evidence.exposure = self.files.evidence.recent_exposure;
         if let Some(header) = header {
             self.files.evidence.commits = self.files.evidence.recent_commits;
             self.verify_checkpoint(&header)?;
-            self.allow_restart(
-                events,
-                &header,
-                if queue.len() == 0 {
-                    MAX_CHECKPOINT_WAIT
-                } else {
-                    SPIN_TIME
-                },
-            )?;
+            // Wait long for a running checkpoint only if no frames are waiting to be recorded.
+            let timeout = if queue.len() == 0 {
+                MAX_CHECKPOINT_WAIT
+            } else {
+                SPIN_TIME
+            };
+            self.allow_restart(events, &header, timeout)?;
         }
         Ok(Some(Poll::Current))
     }
 
+    /// Finds the committed frames by their checksums, unless the WAL is unchanged since it last
+    /// did.
     fn recover(&self) -> Result<Recovery> {
         if self.position.is_recovered && self.files.evidence.exposure == Exposure::NoFrame {
             Ok(Recovery {
@@ -275,25 +311,28 @@ impl WalCursor {
         }
     }
 
+    /// Queues the next chunk of the frames up to `end`, and advances the position.
     fn read_chunk(&mut self, end: End, queue: &mut FrameQueue) -> Attempt<()> {
         let frames = self
             .wal()
             .read(self.position.end.frames, end)?
             .ok_or(Stop::Gap(MISSED))?;
-        // A checkpoint applies the same limit, which allows for the unused page of the lock bytes.
-        // A later checkpoint may already have shrunk the file.
+
+        // Refuse an implausible database size, as a checkpoint does. A later checkpoint may already
+        // have shrunk the file, so use the largest size that has been seen.
         self.max_page_count = self
             .max_page_count
             .max(self.database.stored_pages(self.format.page_size)?);
         let max_pages = self
             .max_page_count
-            .saturating_add(end.frames + (1 << 16) / self.format.page_size as u32);
+            .saturating_add(end.frames + SIZE_MARGIN_BYTES / self.format.page_size as u32);
         require(
             frames
                 .iter()
                 .all(|frame| frame.commit_size() <= Some(max_pages)),
             INCOMPLETE,
         )?;
+
         let last = frames.iter().next_back().expect("a chunk has a frame");
         self.max_page_count = self.max_page_count.max(last.commit_size().unwrap_or(0));
         self.position.end.frames += frames.len();
@@ -319,26 +358,34 @@ impl WalCursor {
     fn continue_at(&mut self, end: End, header: Option<IndexHeader>) -> Attempt<()> {
         let read = self.position.end;
         if std::mem::take(&mut self.is_new) {
-            // SQLite ignores checkpointed frames too, which matters after the file was overwritten.
+            // Start after the checkpointed frames. SQLite ignores them too, which matters after the
+            // file was overwritten.
             let frames = header.map_or(0, |header| header.backfilled.min(end.frames));
-            let last_frame = frames
-                .checked_sub(1)
-                .map(|last| self.wal().frame_header(last))
-                .transpose()?
-                .flatten();
-            self.position = Position {
+            let last_frame = if frames > 0 {
+                self.wal().frame_header(frames - 1)?
+            } else {
+                None
+            };
+            self.position = WalPosition {
                 end: End { frames, ..end },
                 last_frame,
-                ..Position::default()
+                ..WalPosition::default()
             };
             self.skipped_frames = frames;
             return Ok(());
-        } else if read.frames > 0 && read.salt == end.salt {
+        }
+
+        // In the same generation, the last frame that was read must still be in its place.
+        if read.frames > 0 && read.salt == end.salt {
             let is_same = read.frames <= end.frames
                 && self.wal().frame_header(read.frames - 1)? == self.position.last_frame;
             return require(is_same || self.has_restarted(read, end)?, MISSED);
         }
-        // A restart is visible in the index before its first write is reported.
+
+        // This is a new generation. Either the events prove that no unread frame was overwritten,
+        // or the commit counter has advanced by exactly the commits of the new WAL. A restart is
+        // visible in the index before its first write is reported, so an empty WAL needs a stricter
+        // limit.
         let limit = if end.frames > 0 {
             Exposure::Checkpointed
         } else {
@@ -352,9 +399,9 @@ impl WalCursor {
             is_proved || (new_commits.is_some() && new_commits == self.wal().count_commits(end)?),
             MISSED,
         )?;
-        self.position = Position {
+        self.position = WalPosition {
             end: End { frames: 0, ..end },
-            ..Position::default()
+            ..WalPosition::default()
         };
         Ok(())
     }
@@ -378,31 +425,29 @@ impl WalCursor {
 
     /// Fails if the file was overwritten after a complete checkpoint of the frames that were read.
     fn verify_checkpoint(&mut self, header: &IndexHeader) -> Attempt<()> {
-        if header.backfilled == header.frames {
-            // A later commit, in this WAL or the next, may have changed the page again.
-            let is_newest = |index: &WalIndex| {
-                Ok::<_, FollowError>(index.header()? == Some(*header) && index.is_in_use()?)
-            };
-            require(
-                self.is_checkpointed()?
-                    || !self.files.index.as_ref().map_or(Ok(false), is_newest)?,
-                REWRITTEN,
-            )?;
-            (
-                self.position.last_page,
-                self.position.pages,
-                self.position.min_page_count,
-            ) = Default::default();
+        if header.backfilled != header.frames {
+            return Ok(());
         }
+        // A later commit, in this WAL or the next, may have changed the page again. A difference
+        // therefore counts only if `header` is still the newest state.
+        if !self.is_checkpointed()?
+            && let Some(index) = &self.files.index
+            && index.header()? == Some(*header)
+            && index.is_in_use()?
+        {
+            return Err(Stop::Gap(REWRITTEN));
+        }
+        self.position.last_page = None;
+        self.position.pages = BTreeSet::new();
+        self.position.min_page_count = None;
         Ok(())
     }
 
     fn may_be_checkpointing(&self) -> Result<bool> {
-        let has_lock = self
-            .files
-            .index
-            .as_ref()
-            .map_or(Ok(false), WalIndex::is_checkpoint_running)?;
+        let has_lock = match &self.files.index {
+            Some(index) => index.is_checkpoint_running()?,
+            None => false,
+        };
         Ok(self.files.presence == Presence::Present
             && (has_lock || self.database.lock()? == Some(LockMode::Exclusive)))
     }
@@ -423,16 +468,19 @@ impl WalCursor {
                 || std::mem::take(&mut evidence.is_index_written)
         });
         let has_frames = end.frames > 0 || self.position.end.frames > 0 || self.is_new;
-        evidence.has_unexplained_write &= !(is_explained && has_frames);
-        self.position.checkpoints += u32::from(
-            header
-                .zip(old)
-                .is_some_and(|(new, old)| new.backfilled > old.backfilled),
-        );
-        require(
-            !(has_finished_write && evidence.has_unexplained_write),
-            REWRITTEN,
-        )
+        if is_explained && has_frames {
+            evidence.has_unexplained_write = false;
+        }
+        if let Some(new) = header
+            && let Some(old) = old
+            && new.backfilled > old.backfilled
+        {
+            self.position.checkpoints += 1;
+        }
+        if has_finished_write && evidence.has_unexplained_write {
+            return Err(Stop::Gap(REWRITTEN));
+        }
+        Ok(())
     }
 
     /// Returns the index's header if it says what is committed.
@@ -440,13 +488,12 @@ impl WalCursor {
         match &self.files.index {
             // The last connection checkpoints everything before it deletes the index.
             Some(index) if self.files.is_index_final => {
-                let header = index
-                    .header()?
-                    .filter(|header| header.backfilled == header.frames);
-                Ok(header.filter(|_| {
-                    self.files.presence == Presence::Removed
-                        || self.files.evidence.has_unexplained_write
-                }))
+                let Some(header) = index.header()? else {
+                    return Ok(None);
+                };
+                let has_closed = self.files.presence == Presence::Removed
+                    || self.files.evidence.has_unexplained_write;
+                Ok((header.backfilled == header.frames && has_closed).then_some(header))
             }
             Some(index) if self.files.presence == Presence::Present && index.is_in_use()? => {
                 index.header()
@@ -459,25 +506,26 @@ impl WalCursor {
     /// that is not in use is unlocked, because the recovery of old releases needs its read locks.
     fn locked_header(&mut self) -> Result<Option<IndexHeader>> {
         let header = self.trusted_header()?;
-        let Some(index) = self
-            .files
-            .index
-            .as_mut()
-            .filter(|_| !self.files.is_index_final)
-        else {
+        if self.files.is_index_final {
+            return Ok(header);
+        }
+        let Some(index) = &mut self.files.index else {
             return Ok(header);
         };
         let Some(header) = header else {
-            return index.keep(Hold::Nothing).map(|()| None);
+            index.keep(Hold::Nothing)?;
+            return Ok(None);
         };
+
         let hold = index.hold();
         let is_read = self.position.end == end_of(&header);
-        if !(hold == Hold::Checkpoints
+        let may_restart = hold == Hold::Checkpoints
             && is_read
-            && (header.is_torn || header.backfilled == header.frames))
-        {
+            && (header.is_torn || header.backfilled == header.frames);
+        if !may_restart {
             index.prevent_restart(&header)?;
         }
+        // The WAL may have changed before the new lock was taken, so read the header again.
         if index.hold() == hold {
             Ok(Some(header))
         } else {
@@ -489,15 +537,14 @@ impl WalCursor {
     fn release_beyond(&mut self, end: End, limit: WalLimit) -> Result<()> {
         let is_too_long =
             end.frames > limit.frames && self.position.checkpoints > limit.checkpoints;
-        self.files
-            .index
-            .as_mut()
-            .filter(|_| is_too_long)
-            .map_or(Ok(()), |index| index.keep(Hold::Nothing))
+        if is_too_long && let Some(index) = &mut self.files.index {
+            index.keep(Hold::Nothing)?;
+        }
+        Ok(())
     }
 
-    /// Lets the WAL restart if it is fully checkpointed, after waiting up to `timeout` for a running
-    /// checkpoint. All frames of `header` must have been read.
+    /// Lets the WAL restart if it is fully checkpointed, after waiting up to `timeout` for a
+    /// running checkpoint. All frames of `header` must have been read.
     fn allow_restart(
         &mut self,
         events: &mut FileEvents,
@@ -507,31 +554,37 @@ impl WalCursor {
         self.release_beyond(end_of(header), WAL_LIMIT)?;
         let is_due = !self.files.is_index_final
             && (header.is_torn || header.attempted.max(header.backfilled) == header.frames);
-        let Some(index) = self
-            .files
-            .index
-            .as_mut()
-            .filter(|index| is_due && matches!(index.hold(), Hold::Restart(_)))
-        else {
+        let Some(index) = &mut self.files.index else {
             return Ok(());
         };
+        if !is_due || !matches!(index.hold(), Hold::Restart(_)) {
+            return Ok(());
+        }
+
+        // A running checkpoint holds read lock 0 exclusively, so wait for that lock.
         let start = Instant::now();
         while !index.try_take(Hold::Checkpoints)? {
-            match start.elapsed() {
-                waited if waited >= timeout => return Ok(()),
-                waited if waited > SPIN_TIME => thread::sleep(CHECKPOINT_POLL_INTERVAL),
-                _ => {}
+            let waited = start.elapsed();
+            if waited >= timeout {
+                return Ok(());
+            }
+            if waited > SPIN_TIME {
+                thread::sleep(CHECKPOINT_POLL_INTERVAL);
             }
         }
-        // The recovery after a torn header needs all of the read locks 1 to 4 in old releases.
+
+        // Exchange the locks only if no frame has been added. The recovery after a torn header
+        // needs all of the read locks 1 to 4 in old releases, so a torn header counts as safe too.
         let is_safe = |now: &IndexHeader| {
             end_of(now) == end_of(header) && (now.is_torn || now.backfilled == now.frames)
         };
         let Some(safe) = index.header()?.filter(is_safe) else {
-            return Ok(index.release(Hold::Checkpoints)?);
+            index.release(Hold::Checkpoints)?;
+            return Ok(());
         };
         index.keep(Hold::Checkpoints)?;
         self.verify_checkpoint(&safe)?;
+
         // The events so far concern frames that have been read, unless another checkpoint has run.
         let is_unchanged = |now: IndexHeader| {
             end_of(&now) == end_of(header) || (now.follows(header) && now.attempted == 0)

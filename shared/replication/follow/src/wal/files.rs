@@ -74,7 +74,15 @@ pub(crate) struct WalFiles {
 }
 
 impl WalFiles {
-    /// Applies the events up to the removal of the WAL. Returns true if a file was created or removed.
+    /// Closes the index if the last connection has deleted it.
+    pub(crate) fn close_final_index(&mut self) {
+        if self.is_index_final {
+            self.index = None;
+        }
+    }
+
+    /// Applies the events up to the removal of the WAL. Returns true if a file was created or
+    /// removed.
     pub(crate) fn absorb(&mut self, events: &mut FileEvents, page_size: usize) -> Attempt<bool> {
         let mut has_other_files = false;
         while self.presence != Presence::Removed
@@ -94,7 +102,7 @@ impl WalFiles {
                         commits: Some(0),
                         ..Evidence::default()
                     };
-                    self.index.take_if(|_| self.is_index_final);
+                    self.close_final_index();
                 }
                 Event::Created(Role::Index, file) => {
                     self.index = file.map(|file| WalIndex::new(*file));
@@ -107,6 +115,8 @@ impl WalFiles {
                     self.evidence.closing = self.evidence.closing.saturating_add(1)
                 }
                 Event::Closed(Role::Database) => {
+                    // A program that writes the database and closes it without an index has
+                    // overwritten it.
                     require(self.evidence.closing > 0 || !follows_write, REWRITTEN)?;
                     self.evidence.closing = self.evidence.closing.saturating_sub(1);
                 }
@@ -115,6 +125,7 @@ impl WalFiles {
             }
         }
         // The first connection resets the index and its counter, and only an event shows that.
+        // Without events, the counter cannot be trusted.
         if events.is_polled() {
             self.evidence.commits = None;
             self.evidence.recent_commits = None;
@@ -128,25 +139,28 @@ impl WalFiles {
         evidence.recent_exposure = evidence.recent_exposure.after_write(role);
         match role {
             Role::Database => {
-                require(
-                    self.wal.is_some(),
-                    if self.presence == Presence::Absent {
-                        REWRITTEN
-                    } else {
-                        MISSED
-                    },
-                )?;
+                // Only a checkpoint of a WAL that is being read may write the database.
+                let reason = if self.presence == Presence::Absent {
+                    REWRITTEN
+                } else {
+                    MISSED
+                };
+                require(self.wal.is_some(), reason)?;
                 evidence.has_unexplained_write = true;
                 evidence.ends_with_database_write = true;
             }
             Role::Wal => {
                 evidence.is_wal_written = true;
-                self.index.take_if(|_| self.is_index_final);
+                self.close_final_index();
             }
             Role::Index => {
                 evidence.is_index_written = true;
+                // The commit counter may have been reset, so forget it. A zero stays valid while
+                // the WAL has not been written.
                 for commits in [&mut evidence.commits, &mut evidence.recent_commits] {
-                    commits.take_if(|commits| evidence.is_wal_written || *commits > 0);
+                    if evidence.is_wal_written || *commits != Some(0) {
+                        *commits = None;
+                    }
                 }
             }
             Role::Journal => {}

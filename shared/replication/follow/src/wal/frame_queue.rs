@@ -29,8 +29,8 @@ impl FrameQueue {
     }
 
     pub(crate) fn pop(&mut self) -> Option<Frames> {
-        self.chunks
-            .pop_front()
-            .inspect(|frames| self.bytes -= frames.byte_count())
+        let frames = self.chunks.pop_front()?;
+        self.bytes -= frames.byte_count();
+        Some(frames)
     }
 }

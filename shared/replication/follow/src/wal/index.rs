@@ -105,7 +105,7 @@ impl WalIndex {
     /// Returns `None` if the file has no valid header, as before SQLite's recovery has built one.
     pub(crate) fn header(&self) -> Result<Option<IndexHeader>> {
         for _ in 0..READ_ATTEMPTS {
-            // The file is not mapped, because another process may truncate it.
+            // Read instead of mapping the file, because another process may truncate it.
             let Some(bytes) = self.file.read_array::<{ at::END }>(0)? else {
                 break;
             };
@@ -113,10 +113,10 @@ impl WalIndex {
                 |at: usize| u32::from_ne_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
             let is_valid = |copy: &usize| {
                 let sum = checksum([0; 2], &bytes[*copy..][..at::CHECKSUM], u32::from_ne_bytes);
-                word(copy + at::VERSION) == VERSION
-                    && sum == [0, 4].map(|half| word(copy + at::CHECKSUM + half))
+                let stored_sum = [word(copy + at::CHECKSUM), word(copy + at::CHECKSUM + 4)];
+                word(copy + at::VERSION) == VERSION && sum == stored_sum
             };
-            // A writer updates the second copy first.
+            // A writer updates the second copy first, so use that one only if the first is torn.
             if let Some(copy) = [0, at::SECOND_COPY].into_iter().find(is_valid) {
                 return Ok(Some(IndexHeader {
                     salt: *bytes[copy + at::SALT..].first_chunk().expect("eight bytes"),
@@ -164,9 +164,10 @@ impl WalIndex {
 
     /// Takes a second lock, which the caller must then keep or release.
     pub(crate) fn try_take(&self, second: Hold) -> Result<bool> {
-        second
-            .bytes()
-            .map_or(Ok(true), |bytes| self.file.try_share(bytes))
+        match second.bytes() {
+            Some(bytes) => self.file.try_share(bytes),
+            None => Ok(true),
+        }
     }
 
     /// Releases the lock that was held before `second` was taken.
@@ -175,9 +176,10 @@ impl WalIndex {
         self.release(first)
     }
 
-    pub(crate) fn release(&self, second: Hold) -> Result<()> {
-        second
-            .bytes()
-            .map_or(Ok(()), |bytes| self.file.unlock(bytes))
+    pub(crate) fn release(&self, hold: Hold) -> Result<()> {
+        match hold.bytes() {
+            Some(bytes) => self.file.unlock(bytes),
+            None => Ok(()),
+        }
     }
 }

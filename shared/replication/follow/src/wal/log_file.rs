@@ -6,7 +6,6 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use maniac_base::PageNo;
 
@@ -16,9 +15,24 @@ use crate::poll::CHUNK_BYTES;
 
 const HEADER: usize = 32;
 const FRAME_HEADER: usize = 24;
-const SALT: Range<usize> = 8..16;
 /// The lowest bit is 1 if checksums read the data as big-endian words.
 const MAGIC: u32 = 0x377f_0682;
+
+/// Byte offsets in the file's header.
+mod header_at {
+    pub(super) const MAGIC: usize = 0;
+    pub(super) const PAGE_SIZE: usize = 8;
+    pub(super) const SALT: usize = 16;
+    pub(super) const CHECKSUM: usize = 24;
+}
+
+/// Byte offsets in a frame's header.
+mod frame_at {
+    pub(super) const PAGE_NO: usize = 0;
+    pub(super) const COMMIT_SIZE: usize = 4;
+    pub(super) const SALT: usize = 8;
+    pub(super) const CHECKSUM: usize = 16;
+}
 
 /// Identifies one generation of a WAL. It changes when the WAL restarts at its first frame.
 pub(crate) type Salt = [u8; 8];
@@ -62,7 +76,7 @@ impl<'a> Frame<'a> {
     }
 
     pub(crate) fn page_no(self) -> PageNo {
-        PageNo(u32_at(self.0, 0))
+        PageNo(u32_at(self.0, frame_at::PAGE_NO))
     }
 
     pub(crate) fn page(self) -> &'a [u8] {
@@ -71,11 +85,12 @@ impl<'a> Frame<'a> {
 
     /// Returns the size of the database in pages, if the frame commits a transaction.
     pub(crate) fn commit_size(self) -> Option<u32> {
-        Some(u32_at(self.0, 4)).filter(|pages| *pages > 0)
+        let pages = u32_at(self.0, frame_at::COMMIT_SIZE);
+        (pages > 0).then_some(pages)
     }
 
     pub(crate) fn has_salt(self, salt: Salt) -> bool {
-        self.0[SALT] == salt
+        self.0[frame_at::SALT..frame_at::CHECKSUM] == salt
     }
 }
 
@@ -109,6 +124,11 @@ impl WalFile {
         HEADER as u64 + u64::from(frame) * self.frame_size() as u64
     }
 
+    /// Returns the salt in the file's header, or `None` if the file is too short.
+    fn salt(&self) -> Result<Option<Salt>> {
+        self.file.read_array(header_at::SALT as u64)
+    }
+
     /// Returns the header of a frame, counted from 0.
     pub(crate) fn frame_header(&self, frame: u32) -> Result<Option<FrameHeader>> {
         self.file.read_array(self.offset(frame))
@@ -116,15 +136,14 @@ impl WalFile {
 
     /// Returns the pages that have a frame in the current generation, committed or not.
     pub(crate) fn page_numbers(&self) -> Result<BTreeSet<u32>> {
-        let salt = self.file.read_array(16)?.unwrap_or_default();
+        let salt = self.salt()?.unwrap_or_default();
         let mut pages = BTreeSet::new();
         let mut next = 0;
         while let Some(header) = self.frame_header(next)? {
             let frame = Frame(&header);
-            pages.extend(
-                (frame.has_salt(salt) || frame.has_salt(Salt::default()))
-                    .then(|| frame.page_no().0),
-            );
+            if frame.has_salt(salt) || frame.has_salt(Salt::default()) {
+                pages.insert(frame.page_no().0);
+            }
             next += 1;
         }
         Ok(pages)
@@ -133,14 +152,19 @@ impl WalFile {
     /// Reads one chunk of the committed frames from `first` up to `end`. Returns `None` if they are
     /// missing, or may have been overwritten.
     ///
-    /// Their own salts and checksums are not checked, because SQLite before 3.50.2 can commit frames
-    /// without them. A restart changes the salt of the file's header before it writes a frame.
+    /// Their own salts and checksums are not checked, because SQLite before 3.50.2 can commit
+    /// frames without them. A restart changes the salt of the file's header before it writes a
+    /// frame, so that salt is checked after the read.
     pub(crate) fn read(&self, first: u32, end: End) -> Result<Option<Frames>> {
         let frames = self.read_existing(first, end.frames)?;
         let is_valid = frames.len() > 0 && frames.iter().all(|frame| frame.page_no() != PageNo(0));
-        Ok((is_valid && self.file.read_array(16)? == Some(end.salt)).then_some(frames))
+        if !is_valid || self.salt()? != Some(end.salt) {
+            return Ok(None);
+        }
+        Ok(Some(frames))
     }
 
+    /// Reads at most one chunk of the frames from `first` up to `end`, as far as the file has them.
     fn read_existing(&self, first: u32, end: u32) -> Result<Frames> {
         let frame_size = self.frame_size();
         let mut bytes =
@@ -160,11 +184,14 @@ impl WalFile {
                 return Ok(None);
             };
             for frame in frames.iter() {
-                // Without powersafe overwrite, SQLite repeats a commit frame to fill a sector.
+                // Without powersafe overwrite, SQLite repeats a commit frame to fill a sector, so
+                // count equal commit frames in a row only once.
                 let commit = frame
                     .commit_size()
                     .map(|_| (frame.page_no(), frame.page().to_vec()));
-                commits += u32::from(commit.is_some() && commit != previous);
+                if commit.is_some() && commit != previous {
+                    commits += 1;
+                }
                 previous = commit;
             }
             next += frames.len();
@@ -177,7 +204,8 @@ impl WalFile {
         loop {
             let header = self.file.read_array(0)?;
             let recovery = self.recover_generation(header.unwrap_or_default(), known)?;
-            // A restart during the search hides commits that are already in the database file.
+            // A restart during the search hides commits that are already in the database file, so
+            // search again if the header has changed.
             if self.file.read_array(0)? == header {
                 return Ok(recovery);
             }
@@ -185,27 +213,34 @@ impl WalFile {
     }
 
     fn recover_generation(&self, header: [u8; HEADER], known: End) -> Result<Recovery> {
-        let salt = header[16..24].try_into().expect("eight bytes");
-        let word = if header[3] & 1 == 1 {
+        let salt = header[header_at::SALT..header_at::CHECKSUM]
+            .try_into()
+            .expect("eight bytes");
+        let magic = u32_at(&header, header_at::MAGIC);
+        let word = if magic & 1 == 1 {
             u32::from_be_bytes
         } else {
             u32::from_le_bytes
         };
-        let stored = |bytes: &[u8], at| [u32_at(bytes, at), u32_at(bytes, at + 4)];
-        let mut sum = checksum([0; 2], &header[..24], word);
-        if u32_at(&header, 0) & !1 != MAGIC
-            || sum != stored(&header, 24)
-            || u32_at(&header, 8) as usize != self.page_size
+        let stored_sum = |bytes: &[u8], at| [u32_at(bytes, at), u32_at(bytes, at + 4)];
+        let mut sum = checksum([0; 2], &header[..header_at::CHECKSUM], word);
+        if magic & !1 != MAGIC
+            || sum != stored_sum(&header, header_at::CHECKSUM)
+            || u32_at(&header, header_at::PAGE_SIZE) as usize != self.page_size
         {
             return Ok(Recovery::default());
         }
+
+        // Each checksum continues the previous one, so resume from that of the last known frame.
         let mut end = End {
             salt,
             frames: if known.salt == salt { known.frames } else { 0 },
         };
         if end.frames > 0 {
-            sum = stored(&self.frame_header(end.frames - 1)?.unwrap_or_default(), 16);
+            let last_known = self.frame_header(end.frames - 1)?.unwrap_or_default();
+            sum = stored_sum(&last_known, frame_at::CHECKSUM);
         }
+
         let mut valid = end.frames;
         let marked = self.last_commit_mark(end)?;
         'frames: while valid < marked {
@@ -214,8 +249,9 @@ impl WalFile {
                 break;
             }
             for frame in frames.iter() {
-                sum = checksum(checksum(sum, &frame.0[..8], word), frame.page(), word);
-                if !frame.has_salt(salt) || sum != stored(frame.0, 16) {
+                sum = checksum(sum, &frame.0[..frame_at::SALT], word);
+                sum = checksum(sum, frame.page(), word);
+                if !frame.has_salt(salt) || sum != stored_sum(frame.0, frame_at::CHECKSUM) {
                     break 'frames;
                 }
                 valid += 1;
@@ -240,11 +276,9 @@ impl WalFile {
             && frame.page_no() != PageNo(0)
         {
             next += 1;
-            marked = if frame.commit_size().is_some() {
-                next
-            } else {
-                marked
-            };
+            if frame.commit_size().is_some() {
+                marked = next;
+            }
         }
         Ok(marked)
     }

@@ -106,41 +106,48 @@ impl WalReader {
         if self.comparison.is_some() {
             return self.compare(poll?, recorder);
         }
-        // The transactions before a gap are still versions of their own.
-        for _ in 0..if poll.is_ok() { 1 } else { self.queue.len() } {
-            for frame in self.next_chunk()?.iter().flat_map(Frames::iter) {
+
+        // The transactions before a gap are still versions of their own, so record all of them
+        // before the error is returned.
+        let chunks = if poll.is_ok() { 1 } else { self.queue.len() };
+        for _ in 0..chunks {
+            let Some(frames) = self.next_chunk()? else {
+                break;
+            };
+            for frame in frames.iter() {
                 recorder.write(frame.page_no(), frame.page())?;
-                frame
-                    .commit_size()
-                    .map_or(Ok(()), |page_count| recorder.commit(page_count))?;
+                if let Some(page_count) = frame.commit_size() {
+                    recorder.commit(page_count)?;
+                }
             }
         }
         poll
     }
 
+    /// Takes the next queued chunk. Fails if it has a database header that cannot be followed.
     fn next_chunk(&mut self) -> Result<Option<Frames>> {
-        let frames = self.queue.pop();
-        for frame in frames
-            .iter()
-            .flat_map(Frames::iter)
-            .filter(|frame| frame.page_no() == PageNo(1))
-        {
+        let Some(frames) = self.queue.pop() else {
+            return Ok(None);
+        };
+        for frame in frames.iter().filter(|frame| frame.page_no() == PageNo(1)) {
             DatabaseHeader::parse(frame.page())
                 .map_err(|reason| FollowError::refused(&self.cursor.database.file.path, reason))?;
         }
-        Ok(frames)
+        Ok(Some(frames))
     }
 
+    /// Continues the comparison by one chunk, and commits it once it is complete and current.
     fn compare(&mut self, poll: Poll, recorder: &mut Recorder) -> Attempt<Poll> {
+        // Take all queued frames first, because they replace the pages of the file.
         while let Some(frames) = self.next_chunk()? {
             let comparison = self.comparison.as_mut().expect("a comparison is running");
             for frame in frames.iter() {
                 recorder.write_if_changed(frame.page_no(), frame.page())?;
                 comparison.from_frames.insert(frame.page_no());
                 comparison.committed_pages = frame.commit_size();
-                comparison.min_pages = comparison
-                    .min_pages
-                    .min(frame.commit_size().map_or(u64::MAX, u64::from));
+                if let Some(page_count) = frame.commit_size() {
+                    comparison.min_pages = comparison.min_pages.min(u64::from(page_count));
+                }
                 if frame.page_no() == PageNo(1) {
                     comparison.header_pages = DatabaseHeader::parse(frame.page())
                         .ok()
@@ -148,41 +155,49 @@ impl WalReader {
                 }
             }
         }
+
         let comparison = self.comparison.as_mut().expect("a comparison is running");
-        // The cursor has its position now, so it reads the frames of each later checkpoint.
+        // The cursor has its position now, so it reads the frames of each later checkpoint. Only
+        // from this moment can the baseline replace reading the pages.
         if let Some(baseline) = self.baseline.take()
-            && let Some(start) =
+            && let Some((last_common, unread)) =
                 baseline.confirm(&self.cursor.database, self.cursor.skipped_frames)?
         {
-            (comparison.compared_pages, comparison.unread) = start;
+            comparison.compared_pages = last_common;
+            comparison.unread = unread;
             self.is_resumed = true;
         }
         let Some(file_pages) = comparison.file_pages else {
             comparison.compare_chunk(&self.cursor.database, &self.cursor.format, recorder)?;
             return Ok(Poll::Deferred);
         };
-        if poll == Poll::Current {
-            if comparison.committed_pages.is_none()
-                && !(1..=comparison.compared_pages).contains(&file_pages)
-            {
-                return Err(Stop::Gap(INCOMPLETE));
-            }
-            let page_count = comparison
-                .committed_pages
-                .unwrap_or(file_pages)
-                .min(comparison.header_pages.unwrap_or(u32::MAX));
-            // SQLite reads zeroes for a page that is neither in the file nor in the WAL.
-            let zeroes = vec![0; self.cursor.format.page_size];
-            for no in (comparison.compared_pages..page_count).map(|before| PageNo(before + 1)) {
-                if !comparison.from_frames.contains(&no) {
-                    // Another program's truncation is visible before its event.
-                    require(u64::from(no.0) > comparison.min_pages, INCOMPLETE)?;
-                    recorder.write_if_changed(no, &zeroes)?;
-                }
-            }
-            recorder.commit_comparison(page_count, true)?;
-            self.comparison = None;
+        if poll != Poll::Current {
+            return Ok(poll);
         }
+
+        // The whole file has been read, and so have all commits.
+        if comparison.committed_pages.is_none()
+            && !(1..=comparison.compared_pages).contains(&file_pages)
+        {
+            return Err(Stop::Gap(INCOMPLETE));
+        }
+        let page_count = comparison
+            .committed_pages
+            .unwrap_or(file_pages)
+            .min(comparison.header_pages.unwrap_or(u32::MAX));
+        // SQLite reads zeroes for a page that is neither in the file nor in the WAL, so record
+        // those.
+        let zeroes = vec![0; self.cursor.format.page_size];
+        for no in (comparison.compared_pages..page_count).map(|before| PageNo(before + 1)) {
+            if !comparison.from_frames.contains(&no) {
+                // No checkpoint removes a page up to `min_pages`. If one is missing, another
+                // program has truncated the file, and its event has not arrived yet.
+                require(u64::from(no.0) > comparison.min_pages, INCOMPLETE)?;
+                recorder.write_if_changed(no, &zeroes)?;
+            }
+        }
+        recorder.commit_comparison(page_count, true)?;
+        self.comparison = None;
         Ok(poll)
     }
 }
@@ -194,11 +209,13 @@ impl Comparison {
         format: &DatabaseHeader,
         recorder: &mut Recorder,
     ) -> Result<()> {
+        // First read the single pages that the baseline has left.
         let mut page = vec![0; format.page_size];
-        for no in
-            std::iter::from_fn(|| self.unread.pop_first()).take(CHUNK_BYTES / format.page_size)
-        {
-            // A checkpoint may have truncated the file since.
+        for _ in 0..CHUNK_BYTES / format.page_size {
+            let Some(no) = self.unread.pop_first() else {
+                break;
+            };
+            // A checkpoint may have truncated the file since, so skip a page that is missing.
             if !self.from_frames.contains(&PageNo(no))
                 && database.file.read(&mut page, format.offset(no))? == page.len()
             {
@@ -208,6 +225,8 @@ impl Comparison {
         if !self.unread.is_empty() {
             return Ok(());
         }
+
+        // Then read the next chunk of the remaining pages.
         let remaining = database
             .stored_pages(format.page_size)?
             .saturating_sub(self.compared_pages);
@@ -222,13 +241,10 @@ impl Comparison {
             }
         }
         if length < CHUNK_BYTES {
-            self.file_pages = Some(
-                database
-                    .header()?
-                    .and_then(|header| header.page_count)
-                    .unwrap_or(self.compared_pages),
-            );
-            // If the file has shrunk meanwhile, the frames must account for the pages beyond its end.
+            let header_pages = database.header()?.and_then(|header| header.page_count);
+            self.file_pages = Some(header_pages.unwrap_or(self.compared_pages));
+            // If the file has shrunk meanwhile, the frames must account for the pages beyond its
+            // end.
             self.compared_pages = self
                 .compared_pages
                 .min(database.stored_pages(format.page_size)?);
