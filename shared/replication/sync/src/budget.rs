@@ -1,4 +1,5 @@
-//! Decides without a request whether a new clone still costs at most twice the download of the data.
+//! Decides without a request whether a new clone still costs at most twice the download of the
+//! data.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -9,24 +10,33 @@ use maniac_store::Store;
 use crate::format::{Header, Position};
 
 const NAME: &str = "SYNC_BUDGET";
+const MAX_FILE_BYTES: u64 = 64;
+
+/// The budget after one commit. The file stores it as a JSON array of the two numbers.
+#[derive(Clone, Copy, PartialEq)]
+struct Balance {
+    commit_id: u64,
+    bytes: u64,
+}
 
 /// Twice the size of the data minus the cost of a clone, in compressed bytes, estimated from below.
 /// It is saved when dropped. Losing it only makes the next push measure both sizes.
 pub(crate) struct Budget {
     store: Arc<Store>,
-    saved: [u64; 2],
-    /// The id of a commit, and the budget after it.
-    state: Cell<[u64; 2]>,
+    saved: Balance,
+    current: Cell<Balance>,
 }
 
 impl Budget {
     pub(crate) fn load(store: &Arc<Store>) -> Budget {
-        let bytes = read_whole(&**store.disk(), &store.path().join(NAME), 64).unwrap_or_default();
-        let saved = serde_json::from_slice(&bytes).unwrap_or_default();
+        let file = read_whole(&**store.disk(), &store.path().join(NAME), MAX_FILE_BYTES)
+            .unwrap_or_default();
+        let [commit_id, bytes]: [u64; 2] = serde_json::from_slice(&file).unwrap_or_default();
+        let saved = Balance { commit_id, bytes };
         Budget {
             store: store.clone(),
             saved,
-            state: Cell::new(saved),
+            current: Cell::new(saved),
         }
     }
 
@@ -34,16 +44,25 @@ impl Budget {
         self.after(position.id) == 0
     }
 
+    /// Returns the budget after a commit, or 0 if it is unknown.
     fn after(&self, commit_id: u64) -> u64 {
-        let [id, bytes] = self.state.get();
-        if id == commit_id { bytes } else { 0 }
+        let balance = self.current.get();
+        if balance.commit_id == commit_id {
+            balance.bytes
+        } else {
+            0
+        }
     }
 
     pub(crate) fn set(&self, position: Position, bytes: u64) {
-        self.state.set([position.id, bytes]);
+        self.current.set(Balance {
+            commit_id: position.id,
+            bytes,
+        });
     }
 
-    /// Accounts for a commit or snapshot of `bytes`, which follows a state of `old_page_count` pages.
+    /// Accounts for a commit or snapshot of `bytes`, which follows a state of `old_page_count`
+    /// pages.
     pub(crate) fn spend(&self, header: &Header, old_page_count: u32, bytes: u64) {
         let truncated = u64::from(old_page_count.saturating_sub(header.page_count))
             * u64::from(header.page_size);
@@ -60,13 +79,16 @@ impl Budget {
 
 impl Drop for Budget {
     fn drop(&mut self) {
-        let text = format!("{:?}", self.state.get());
+        let balance = self.current.get();
+        if balance == self.saved {
+            return;
+        }
+        let text = format!("[{}, {}]", balance.commit_id, balance.bytes);
         let path = self.store.path().join(NAME);
-        if self.state.get() != self.saved
-            && let Err(error) = replace_whole(&**self.store.disk(), &path, |file| {
-                file.write_all_at(text.as_bytes(), 0)
-            })
-        {
+        let written = replace_whole(&**self.store.disk(), &path, |file| {
+            file.write_all_at(text.as_bytes(), 0)
+        });
+        if let Err(error) = written {
             tracing::warn!(path = %path.display(), %error, "cannot save the estimate of a clone's cost");
         }
     }

@@ -39,22 +39,23 @@ pub fn clone(
     if path.exists() {
         return Err(exists());
     }
+
+    // The first commit's header shows that this is an origin, and which key it needs.
     let Some(first) = read_header(&location, &commit_name(1), should_continue)? else {
-        return Err(
-            if maniac_remote::has_backup(&location.bucket, should_continue)? {
-                SyncError::mismatch(
-                    location.url(),
-                    "has a backup, and not an origin: use maniac_restore",
-                )
-            } else {
-                SyncError::Empty {
-                    url: location.url().to_owned(),
-                }
-            },
-        );
+        if maniac_remote::has_backup(&location.bucket, should_continue)? {
+            return Err(SyncError::mismatch(
+                location.url(),
+                "has a backup, and not an origin: use maniac_restore",
+            ));
+        }
+        return Err(SyncError::Empty {
+            url: location.url().to_owned(),
+        });
     };
     let key = location.key(&KeyChoice::Ambient)?;
     check_key(location.url(), &first, key.as_ref().map(|given| &given.key))?;
+
+    // Make the clone under another name. Remove an earlier attempt, unless it is still running.
     let unfinished = path.with_added_extension(UNFINISHED);
     if unfinished.exists() {
         check_staging(&Os, &unfinished)?;
@@ -73,13 +74,23 @@ pub fn clone(
         should_continue,
         progress,
     );
-    let version = filled.inspect_err(|_| drop(std::fs::remove_dir_all(&unfinished)))?;
+    let version = match filled {
+        Ok(version) => version,
+        Err(error) => {
+            // If this fails too, the next attempt removes the directory.
+            let _ = std::fs::remove_dir_all(&unfinished);
+            return Err(error);
+        }
+    };
+
     Os.rename(&unfinished, path)
-        .and_then(|()| Os.sync_directory(path.parent().unwrap_or(path)))
+        .map_err(SyncError::io(path, "create"))?;
+    Os.sync_directory(path.parent().unwrap_or(path))
         .map_err(SyncError::io(path, "create"))?;
     Ok(version)
 }
 
+/// Creates a store at `path`, and fetches the origin's content into its `main`.
 fn fill(
     process: &Arc<Process>,
     location: OriginLocation,
@@ -88,7 +99,7 @@ fn fill(
     should_continue: ShouldContinue<'_>,
     progress: Progress<'_>,
 ) -> Result<Version> {
-    // No background work may outlive the directory's name.
+    // No background work may outlive the directory's name, so never let any become due.
     let options = OpenOptions {
         create: true,
         limits: maniac_store::Limits::NEVER,

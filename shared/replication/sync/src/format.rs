@@ -15,12 +15,29 @@ const FORMAT: u32 = 1;
 pub(crate) const HEADER: usize = 52;
 const MAGIC: &[u8; 4] = b"MNSY";
 const SNAPSHOT_MAGIC: &[u8; 4] = b"MNSS";
+const PAGE_NUMBER: usize = 4;
+/// A page's number and its checksum.
 const PAGE_PREFIX: usize = 12;
 const CHECKSUM: usize = 8;
 /// A part ends with the page that reaches this size, before compression.
 pub(crate) const PART_BYTES: usize = 8 << 20;
+const MIN_PAGE_SIZE: usize = 512;
 const MAX_PAGE_SIZE: usize = 1 << 16;
 const ZSTD_LEVEL: i32 = 3;
+/// The bits of a commit's id that mark it as an upgrade; see [`Position::next`].
+const UPGRADE_BITS: u64 = 0xffff;
+
+/// Byte offsets in the header, after the magic. Integers are little-endian.
+mod at {
+    pub(super) const FORMAT: usize = 4;
+    pub(super) const SEQUENCE: usize = 8;
+    pub(super) const ID: usize = 16;
+    pub(super) const PARENT_ID: usize = 24;
+    pub(super) const KEY_ID: usize = 32;
+    pub(super) const PAGE_SIZE: usize = 40;
+    pub(super) const PAGE_COUNT: usize = 44;
+    pub(super) const PART: usize = 48;
+}
 
 /// The last object of the snapshot.
 pub(crate) const SNAPSHOT: &str = "snapshot";
@@ -41,14 +58,18 @@ impl Position {
     /// Returns the position of the next commit, from a random id. The lowest 16 bits of its id are
     /// those of its parent plus one if and only if it is an upgrade.
     pub(crate) fn next(self, id: u64, is_upgrade: bool) -> Position {
-        let marked = id & !0xffff | self.id.wrapping_add(1) & 0xffff;
+        let marked = (id & !UPGRADE_BITS) | (self.id.wrapping_add(1) & UPGRADE_BITS);
+        let id = if is_upgrade {
+            marked
+        } else if id == marked {
+            // The random id looks like an upgrade by chance, so flip its lowest bit.
+            id ^ 1
+        } else {
+            id
+        };
         Position {
             sequence: self.sequence + 1,
-            id: if is_upgrade {
-                marked
-            } else {
-                id ^ u64::from(id == marked)
-            },
+            id,
         }
     }
 }
@@ -77,30 +98,20 @@ impl Header {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut out = [
-            if self.is_snapshot {
-                *SNAPSHOT_MAGIC
-            } else {
-                *MAGIC
-            },
-            FORMAT.to_le_bytes(),
-        ]
-        .concat();
-        out.extend(
-            [
-                self.position.sequence,
-                self.position.id,
-                self.parent_id,
-                self.key_id,
-            ]
-            .map(u64::to_le_bytes)
-            .concat(),
-        );
-        out.extend(
-            [self.page_size, self.page_count, self.part]
-                .map(u32::to_le_bytes)
-                .concat(),
-        );
+        let mut out = Vec::with_capacity(HEADER);
+        out.extend(if self.is_snapshot {
+            SNAPSHOT_MAGIC
+        } else {
+            MAGIC
+        });
+        out.extend(FORMAT.to_le_bytes());
+        out.extend(self.position.sequence.to_le_bytes());
+        out.extend(self.position.id.to_le_bytes());
+        out.extend(self.parent_id.to_le_bytes());
+        out.extend(self.key_id.to_le_bytes());
+        out.extend(self.page_size.to_le_bytes());
+        out.extend(self.page_count.to_le_bytes());
+        out.extend(self.part.to_le_bytes());
         out
     }
 
@@ -114,26 +125,29 @@ impl Header {
             |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let u64_at =
             |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        let page_size = u32_at(40);
-        if u32_at(4) > FORMAT {
-            return Err(DecodeError::OtherFormat(u32_at(4), FORMAT));
-        } else if !page_size.is_power_of_two()
-            || !(512..=MAX_PAGE_SIZE).contains(&(page_size as usize))
+
+        let format = u32_at(at::FORMAT);
+        if format > FORMAT {
+            return Err(DecodeError::OtherFormat(format, FORMAT));
+        }
+        let page_size = u32_at(at::PAGE_SIZE);
+        if !page_size.is_power_of_two()
+            || !(MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(&(page_size as usize))
         {
             return Err(DecodeError::Corrupt("its page size is invalid"));
         }
-        let position = Position {
-            sequence: u64_at(8),
-            id: u64_at(16),
-        };
+
         Ok(Header {
             is_snapshot: bytes.starts_with(SNAPSHOT_MAGIC),
-            position,
-            parent_id: u64_at(24),
-            key_id: u64_at(32),
+            position: Position {
+                sequence: u64_at(at::SEQUENCE),
+                id: u64_at(at::ID),
+            },
+            parent_id: u64_at(at::PARENT_ID),
+            key_id: u64_at(at::KEY_ID),
             page_size,
-            page_count: u32_at(44),
-            part: u32_at(48),
+            page_count: u32_at(at::PAGE_COUNT),
+            part: u32_at(at::PART),
         })
     }
 
@@ -169,6 +183,7 @@ impl Pages {
             .map(PageChange)
     }
 
+    /// Builds an object. With a key, the pages are encrypted and the header is authenticated.
     pub(crate) fn encode(&self, header: &Header, key: Option<(&MasterKey, Nonce)>) -> Vec<u8> {
         let mut body = Vec::with_capacity(zstd_safe::compress_bound(self.0.len()));
         zstd_safe::compress(&mut body, &self.0, ZSTD_LEVEL)
@@ -196,9 +211,10 @@ impl Pages {
                 .decrypt(*nonce, header, encrypted)
                 .ok()
         };
-        let decrypted = key
-            .map(|key| decrypt(key).ok_or(DecodeError::Corrupt("it has been altered")))
-            .transpose()?;
+        let decrypted = match key {
+            Some(key) => Some(decrypt(key).ok_or(DecodeError::Corrupt("it has been altered"))?),
+            None => None,
+        };
         let mut pages = Vec::with_capacity(PART_BYTES + PAGE_PREFIX + MAX_PAGE_SIZE);
         zstd_safe::decompress(&mut pages, decrypted.as_deref().unwrap_or(body))
             .map_err(|_| DecodeError::Corrupt("it cannot be decompressed"))?;
@@ -206,6 +222,7 @@ impl Pages {
     }
 }
 
+/// One page of an object: its number, its checksum, and its difference from the parent's page.
 pub(crate) struct PageChange<'p>(&'p [u8]);
 
 impl PageChange<'_> {
@@ -219,7 +236,8 @@ impl PageChange<'_> {
     pub(crate) fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
         let mut page = self.0[PAGE_PREFIX..].to_vec();
         xor(&mut page, old);
-        (checksum(&page).to_le_bytes() == self.0[4..PAGE_PREFIX]).then_some(page)
+        let stored_checksum = &self.0[PAGE_NUMBER..PAGE_PREFIX];
+        (checksum(&page).to_le_bytes() == stored_checksum).then_some(page)
     }
 }
 

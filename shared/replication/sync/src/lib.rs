@@ -10,6 +10,10 @@
 //!
 //! This crate moves pages. Merging the tracking branch into `main` needs SQL, and is the task of
 //! `maniac-merge`. See docs/design/merges.md#clones.
+//!
+//! An [`OriginLocation`] names a bucket or a folder, and [`clone()`] creates a store from it.
+//! [`Origin`] fetches and pushes for an existing store, and [`Tracking`] is the state of its
+//! tracking branch. Requests to the bucket are left to `maniac-remote`.
 
 #![warn(missing_docs)]
 

@@ -34,11 +34,14 @@ impl OriginLocation {
     pub fn new(url: &str, options: &str) -> Result<OriginLocation> {
         let absolute =
             |path: &str| std::path::absolute(path).map_err(SyncError::io(path.as_ref(), "resolve"));
-        let url = match url.contains("://") {
-            true => url.to_owned(),
-            false => maniac_remote::folder_url(&absolute(url)?),
+        let url = if url.contains("://") {
+            url.to_owned()
+        } else {
+            maniac_remote::folder_url(&absolute(url)?)
         };
-        // The bucket reports options that are not an object.
+
+        // Take out `keyfile`, which the bucket does not know. Options that are not an object are
+        // passed on unchanged, so that the bucket reports them.
         let mut object: Option<Map<String, Value>> = serde_json::from_str(options).ok();
         let keyfile = match object.as_mut().and_then(|object| object.remove(KEYFILE)) {
             Some(Value::String(path))
@@ -55,14 +58,17 @@ impl OriginLocation {
             }
             None => None,
         };
-        let options = object.map_or_else(
-            || options.to_owned(),
-            |object| Value::Object(object).to_string(),
-        );
+        let options = match object {
+            Some(object) => Value::Object(object).to_string(),
+            None => options.to_owned(),
+        };
+
         let bucket = Bucket::open(&url, &options)?;
         bucket.require_conditions("an origin")?;
         if !options.is_empty() {
-            GIVEN_OPTIONS.update(|given| drop(given.insert(bucket.url().to_owned(), options)));
+            GIVEN_OPTIONS.update(|given| {
+                given.insert(bucket.url().to_owned(), options);
+            });
         }
         Ok(OriginLocation { bucket, keyfile })
     }
@@ -73,18 +79,23 @@ impl OriginLocation {
     /// `NoOrigin` if there is none, and `Local` if the setting cannot be read.
     pub fn of(store: &Store) -> Result<OriginLocation> {
         let path = store.path().join(NAME);
-        let setting = match read_whole(&**store.disk(), &path, MAX_BYTES) {
+        let bytes = match read_whole(&**store.disk(), &path, MAX_BYTES) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == NotFound => {
                 return Err(SyncError::NoOrigin {
                     path: store.path().to_owned(),
                 });
             }
-            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice::<Value>(&bytes)?)),
+            Err(error) => return Err(SyncError::io(&path, "read")(error)),
         };
-        let setting = setting.map_err(SyncError::io(&path, "read"))?;
-        let [url, options, keyfile] =
-            ["url", "options", KEYFILE].map(|name| setting[name].as_str());
-        let url = url.unwrap_or_default();
+        let setting: Value = serde_json::from_slice(&bytes)
+            .map_err(std::io::Error::from)
+            .map_err(SyncError::io(&path, "read"))?;
+        let url = setting["url"].as_str().unwrap_or_default();
+        let options = setting["options"].as_str();
+        let keyfile = setting[KEYFILE].as_str();
+
+        // The file has no secrets, so prefer the options that this process was given.
         let given = GIVEN_OPTIONS.get().remove(url);
         let bucket = Bucket::open(url, given.as_deref().or(options).unwrap_or_default())?;
         bucket.require_conditions("an origin")?;
@@ -104,19 +115,20 @@ impl OriginLocation {
         let disk = &**store.disk();
         let path = store.path().join(NAME);
         replace_whole(disk, &path, |file| {
-            file.write_all_at(setting.to_string().as_bytes(), 0)
-                .and_then(|()| file.sync_data())
+            file.write_all_at(setting.to_string().as_bytes(), 0)?;
+            file.sync_data()
         })
-        .and_then(|()| disk.sync_directory(store.path()))
-        .map_err(SyncError::io(&path, "write"))
+        .map_err(SyncError::io(&path, "write"))?;
+        disk.sync_directory(store.path())
+            .map_err(SyncError::io(&path, "write"))
     }
 
     /// Returns the key in `keyfile`, or else that of `default`.
     pub(crate) fn key(&self, default: &KeyChoice) -> Result<Option<GivenKey>> {
-        let choice = self.keyfile.as_deref().map_or_else(
-            || default.clone(),
-            |path| KeyChoice::of_parameter(Some(path)),
-        );
+        let choice = match self.keyfile.as_deref() {
+            Some(path) => KeyChoice::of_parameter(Some(path)),
+            None => default.clone(),
+        };
         choice
             .find()
             .map_err(|reason| SyncError::mismatch(self.url(), format!("needs a key, but {reason}")))

@@ -16,6 +16,7 @@ use crate::tracking::label;
 /// Receives the completed and the total bytes of a large commit.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
 
+/// Encodes, uploads and downloads the objects of one origin.
 pub(crate) struct Objects<'a> {
     pub location: OriginLocation,
     pub key: Option<MasterKey>,
@@ -52,11 +53,11 @@ impl Objects<'_> {
     ) -> Result<Vec<u8>> {
         let last = self.encode(base, content, header, &mut |header, object| {
             self.count(&object);
-            Ok(self.location.bucket.put(
-                &header.part_name(header.part),
-                object,
-                self.should_continue,
-            )?)
+            let name = header.part_name(header.part);
+            self.location
+                .bucket
+                .put(&name, object, self.should_continue)?;
+            Ok(())
         })?;
         self.count(&last);
         Ok(last)
@@ -79,6 +80,8 @@ impl Objects<'_> {
         Ok((bytes + last.len()) as u64)
     }
 
+    /// Encodes the difference from `base` as objects. Passes each full part to `take_part`, and
+    /// returns the last one.
     fn encode(
         &self,
         base: Option<&Snapshot>,
@@ -86,7 +89,7 @@ impl Objects<'_> {
         header: &mut Header,
         take_part: &mut dyn FnMut(&Header, Vec<u8>) -> Result<()>,
     ) -> Result<Vec<u8>> {
-        let encode = |header: &Header, pages: Pages| -> Result<Vec<u8>> {
+        let encode_part = |header: &Header, pages: Pages| -> Result<Vec<u8>> {
             let store = content.store();
             let nonce = fresh_nonce(
                 random(store)?,
@@ -95,8 +98,11 @@ impl Objects<'_> {
             );
             Ok(pages.encode(header, self.key.as_ref().map(|key| (key, nonce))))
         };
-        let all = || Ok((1..=content.page_count()).map(PageNo).collect());
-        let numbers = base.map_or_else(all, |base| base.differing_pages(content))?;
+        let numbers = match base {
+            Some(base) => base.differing_pages(content)?,
+            None => (1..=content.page_count()).map(PageNo).collect(),
+        };
+
         let mut pages = Pages::default();
         let page_size = u64::from(header.page_size);
         for (done, no) in numbers.iter().enumerate() {
@@ -106,13 +112,13 @@ impl Objects<'_> {
                 pages.push(*no, &old, &new);
             }
             if pages.byte_count() >= PART_BYTES {
-                take_part(header, encode(header, std::mem::take(&mut pages))?)?;
+                take_part(header, encode_part(header, std::mem::take(&mut pages))?)?;
                 header.part += 1;
                 content.release();
                 (self.progress)(done as u64 * page_size, numbers.len() as u64 * page_size);
             }
         }
-        encode(header, pages)
+        encode_part(header, pages)
     }
 
     /// Applies the object `name`, which has `header`, and its earlier parts to `base`.
@@ -145,6 +151,7 @@ impl Objects<'_> {
         Ok(transaction)
     }
 
+    /// Verifies one object, and writes its pages to `transaction`.
     fn write_pages(
         &self,
         transaction: &mut Transaction,
@@ -153,20 +160,26 @@ impl Objects<'_> {
         expected: &Header,
     ) -> Result<()> {
         let bucket = &self.location.bucket;
-        let failed = |why| bucket.unreadable(name, why);
-        if Header::verify(object).map_err(failed)? != *expected {
+        let unreadable = |why| bucket.unreadable(name, why);
+        if Header::verify(object).map_err(unreadable)? != *expected {
             return Err(bucket.corrupt(name, "it belongs to another commit").into());
         }
+
         let base = transaction.base().clone();
-        for change in Pages::decode(object, self.key.as_ref())
-            .map_err(failed)?
-            .iter(expected.page_size)
-        {
-            let page = change.apply(&base_page(Some(&base), change.page_no())?);
-            let page = page.filter(|_| (1..=expected.page_count).contains(&change.page_no().0));
-            let page = page
-                .ok_or_else(|| bucket.corrupt(name, "a page does not fit the tracking branch"))?;
-            transaction.write(change.page_no(), &page)?;
+        let pages = Pages::decode(object, self.key.as_ref()).map_err(unreadable)?;
+        for change in pages.iter(expected.page_size) {
+            let no = change.page_no();
+            let old = base_page(Some(&base), no)?;
+            match change.apply(&old) {
+                Some(page) if (1..=expected.page_count).contains(&no.0) => {
+                    transaction.write(no, &page)?
+                }
+                _ => {
+                    return Err(bucket
+                        .corrupt(name, "a page does not fit the tracking branch")
+                        .into());
+                }
+            }
         }
         self.count(object);
         Ok(())
@@ -191,11 +204,10 @@ pub(crate) fn random(store: &Store) -> Result<u128> {
 /// Returns the page that a change is made from. Page 1 has none, because each clone has its own
 /// counters there.
 fn base_page(base: Option<&Snapshot>, no: PageNo) -> Result<Cow<'_, [u8]>> {
-    let base = base.filter(|base| (2..=base.page_count()).contains(&no.0));
-    Ok(base
-        .map(|base| base.page(no))
-        .transpose()?
-        .unwrap_or_default())
+    match base {
+        Some(base) if (2..=base.page_count()).contains(&no.0) => Ok(base.page(no)?),
+        _ => Ok(Cow::Borrowed(&[])),
+    }
 }
 
 /// Returns the header of an object, or `None` if the origin does not have it.
@@ -204,27 +216,30 @@ pub(crate) fn read_header(
     name: &str,
     should_continue: ShouldContinue<'_>,
 ) -> Result<Option<Header>> {
-    match location
+    let bytes = match location
         .bucket
         .get_range(name, 0..HEADER as u64, should_continue)
     {
-        Err(error) if error.kind() == Kind::NotFound => Ok(None),
-        bytes => Ok(Some(
-            Header::decode(&bytes?).map_err(|why| location.bucket.unreadable(name, why))?,
-        )),
-    }
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == Kind::NotFound => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let header = Header::decode(&bytes).map_err(|why| location.bucket.unreadable(name, why))?;
+    Ok(Some(header))
 }
 
+/// Fails unless `key` is the one with which the object of `header` is encrypted, if any.
 pub(crate) fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
-    let reason = match (header.key_id, key.map(MasterKey::id)) {
-        (needed, given) if needed == given.map_or(0, |id| id.0) => return Ok(()),
-        (0, _) => "is not encrypted, so it cannot be used with a key".to_owned(),
-        (needed, _) => {
-            format!(
-                r#"is encrypted with key {}: name that key with the option {{"keyfile": "PATH"}}"#,
-                KeyId(needed)
-            )
-        }
+    if header.key_id == key.map_or(0, |key| key.id().0) {
+        return Ok(());
+    }
+    let reason = if header.key_id == 0 {
+        "is not encrypted, so it cannot be used with a key".to_owned()
+    } else {
+        format!(
+            r#"is encrypted with key {}: name that key with the option {{"keyfile": "PATH"}}"#,
+            KeyId(header.key_id)
+        )
     };
     Err(SyncError::mismatch(url, reason))
 }

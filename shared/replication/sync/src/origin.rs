@@ -24,6 +24,8 @@ const PUSH_TAG: &str = "maniac/push/";
 const COPY_TAG: &str = "maniac/pushed-by-copy";
 /// The most commits that are requested at once.
 const MAX_BATCH: u64 = 16;
+/// How long a sync waits for the write lock of the tracking branch.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The amount that an [`Origin`] has downloaded and uploaded.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,14 +60,11 @@ impl<'a> Origin<'a> {
         should_continue: ShouldContinue<'a>,
         progress: Progress<'a>,
     ) -> Result<Origin<'a>> {
-        let key = location
-            .key(
-                store
-                    .log()
-                    .keys()
-                    .map_or(&KeyChoice::None, |keys| keys.choice()),
-            )?
-            .map(|given| given.key);
+        let store_key = store
+            .log()
+            .keys()
+            .map_or(&KeyChoice::None, |keys| keys.choice());
+        let key = location.key(store_key)?.map(|given| given.key);
         if key.is_some() != store.is_encrypted() {
             let reason = "must be encrypted if and only if the store is: an encrypted store needs its key, as for opening it";
             return Err(SyncError::mismatch(location.url(), reason));
@@ -103,15 +102,17 @@ impl<'a> Origin<'a> {
     /// `Mismatch` if it has other content. `Remote` if the server lacks conditional writes.
     pub fn adopt(&self) -> Result<()> {
         let tracking = Tracking::read(&self.store)?;
-        match tracking.as_ref().filter(|tracking| tracking.commits() > 0) {
-            Some(tracking) => self.check_has(tracking.position)?,
-            None => {
-                self.check_unused()?;
-                // Later pushes keep the mode, because several users may share the origin.
-                if let Some(folder) = self.objects.location.bucket.folder() {
-                    folder.create_for(self.store.path())?;
-                    folder.restrict_to(self.store.path())?;
-                }
+        if let Some(tracking) = &tracking
+            && tracking.commits() > 0
+        {
+            self.check_has(tracking.position)?;
+        } else {
+            self.check_unused()?;
+            // Set the folder's mode now. Later pushes keep it, because several users may share the
+            // origin.
+            if let Some(folder) = self.objects.location.bucket.folder() {
+                folder.create_for(self.store.path())?;
+                folder.restrict_to(self.store.path())?;
             }
         }
         probe(&self.objects.location.bucket, self.should_continue)?;
@@ -129,6 +130,7 @@ impl<'a> Origin<'a> {
         Ok(())
     }
 
+    /// Fails if the location has a backup, or a first commit that this store has not pushed.
     fn check_unused(&self) -> Result<()> {
         if maniac_remote::has_backup(&self.objects.location.bucket, self.should_continue)? {
             return Err(self.mismatch("has a backup from maniac_remote: push to another prefix"));
@@ -139,6 +141,7 @@ impl<'a> Origin<'a> {
         }
     }
 
+    /// Fails unless the origin has the commit at `position`, encrypted with this store's key.
     fn check_has(&self, position: Position) -> Result<()> {
         match self.objects.read_header(&commit_name(position.sequence))? {
             Some(header) if header.position == position => self.check_key(&header),
@@ -174,20 +177,20 @@ impl<'a> Origin<'a> {
         if position.sequence > 0 {
             self.check_has(position)?;
         }
+
+        // The number of new commits is unknown, so request batches of doubling size until one is
+        // incomplete.
+        let bucket = &self.objects.location.bucket;
         let mut batch = 1;
         loop {
             let names = (1..=batch)
                 .map(|n| commit_name(position.sequence + n))
                 .collect();
             let end = position.sequence + batch;
-            for object in self
-                .objects
-                .location
-                .bucket
-                .get_all(names, self.should_continue)?
-                .into_iter()
-                .map_while(|object| object)
-            {
+            for object in bucket.get_all(names, self.should_continue)? {
+                let Some(object) = object else {
+                    break;
+                };
                 position = self.apply(position, &object)?;
             }
             if position.sequence < end {
@@ -209,28 +212,33 @@ impl<'a> Origin<'a> {
         Ok(())
     }
 
+    /// Adds the commit after `parent` to the tracking branch, and returns its position.
     fn apply(&self, parent: Position, object: &[u8]) -> Result<Position> {
         let name = commit_name(parent.sequence + 1);
         let header = Header::verify(object)
             .map_err(|why| self.objects.location.bucket.unreadable(&name, why))?;
-        if (header.position.sequence, header.parent_id) != (parent.sequence + 1, parent.id) {
+        if header.position.sequence != parent.sequence + 1 || header.parent_id != parent.id {
             return Err(self.unrelated());
         }
         self.check_key(&header)?;
+
+        // This store has pushed the commit without learning the outcome, so it has the pages.
         if let Some(pushed) = self.pushed_snapshot(header.position)? {
-            return self
-                .record_push(header.position, &pushed)
-                .map(|()| header.position);
+            self.record_push(header.position, &pushed)?;
+            return Ok(header.position);
         }
+
         let writer = self.writer(header.position)?;
         if parent.sequence == 0 && writer.head().page_count() > 0 {
             return Err(self.unrelated());
         }
+        // Any other commit with this store's prefix comes from a copy of the store.
         if header.position.id >> 32 == self.id_prefix() && !self.has_commits_of_copy()? {
             self.store
                 .refs()
                 .create_tag(COPY_TAG, writer.head().branch(), None)?;
         }
+
         let page_count = writer.head().page_count();
         let before = self.objects.bytes.get();
         let transaction = self
@@ -251,29 +259,25 @@ impl<'a> Origin<'a> {
     /// `PullFirst`, or an error of [`Origin::fetch`]. After `Remote`, the commit may exist; the
     /// next fetch recognizes it.
     pub fn push(&self, tracking: &Tracking, main: &Snapshot, is_upgrade: bool) -> Result<()> {
-        let position = tracking.position.next(
-            self.id_prefix() << 32 | u64::from(random(&self.store)? as u32),
-            is_upgrade,
-        );
+        let id = (self.id_prefix() << 32) | u64::from(random(&self.store)? as u32);
+        let position = tracking.position.next(id, is_upgrade);
+        // The tag keeps this version, and lets a later fetch recognize the commit.
         self.store.refs().create_tag(
             &tag_name(position),
             main.branch(),
             Some(VersionRef::Version(main.version())),
         )?;
+
         let bucket = &self.objects.location.bucket;
         let before = self.objects.bytes.get();
         let mut header = self.objects.header(main, position, tracking.position.id);
         let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
         let object = self.objects.upload_parts(base, main, &mut header)?;
-        if bucket
-            .swap(
-                &commit_name(position.sequence),
-                &ObjectVersion::ABSENT,
-                object,
-                self.should_continue,
-            )?
-            .is_some()
-        {
+
+        // The conditional write of the last object decides which clone's commit is the next.
+        let name = commit_name(position.sequence);
+        let created = bucket.swap(&name, &ObjectVersion::ABSENT, object, self.should_continue)?;
+        if created.is_some() {
             self.record_push(position, main)?;
             self.remove_tags(position)?;
             self.budget.spend(
@@ -283,14 +287,19 @@ impl<'a> Origin<'a> {
             );
             return self.compact();
         }
-        // The client repeats a request whose response was lost, so the commit may be this one.
+
+        // The client repeats a request whose response was lost, so the existing commit may be this
+        // one. Fetch it to find out.
         self.fetch()?;
-        match self.objects.read_header(&commit_name(position.sequence))? {
+        match self.objects.read_header(&name)? {
             Some(winner) if winner.position == position => return self.compact(),
-            Some(_) => (0..header.part).try_for_each(|part| {
-                bucket.delete(&header.part_name(part), self.should_continue)
-            })?,
-            // The server has refused two concurrent writes, and this one may still arrive.
+            Some(_) => {
+                for part in 0..header.part {
+                    bucket.delete(&header.part_name(part), self.should_continue)?;
+                }
+            }
+            // The server has refused two concurrent writes, and this one may still arrive, so keep
+            // its parts.
             None => {}
         }
         Err(self.pull_first())
@@ -335,11 +344,10 @@ impl<'a> Origin<'a> {
     /// # Errors
     /// `Local` if the store cannot be written.
     pub fn finish_pull(&self) -> Result<()> {
-        Ok(if self.has_commits_of_copy()? {
-            self.store.refs().drop_tag(COPY_TAG)
-        } else {
-            Ok(())
-        }?)
+        if self.has_commits_of_copy()? {
+            self.store.refs().drop_tag(COPY_TAG)?;
+        }
+        Ok(())
     }
 
     /// Returns the version of `main` from which this store has made a commit, if it has.
@@ -350,14 +358,16 @@ impl<'a> Origin<'a> {
             .tags()?
             .into_iter()
             .find(|tag| tag.name == tag_name(position));
-        Ok(tag
-            .map(|tag| self.store.snapshot(tag.branch, tag.version))
-            .transpose()?)
+        let Some(tag) = tag else {
+            return Ok(None);
+        };
+        Ok(Some(self.store.snapshot(tag.branch, tag.version)?))
     }
 
     /// Advances the tracking branch by a merge, so that a pull does not apply the changes again.
     fn record_push(&self, position: Position, pushed: &Snapshot) -> Result<()> {
-        Ok(self.writer(position)?.fast_forward(pushed).map(drop)?)
+        self.writer(position)?.fast_forward(pushed)?;
+        Ok(())
     }
 
     /// Removes the tags of the pushes that can no longer succeed, or have been recorded.
@@ -374,16 +384,12 @@ impl<'a> Origin<'a> {
         Ok(())
     }
 
+    /// Locks the tracking branch, for a version that is labelled with `position`.
     fn writer(&self, position: Position) -> Result<BranchWriter> {
         let branch = self.store.refs().branch(TRACKING_BRANCH)?.id;
         let stop = || !(self.should_continue)();
-        let mut writer = BranchWriter::lock(
-            self.process,
-            &self.store,
-            branch,
-            Duration::from_secs(60),
-            &stop,
-        )?;
+        let mut writer =
+            BranchWriter::lock(self.process, &self.store, branch, LOCK_TIMEOUT, &stop)?;
         writer.set_label(label(position));
         Ok(writer)
     }

@@ -16,41 +16,39 @@ use crate::tracking::Tracking;
 /// A snapshot is written when a clone costs more than this percentage of the data. The distance
 /// from 200 is the least budget, and so limits how often the data is measured.
 const MAX_COST_PERCENT: u64 = 175;
+/// The hexadecimal digits of the number in an object's name.
+const NUMBER_DIGITS: usize = 16;
 
 pub(crate) struct Snapshots<'s>(pub &'s Objects<'s>);
 
 /// Returns the sequence number or the id with which an object's name in `folder` begins.
 fn number(object: &ListedObject, folder: &str) -> Option<u64> {
-    u64::from_str_radix(object.name.strip_prefix(folder)?.get(..16)?, 16).ok()
+    let digits = object.name.strip_prefix(folder)?.get(..NUMBER_DIGITS)?;
+    u64::from_str_radix(digits, 16).ok()
 }
 
 impl Snapshots<'_> {
-    /// Returns the header of a snapshot's last object, if that is intact and belongs to this history.
+    /// Returns the header of a snapshot's last object, if that is intact and belongs to this
+    /// history.
     fn verify(&self, object: &[u8]) -> Result<Option<Header>> {
-        let Some(header) = Header::verify(object)
-            .ok()
-            .filter(|header| header.is_snapshot)
-        else {
-            return Ok(None);
+        let header = match Header::verify(object) {
+            Ok(header) if header.is_snapshot => header,
+            _ => return Ok(None),
         };
-        let commit = self.0.read_header(&commit_name(header.position.sequence))?;
-        Ok(commit
-            .is_some_and(|commit| commit.position == header.position)
-            .then_some(header))
+        match self.0.read_header(&commit_name(header.position.sequence))? {
+            Some(commit) if commit.position == header.position => Ok(Some(header)),
+            _ => Ok(None),
+        }
     }
 
     /// Downloads the snapshot into an empty database. Returns `None` if there is no usable one.
     pub(crate) fn download(&self, empty: &Snapshot) -> Result<Option<(Header, Transaction)>> {
-        let mut failed = None;
-        while let Some((object, _)) = self
-            .0
-            .location
-            .bucket
-            .get(SNAPSHOT, self.0.should_continue)?
-        {
+        let bucket = &self.0.location.bucket;
+        let mut failed_header = None;
+        while let Some((object, _)) = bucket.get(SNAPSHOT, self.0.should_continue)? {
             let Some(header) = self
                 .verify(&object)?
-                .filter(|header| failed != Some(*header))
+                .filter(|header| failed_header != Some(*header))
             else {
                 tracing::warn!(
                     url = self.0.location.url(),
@@ -60,8 +58,9 @@ impl Snapshots<'_> {
             };
             self.0.bytes.set(0);
             match self.0.download(empty, SNAPSHOT, &object, &header) {
-                // Another clone may have replaced the snapshot, and deleted its parts.
-                Err(SyncError::Remote(RemoteError::Corrupt { .. })) => failed = Some(header),
+                // Another clone may have replaced the snapshot and deleted its parts, so try again.
+                // Only a second failure of the same snapshot is corruption.
+                Err(SyncError::Remote(RemoteError::Corrupt { .. })) => failed_header = Some(header),
                 transaction => return Ok(Some((header, transaction?))),
             }
         }
@@ -78,11 +77,10 @@ impl Snapshots<'_> {
         else {
             return Ok((0, ObjectVersion::ABSENT));
         };
-        Ok((
-            self.verify(&object)?
-                .map_or(0, |header| header.position.sequence),
-            version,
-        ))
+        let sequence = self
+            .verify(&object)?
+            .map_or(0, |header| header.position.sequence);
+        Ok((sequence, version))
     }
 
     /// Makes the tracking branch the snapshot if a clone costs too much. Returns the new budget.
@@ -98,21 +96,29 @@ impl Snapshots<'_> {
         };
         let data = self.0.measure(&tracking.snapshot, header)?;
         let mut cost = self.cost(&listed, sequence)?;
+
         if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {
             let last = self.0.upload_parts(None, &tracking.snapshot, &mut header)?;
             // A snapshot never replaces a newer one, whose writer may have deleted these parts.
             while sequence < tracking.commits() {
-                (sequence, version) =
-                    match bucket.swap(SNAPSHOT, &version, last.clone(), should_continue)? {
-                        Some(written) => (tracking.commits(), written),
-                        None => match self.current()? {
-                            (_, unchanged) if unchanged == version => return Ok(0),
-                            changed => changed,
-                        },
-                    };
+                let swapped = bucket.swap(SNAPSHOT, &version, last.clone(), should_continue)?;
+                if swapped.is_some() {
+                    sequence = tracking.commits();
+                    break;
+                }
+                let (current_sequence, current_version) = self.current()?;
+                if current_version == version {
+                    // The write was refused although nothing has changed. Leave no budget, so that
+                    // the next push tries again.
+                    return Ok(0);
+                }
+                sequence = current_sequence;
+                version = current_version;
             }
             cost = data;
         }
+
+        // Delete the parts of older snapshots.
         for part in listed
             .iter()
             .filter(|object| number(object, "snapshots/").is_some_and(|of| of < sequence))
@@ -125,18 +131,21 @@ impl Snapshots<'_> {
     /// Returns the bytes that a clone downloads if it starts from the snapshot of commit `start`.
     fn cost(&self, listed: &[ListedObject], start: u64) -> Result<u64> {
         let mut bytes = 0;
+        // A part is named by its commit's id, so its header must supply the sequence number.
         let mut sequences = HashMap::new();
         for object in listed {
-            let id = number(object, "parts/");
-            if let Some(id) = id.filter(|id| !sequences.contains_key(id)) {
-                sequences.insert(
-                    id,
-                    self.0
-                        .read_header(&object.name)?
-                        .map(|header| header.position.sequence),
-                );
-            }
-            let commit = id.map_or(number(object, "commits/"), |id| sequences[&id]);
+            let commit = match number(object, "parts/") {
+                None => number(object, "commits/"),
+                Some(id) => match sequences.get(&id) {
+                    Some(sequence) => *sequence,
+                    None => {
+                        let header = self.0.read_header(&object.name)?;
+                        let sequence = header.map(|header| header.position.sequence);
+                        sequences.insert(id, sequence);
+                        sequence
+                    }
+                },
+            };
             if commit > Some(start)
                 || object.name == SNAPSHOT
                 || number(object, "snapshots/") == Some(start)

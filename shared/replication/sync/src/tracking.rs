@@ -85,6 +85,7 @@ pub fn is_upgrade(parent: &Snapshot, commit: &Snapshot) -> Result<bool> {
     Ok(position(label_of(parent)?).next(commit.id, true) == commit)
 }
 
+/// Decodes a label, whose lower half is the sequence number and whose upper half is the id.
 fn position(label: Label) -> Position {
     let label = u128::from_le_bytes(label);
     Position {
@@ -94,5 +95,5 @@ fn position(label: Label) -> Position {
 }
 
 pub(crate) fn label(position: Position) -> Label {
-    (u128::from(position.id) << 64 | u128::from(position.sequence)).to_le_bytes()
+    ((u128::from(position.id) << 64) | u128::from(position.sequence)).to_le_bytes()
 }
