@@ -56,6 +56,7 @@ impl ChangeFinder {
         if objects_of(self.schema()) != objects {
             return Ok(None);
         }
+
         let mut changes = Changes::new();
         let mut reader = Reader::new(&captured.changeset);
         while let Some(item) = reader.next() {
@@ -71,8 +72,12 @@ impl ChangeFinder {
                 .map(|(_, value)| value.unwrap_or_default().into_owned())
                 .collect();
             let keys = changes.entry(header.name.to_owned()).or_default();
-            keys.old.extend(change.old.map(|_| key.clone()));
-            keys.new.extend(change.new.map(|_| key));
+            if change.old.is_some() {
+                keys.old.push(key.clone());
+            }
+            if change.new.is_some() {
+                keys.new.push(key);
+            }
         }
         Ok(Some(changes))
     }

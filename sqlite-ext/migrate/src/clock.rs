@@ -12,7 +12,8 @@ pub fn script_time_ms() -> Option<i64> {
     STOPPED_AT.get()
 }
 
-/// Keeps the clock of this thread stopped until it is dropped.
+/// Keeps the clock of this thread stopped until it is dropped. It then restores the earlier state,
+/// which it holds.
 pub(crate) struct StoppedClock(Option<i64>);
 
 impl StoppedClock {

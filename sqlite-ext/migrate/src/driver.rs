@@ -49,7 +49,7 @@ pub struct Migration<'o> {
 }
 
 /// What the rounds of a replay share.
-struct Session {
+struct ReplaySession {
     plan: Plan,
     target: Connection,
     finder: ChangeFinder,
@@ -88,17 +88,16 @@ impl<'o> Migration<'o> {
         observer: Observer<'o>,
     ) -> Result<Migration<'o>> {
         let store = &branch.store;
-        if let Some(file) = store
-            .followed_file()
-            .path()?
-            .filter(|_| branch.id == BranchId::MAIN)
+        if let Some(file) = store.followed_file().path()?
+            && branch.id == BranchId::MAIN
         {
             return Err(maniac_connection::ConnectionError::Followed { file }.into());
         }
+
         let _lock = TaskLock::wait(store.log(), Task::Migrate, observer.should_continue)?;
         let source = &branch.head()?;
-        if let Some(record) =
-            latest(source, name)?.filter(|record| record.state != MigrationState::Failed)
+        if let Some(record) = latest(source, name)?
+            && record.state != MigrationState::Failed
             && !is_undone(&record, source, observer)?
         {
             let is_same_setting =
@@ -113,15 +112,14 @@ impl<'o> Migration<'o> {
                 _lock,
             });
         }
-        let name = name.to_owned();
-        let script = script.to_owned();
-        let state = MigrationState::Created;
+
+        // Analyze the script before anything is stored, so that a refused one leaves no trace.
         let mut record = Record {
             store: store.clone(),
-            name,
+            name: name.to_owned(),
             source: source.branch(),
-            script,
-            state,
+            script: script.to_owned(),
+            state: MigrationState::Created,
             percent: 0,
             error: None,
             foreign_keys,
@@ -152,7 +150,10 @@ impl<'o> Migration<'o> {
     /// `Held` if a row written since the start is rejected. After `Failed`, no step can succeed.
     pub fn prepare(&mut self) -> Result<MigrationState> {
         if self.record.state != MigrationState::Completed {
-            self.recording_errors(|migration| migration.catch_up().map(drop))?;
+            self.recording_errors(|migration| {
+                migration.catch_up()?;
+                Ok(())
+            })?;
         }
         Ok(self.record.state)
     }
@@ -175,9 +176,12 @@ impl<'o> Migration<'o> {
         };
         if migration.record.state == MigrationState::Completed {
             let is_undone = is_undone(&migration.record, &head, observer)?;
-            let version = head.merge_of(&migration.migrated()?).filter(|_| !is_undone);
-            return version.ok_or_else(|| MigrateError::Undone { name: name.into() });
+            return match head.merge_of(&migration.migrated()?) {
+                Some(version) if !is_undone => Ok(version),
+                _ => Err(MigrateError::Undone { name: name.into() }),
+            };
         }
+
         migration.recording_errors(|migration| {
             let mut session = migration.catch_up()?;
             migration.set_state(MigrationState::Cutover)?;
@@ -185,9 +189,8 @@ impl<'o> Migration<'o> {
             migration.replay(&mut session, writer.head())?;
             let version = writer.fast_forward(&migration.migrated()?)?;
             tracing::info!(%version, "a migration has cut over");
-            migration
-                .set_state(MigrationState::Completed)
-                .map(|()| version)
+            migration.set_state(MigrationState::Completed)?;
+            Ok(version)
         })
     }
 
@@ -196,12 +199,11 @@ impl<'o> Migration<'o> {
     /// # Errors
     /// `LostWrites` or `SchemaChanged` if the cutover cannot be undone. Nothing changes then.
     pub fn roll_back(self) -> Result<Version> {
-        let undo = self.record.head_of(&self.record.branch(Role::Undo))?;
-        let is_undone = undo
-            .map(|undo| self.record.source_head().map(|head| head.merge_of(&undo)))
-            .transpose()?
-            .flatten()
-            .is_some();
+        // An earlier attempt may have switched back, and ended before it removed the migration.
+        let is_undone = match self.record.head_of(&self.record.branch(Role::Undo))? {
+            Some(undo) => self.record.source_head()?.merge_of(&undo).is_some(),
+            None => false,
+        };
         if self.record.state == MigrationState::Completed
             && !is_undone
             && let Err(error) = self.undo()
@@ -218,8 +220,8 @@ impl<'o> Migration<'o> {
     /// # Errors
     /// `Host` if the store cannot be written.
     pub fn remove(&self) -> Result<()> {
-        // Without its state, nothing refers to the rest, which the next migration of this name
-        // removes.
+        // Drop the state first. If a crash leaves the rest, nothing refers to it, and the next
+        // migration of this name removes it.
         for role in [Role::State, Role::Undo, Role::Work] {
             self.drop_branch(&self.record.branch(role))?;
         }
@@ -240,6 +242,9 @@ impl<'o> Migration<'o> {
             Err(error) if matches!(error.kind(), Kind::Input | Kind::Misuse) => error,
             outcome => return outcome,
         };
+
+        // Once the script has run, bad input is a row that the user can still fix, so the migration
+        // is only held.
         let is_held = error.kind() == Kind::Input && self.record.migrated()?.is_some();
         self.record.state = if is_held {
             MigrationState::ReplayingChangesets
@@ -254,8 +259,12 @@ impl<'o> Migration<'o> {
                 reason: error.to_string(),
             });
         }
-        self.drop_branch(&self.record.branch(Role::Work))
-            .and(self.untag())?;
+
+        // Attempt both removals, even if the first one fails.
+        let dropped = self.drop_branch(&self.record.branch(Role::Work));
+        let untagged = self.untag();
+        dropped?;
+        untagged?;
         Err(MigrateError::Failed {
             name,
             reason: error.to_string(),
@@ -274,31 +283,36 @@ impl<'o> Migration<'o> {
         save(&self.record)
     }
 
+    /// Returns the head of the work branch, on which the script has run.
     fn migrated(&self) -> Result<Snapshot> {
         self.record
             .migrated()?
             .ok_or_else(|| MigrateError::Diverged("its branch was dropped".into()))
     }
 
-    fn catch_up(&mut self) -> Result<Session> {
+    /// Runs the script unless that has been done, and replays until the work branch is close to
+    /// the source.
+    fn catch_up(&mut self) -> Result<ReplaySession> {
         if self.record.migrated()?.is_none() {
             self.run_script()?;
         }
         if self.record.state != MigrationState::ReadyForCutover {
             self.set_state(MigrationState::ReplayingChangesets)?;
         }
+
         let migrated = self.migrated()?;
         let replayed = self.record.replayed(&migrated)?;
         let plan = plan(&self.record, &replayed)?;
         let target = to_branch(migrated.store(), migrated.branch())?;
         let old = to_snapshot(&replayed)?;
-        let mut session = Session {
+        let mut session = ReplaySession {
             plan,
             target,
             old,
             finder: ChangeFinder::new(replayed)?,
         };
-        let mut fewest = usize::MAX;
+
+        let mut fewest_rows = usize::MAX;
         let mut slow_rounds = 0;
         while slow_rounds < MAX_SLOW_ROUNDS {
             let start = Instant::now();
@@ -306,8 +320,10 @@ impl<'o> Migration<'o> {
             if rows <= CLOSE_ROWS || start.elapsed() <= CLOSE_TIME {
                 break;
             }
-            slow_rounds += u32::from(rows >= fewest);
-            fewest = fewest.min(rows);
+            if rows >= fewest_rows {
+                slow_rounds += 1;
+            }
+            fewest_rows = fewest_rows.min(rows);
         }
         if self.record.state != MigrationState::ReadyForCutover {
             self.set_state(MigrationState::ReadyForCutover)?;
@@ -323,14 +339,16 @@ impl<'o> Migration<'o> {
         let plan = plan(&self.record, &source)?;
         let db = to_branch(fork.store(), fork.branch())?;
         let atomic = Atomic::begin(&db, self.vfs, true)?;
+
+        // Each statement that scans a table is an equal share of the progress.
         let total = plan
             .statements
             .iter()
-            .flat_map(|statement| &statement.scanned_table)
+            .filter(|statement| statement.scanned_table.is_some())
             .count()
             .max(1);
         let mut done = 0;
-        let mut saved = Instant::now();
+        let mut saved_at = Instant::now();
         for statement in &plan.statements {
             let expected = statement
                 .scanned_table
@@ -339,30 +357,34 @@ impl<'o> Migration<'o> {
             let mut steps = 0.0;
             let mut tick = || {
                 steps += f64::from(STEP);
-                self.record.percent = (100.0 * (done as f64 + (steps / expected).min(0.99))
-                    / total as f64)
-                    .min(99.0) as u8;
+                let fraction = (steps / expected).min(0.99);
+                let percent = 100.0 * (done as f64 + fraction) / total as f64;
+                self.record.percent = percent.min(99.0) as u8;
                 (self.observer.report)(MigrationState::ApplyingDdl, self.record.percent);
-                if saved.elapsed() >= SAVE_INTERVAL {
-                    saved = Instant::now();
-                    save(&self.record).unwrap_or_else(
-                        |error| tracing::warn!(kind = ?error.kind(), "cannot store a migration's progress"),
-                    );
+                if saved_at.elapsed() >= SAVE_INTERVAL {
+                    saved_at = Instant::now();
+                    if let Err(error) = save(&self.record) {
+                        tracing::warn!(kind = ?error.kind(), "cannot store a migration's progress");
+                    }
                 }
                 (self.observer.should_continue)()
             };
             watch(&db, &mut tick, || statement.run(&db))?;
-            done += usize::from(statement.scanned_table.is_some());
+            if statement.scanned_table.is_some() {
+                done += 1;
+            }
         }
         Ok(atomic.commit_merge(&source)?)
     }
 
     /// Brings the work branch to `head` of the source, and returns the number of replayed rows.
-    fn replay(&self, session: &mut Session, head: &Snapshot) -> Result<usize> {
+    fn replay(&self, session: &mut ReplaySession, head: &Snapshot) -> Result<usize> {
         if !(self.observer.should_continue)() {
             return Err(MigrateError::Interrupted);
         }
-        // The tag keeps the version until a checkpoint pins it as a merge base, and for a rollback.
+
+        // Move the tag to `head`. It keeps the version until a checkpoint pins it as a merge base,
+        // and for a rollback.
         self.untag()?;
         let tag = self.record.branch(Role::Work);
         head.store().refs().create_tag(
@@ -370,12 +392,13 @@ impl<'o> Migration<'o> {
             self.record.source,
             Some(VersionRef::Version(head.version())),
         )?;
-        let changed = || {
+
+        let schema_changed = || {
             MigrateError::Diverged(
                 "the schema of the source has changed since the start; start it again".into(),
             )
         };
-        let changes = session.finder.advance(head)?.ok_or_else(changed)?;
+        let changes = session.finder.advance(head)?.ok_or_else(schema_changed)?;
         let new = to_snapshot(head)?;
         let atomic = Atomic::begin(&session.target, self.vfs, true)?;
         let replay = Replay {
@@ -400,6 +423,8 @@ impl<'o> Migration<'o> {
         let _clock = StoppedClock::at(self.record.started_ms);
         let store = &self.record.store;
         let name = &self.record.name;
+
+        // The undo branch starts at the source's last version before the cutover.
         let cutover = self.migrated()?;
         let tag = store.refs().resolve(
             self.record.source,
@@ -410,6 +435,8 @@ impl<'o> Migration<'o> {
         let target = to_branch(store, before.branch())?;
         let old = to_snapshot(&cutover)?;
         let mut finder = ChangeFinder::new(cutover)?;
+
+        // Carry the writes since the cutover back, while the source's writers wait.
         let writer = self.lock_source()?;
         let changes = finder
             .advance(writer.head())?
@@ -426,7 +453,8 @@ impl<'o> Migration<'o> {
             return Err(MigrateError::LostWrites(lost));
         }
         atomic.commit_merge(writer.head())?;
-        writer.fast_forward(&store.newest_snapshot(before.branch())?.1)?;
+        let (_, undone) = store.newest_snapshot(before.branch())?;
+        writer.fast_forward(&undone)?;
         Ok(())
     }
 
@@ -456,17 +484,19 @@ impl<'o> Migration<'o> {
 
     fn drop_branch(&self, name: &str) -> Result<()> {
         let store = &self.record.store;
-        Ok(find_branch(store, name)?.map_or(Ok(()), |_| store.refs().drop_branch(name))?)
+        if find_branch(store, name)?.is_some() {
+            store.refs().drop_branch(name)?;
+        }
+        Ok(())
     }
 
     fn untag(&self) -> Result<()> {
         let refs = self.record.store.refs();
         let name = self.record.branch(Role::Work);
-        Ok(if refs.tags()?.iter().any(|tag| tag.name == name) {
-            refs.drop_tag(&name)
-        } else {
-            Ok(())
-        }?)
+        if refs.tags()?.iter().any(|tag| tag.name == name) {
+            refs.drop_tag(&name)?;
+        }
+        Ok(())
     }
 }
 
@@ -475,37 +505,45 @@ impl<'o> Migration<'o> {
 fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
     let store = head.store();
     let has_role = |role: Role, branch: &str| role.migration_of(branch) == Some(name);
-    let own = Record::read(store, head.branch(), name)?;
-    let started = own
-        .as_ref()
-        .map(|own| store.refs().branch(&own.branch(Role::State)))
-        .transpose()?;
+    let local_record = Record::read(store, head.branch(), name)?;
+    let state_branch = match &local_record {
+        Some(record) => Some(store.refs().branch(&record.branch(Role::State))?),
+        None => None,
+    };
+
+    // The last switch is inherited if it is a cutover on another branch, and is newer than this
+    // branch's own migration.
     let switches = head
         .merged_branches(&|branch| has_role(Role::Work, branch) || has_role(Role::Undo, branch));
     let inherited = switches.into_iter().max().filter(|last| {
         has_role(Role::Work, &last.name)
             && last.parent != head.branch()
-            && started.is_none_or(|own| own.fork < last.version)
+            && state_branch.is_none_or(|state| state.fork < last.version)
     });
     let Some(work) = inherited else {
-        return Ok(own);
+        return Ok(local_record);
     };
-    record_of(head, &work)?
-        .map(Some)
-        .ok_or_else(|| MigrateError::EffectUnknown { name: name.into() })
+    match record_of(head, &work)? {
+        Some(record) => Ok(Some(record)),
+        None => Err(MigrateError::EffectUnknown { name: name.into() }),
+    }
 }
 
 /// Returns the completed migration of a work branch, unless it was dropped or replaced.
 fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
     let exists = find_branch(head.store(), &work.name)?.is_some_and(|branch| branch.id == work.id);
-    let Some(name) = Role::Work.migration_of(&work.name).filter(|_| exists) else {
+    if !exists {
+        return Ok(None);
+    }
+    let Some(name) = Role::Work.migration_of(&work.name) else {
         return Ok(None);
     };
     Ok(Record::read(head.store(), work.parent, name)?
         .filter(|record| record.state == MigrationState::Completed))
 }
 
-/// Returns true if the migration was completed and `head` lacks its effect. Fails if that is open.
+/// Returns true if the migration was completed and `head` lacks its effect. Fails if the history
+/// does not show that.
 fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result<bool> {
     if record.state != MigrationState::Completed
         || record.cutover_version()? == Some(head.version())
@@ -516,6 +554,8 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
         name: record.name.clone(),
     };
     let cutover @ [before, after] = &record.around_cutover()?.ok_or_else(unknown)?;
+
+    // Collect the cutovers since this one, newest first, because they may have changed its effect.
     let mut merged = head.merged_branches(&|name| Role::Work.migration_of(name).is_some());
     let mut later = Vec::new();
     merged.sort();
@@ -524,13 +564,13 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
         .rev()
         .take_while(|work| work.id != after.branch())
     {
-        later.extend(
-            record_of(head, work)?
-                .map(|record| record.around_cutover())
-                .transpose()?
-                .flatten(),
-        );
+        if let Some(record) = record_of(head, work)?
+            && let Some(cutover) = record.around_cutover()?
+        {
+            later.push(cutover);
+        }
     }
+
     match effect(
         cutover,
         &plan(record, before)?.changed,
@@ -539,10 +579,12 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
         observer.should_continue,
     )? {
         Effect::Unknown => Err(unknown()),
-        effect => Ok(effect == Effect::Undone),
+        Effect::Undone => Ok(true),
+        Effect::Present => Ok(false),
     }
 }
 
+/// Analyzes the migration's script against the schema of `source`.
 fn plan(record: &Record, source: &Snapshot) -> Result<Plan> {
     let statements = script::parse(&record.script, record.foreign_keys)?;
     Plan::new(
@@ -568,6 +610,6 @@ fn estimate_steps(db: &Connection, statement: &Statement, table: &str) -> f64 {
             Ok(row.get::<_, f64>(0)? * instructions as f64 / 2.0)
         })
     };
-    // The statement itself reports any error.
+    // Ignore an error, because running the statement reports it.
     estimate().unwrap_or(f64::INFINITY).max(1.0)
 }

@@ -51,29 +51,31 @@ pub(crate) fn effect(
 ) -> Result<Effect> {
     let snapshots = cutover.iter().chain([head]).chain(later.iter().flatten());
     let dbs = snapshots.map(to_snapshot).collect::<Result<Vec<_>, _>>()?;
-    for db in dbs.iter() {
+    for db in &dbs {
         db.execute_batch("BEGIN")?;
     }
+
     let schemas = dbs.iter().map(definitions).collect::<Result<Vec<_>>>()?;
     let mut findings = BTreeSet::new();
     for name in schemas[BEFORE].keys().chain(schemas[AFTER].keys()) {
-        findings.extend(classify(&Vec::from_iter(
-            schemas.iter().map(|schema| schema.get(name)),
-        )));
+        let versions = Vec::from_iter(schemas.iter().map(|schema| schema.get(name)));
+        if let Some(finding) = classify(&versions) {
+            findings.insert(finding);
+        }
     }
     let changes_schema = !findings.is_empty();
     for table in tables.iter().filter(|table| !table.starts_with("sqlite_")) {
         findings.extend(compare_rows(&dbs, table, should_continue)?);
     }
-    // The application's own writes can also restore rows, and a rename also removes a table.
+
+    // The application's own writes can also restore rows, and a rename also removes a table. An
+    // undo is therefore certain only if the whole schema, or else all rows, are as before.
     let is_as_before = || -> Result<bool> {
-        Ok(if changes_schema {
-            objects_of(&*schema_of(&cutover[BEFORE])?) == objects_of(&*schema_of(head)?)
-        } else {
-            ChangeFinder::new(cutover[BEFORE].clone())?
-                .advance(head)?
-                .is_some_and(|rows| rows.is_empty())
-        })
+        if changes_schema {
+            return Ok(objects_of(&*schema_of(&cutover[BEFORE])?) == objects_of(&*schema_of(head)?));
+        }
+        let changes = ChangeFinder::new(cutover[BEFORE].clone())?.advance(head)?;
+        Ok(changes.is_some_and(|changes| changes.is_empty()))
     };
     Ok(match Vec::from_iter(findings).as_slice() {
         [Finding::Restored] if is_as_before()? => Effect::Undone,
@@ -88,14 +90,21 @@ fn classify<T: PartialEq>(values: &[Option<T>]) -> Option<Finding> {
     let before = &values[BEFORE];
     let after = &values[AFTER];
     let head = &values[HEAD];
-    let without_later = values[HEAD + 1..].chunks(2).fold(head, |value, later| {
-        if value != after && *value == later[AFTER] {
-            &later[BEFORE]
-        } else {
-            value
+    if before == after {
+        return None;
+    }
+
+    // Take back the changes of the later cutovers, newest first.
+    let mut without_later = head;
+    for later in values[HEAD + 1..].chunks(2) {
+        if without_later != after && *without_later == later[AFTER] {
+            without_later = &later[BEFORE];
         }
-    });
-    (before != after).then_some(match (without_later == after, head == before) {
+    }
+
+    let is_as_after = without_later == after;
+    let is_as_before = head == before;
+    Some(match (is_as_after, is_as_before) {
         (true, false) if after.is_some() => Finding::Kept,
         (true, false) => Finding::Missing,
         (false, true) => Finding::Restored,
@@ -112,13 +121,13 @@ fn definitions(db: &Connection) -> Result<BTreeMap<String, String>> {
          SELECT quote(o.name) || '.' || c.name, c.type \
          FROM o, pragma_table_xinfo(CASE WHEN o.type = 'table' AND o.rootpage THEN o.name ELSE '' END) c",
     )?;
-    let mut all: BTreeMap<String, String> = select
+    let mut definitions: BTreeMap<String, String> = select
         .query_map([], |row| row.try_into())?
         .collect::<Result<_, _>>()?;
     for field in HEADER_FIELDS {
-        all.insert(field.to_owned(), header_field(db, field)?.to_string());
+        definitions.insert(field.to_owned(), header_field(db, field)?.to_string());
     }
-    Ok(all)
+    Ok(definitions)
 }
 
 /// Compares the changed values in the columns that a table has before and after the cutover.
@@ -137,7 +146,8 @@ fn compare_rows(
     if columns.is_empty() {
         return Ok(findings);
     }
-    // VACUUM and rebuilds keep declared keys, but not hidden rowids.
+
+    // VACUUM and rebuilds keep declared keys, but not hidden rowids, so prefer the declared key.
     let is_declared = !layouts[BEFORE].declared_key().is_empty();
     let key_of = |layout: &Layout| {
         if is_declared {
@@ -148,12 +158,18 @@ fn compare_rows(
     };
     let table = quote_identifier(table);
     let key_len = key_of(&layouts[BEFORE]).len();
+
+    // Prepare a lookup by key in each database, unless its table has another kind of key.
     let mut lookups = Vec::new();
     for (db, layout) in dbs.iter().zip(&layouts) {
         let key = key_of(layout);
-        let own = layout.values();
+        if key.len() != key_len {
+            lookups.push(None);
+            continue;
+        }
+        let existing = layout.values();
         let values = Vec::from_iter(columns.iter().map(|name| {
-            if own.contains(name) {
+            if existing.contains(name) {
                 name
             } else {
                 "'(dropped)'"
@@ -164,12 +180,10 @@ fn compare_rows(
             values.join(", "),
             key.join(" IS ? AND ")
         );
-        lookups.push(
-            (key.len() == key_len)
-                .then(|| db.prepare(&sql))
-                .transpose()?,
-        );
+        lookups.push(Some(db.prepare(&sql)?));
     }
+
+    // Compare each row that exists before or after the cutover.
     for side in [BEFORE, AFTER]
         .into_iter()
         .filter(|side| key_of(&layouts[*side]).len() == key_len)
@@ -211,10 +225,12 @@ fn compare_row(
     if (side == AFTER && before.is_some()) || before == read(&mut lookups[AFTER])? {
         return Ok(None);
     }
+
     let mut rows = lookups
         .iter_mut()
         .map(read)
         .collect::<Result<Vec<_>, _>>()?;
+    // Blank the values that the cutover did not change, so that later writes to them don't count.
     if let Some((before, after)) = before.zip(rows[AFTER].clone()) {
         for unchanged in (0..before.len()).filter(|n| before[*n] == after[*n]) {
             for row in rows.iter_mut().flatten() {

@@ -12,22 +12,26 @@ use crate::analysis::Definition;
 use crate::error::Result;
 use crate::layout::{Key, Layout};
 
+/// The signs with which [`References`] counts a row.
+pub(crate) const INSERTED: i64 = 1;
+pub(crate) const DELETED: i64 = -1;
+
 /// The referring or the referenced columns of a foreign key, in lower case.
 #[derive(PartialEq)]
-struct Side {
+struct KeyColumns {
     table: String,
     columns: Vec<String>,
 }
 
-impl Side {
+impl KeyColumns {
     /// Returns the child and the parent of a valid key.
-    fn both(key: &ForeignKey) -> Option<(Side, Side)> {
+    fn both(key: &ForeignKey) -> Option<(KeyColumns, KeyColumns)> {
         let pairs = key
             .columns
             .iter()
             .map(|(from, to)| Some((from, to.as_ref()?)));
         let (from, to): (Vec<_>, Vec<_>) = pairs.collect::<Option<_>>()?;
-        let side = |table: &str, columns: Vec<&String>| Side {
+        let side = |table: &str, columns: Vec<&String>| KeyColumns {
             table: table.to_ascii_lowercase(),
             columns: columns
                 .iter()
@@ -50,6 +54,7 @@ impl Side {
         )
     }
 
+    /// Returns true if the table has a row with these values.
     fn has(&self, db: &Connection, values: &Key) -> rusqlite::Result<bool> {
         db.prepare(&self.query())?
             .exists(params_from_iter(values.iter().map(sql_value)))
@@ -57,22 +62,26 @@ impl Side {
 
     /// Returns the values of a row of this side's table, unless one is NULL.
     fn values(&self, table: &Layout, row: &Row<'_>) -> Option<Key> {
-        let value = |name: &String| Some(base_value(row.get_ref(name.as_str()).ok()?).into_owned());
-        let values = self
-            .columns
-            .iter()
-            .map(|name| value(name).filter(|value| !value.is_null()));
-        table
-            .name
-            .eq_ignore_ascii_case(&self.table)
-            .then(|| values.collect())?
+        if !table.name.eq_ignore_ascii_case(&self.table) {
+            return None;
+        }
+        let mut values = Key::new();
+        for name in &self.columns {
+            let value = base_value(row.get_ref(name.as_str()).ok()?).into_owned();
+            if value.is_null() {
+                return None;
+            }
+            values.push(value);
+        }
+        Some(values)
     }
 }
 
+/// A foreign key that a replay or a rollback must check itself.
 #[derive(PartialEq)]
 pub(crate) struct CheckedKey {
-    child: Side,
-    parent: Side,
+    child: KeyColumns,
+    parent: KeyColumns,
 }
 
 impl CheckedKey {
@@ -82,12 +91,12 @@ impl CheckedKey {
         db: &Connection,
         tables: &BTreeSet<String>,
     ) -> Result<Vec<CheckedKey>> {
-        let known = CheckedKey::declared(other)?;
+        let other_keys = CheckedKey::declared(other)?;
         let mut keys = CheckedKey::declared(db)?;
         keys.retain(|key| {
             let is_involved =
                 tables.contains(&key.child.table) || tables.contains(&key.parent.table);
-            (is_involved || !known.contains(key)) && db.prepare(&key.parent.query()).is_ok()
+            (is_involved || !other_keys.contains(key)) && db.prepare(&key.parent.query()).is_ok()
         });
         Ok(keys)
     }
@@ -96,7 +105,7 @@ impl CheckedKey {
         let keys = ForeignKey::all(db, "main")?;
         Ok(keys
             .iter()
-            .filter_map(Side::both)
+            .filter_map(KeyColumns::both)
             .map(|(child, parent)| CheckedKey { child, parent })
             .collect())
     }
@@ -109,7 +118,8 @@ impl CheckedKey {
         let operand = |(from, to): (&String, &String)| {
             let from = child.column(from)?;
             let to = parent.column(to)?;
-            // A plus sign removes the column's own affinity, but also rules out its index.
+            // A plus sign removes the column's own affinity, but also rules out its index, so add
+            // it only where the affinities would compare differently.
             let sign = if from.affinity == to.affinity || is_numeric(to.affinity) {
                 ""
             } else {
@@ -137,7 +147,8 @@ impl CheckedKey {
         };
         let columns = column_list(&self.parent.columns);
         let parent = quote_identifier(&self.parent.table);
-        // The table has the affinities of the referenced columns.
+
+        // Copy the removed keys into a table that has the affinities of the referenced columns.
         db.execute_batch(&format!(
             "CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"
         ))?;
@@ -147,6 +158,7 @@ impl CheckedKey {
         for values in removed {
             insert.execute(params_from_iter(values.iter().map(sql_value)))?;
         }
+
         let layout = Layout::read(db, &self.child.table, false)?;
         let stored = layout.values().join(", ");
         let referring = column_list(&self.child.columns);
@@ -212,6 +224,7 @@ struct Balance {
 /// Collects the references that a round adds, and the referenced rows that it removes.
 pub(crate) struct References<'p> {
     keys: &'p [CheckedKey],
+    /// By the index of the key and its encoded value.
     balances: BTreeMap<(usize, Vec<u8>), Balance>,
 }
 
@@ -232,31 +245,30 @@ impl<'p> References<'p> {
         sign: i64,
     ) -> Result<()> {
         let name = table.to_ascii_lowercase();
-        if self
+        let is_involved = self
             .keys
             .iter()
-            .any(|key| key.child.table == name || key.parent.table == name)
-        {
-            let layout = Layout::read(db, table, true)?;
-            let mut select = layout.select_by_key(db)?;
-            for key in keys {
-                if let Some(row) = select
-                    .query(params_from_iter(key.iter().map(sql_value)))?
-                    .next()?
-                {
-                    self.count(&layout, row, sign);
-                }
+            .any(|key| key.child.table == name || key.parent.table == name);
+        if !is_involved {
+            return Ok(());
+        }
+        let layout = Layout::read(db, table, true)?;
+        let mut select = layout.select_by_key(db)?;
+        for key in keys {
+            let mut rows = select.query(params_from_iter(key.iter().map(sql_value)))?;
+            if let Some(row) = rows.next()? {
+                self.count(&layout, row, sign);
             }
         }
         Ok(())
     }
 
-    /// Counts an inserted row with the `sign` 1, and a deleted one with -1.
+    /// Counts a row, whose `sign` is [`INSERTED`] or [`DELETED`].
     pub(crate) fn count(&mut self, table: &Layout, row: &Row<'_>, sign: i64) {
         for (n, key) in self.keys.iter().enumerate() {
             if let Some(values) = key.child.values(table, row) {
                 let balance = self.balance(n, values);
-                balance.children = balance.children + sign;
+                balance.children += sign;
                 balance.child = table.describe(row);
             }
             if let Some(values) = key.parent.values(table, row) {
@@ -278,27 +290,22 @@ impl<'p> References<'p> {
     pub(crate) fn orphans(self, db: &Connection) -> Result<Vec<Orphan<'p>>> {
         let mut orphans = Vec::new();
         let mut removed = BTreeMap::<usize, Vec<Key>>::new();
-        for (
-            (n, _),
-            Balance {
-                values,
-                children,
-                parents,
-                child,
-            },
-        ) in self.balances
-        {
+        for ((n, _), balance) in self.balances {
             let key = &self.keys[n];
-            if (children <= 0 && parents >= 0) || key.parent.has(db, &values)? {
+            let has_new_child = balance.children > 0;
+            let has_lost_parent = balance.parents < 0;
+            if !(has_new_child || has_lost_parent) || key.parent.has(db, &balance.values)? {
                 continue;
-            } else if children > 0 {
+            }
+            if has_new_child {
                 orphans.push(Orphan {
                     key,
-                    row: child,
-                    values,
+                    row: balance.child,
+                    values: balance.values,
                 });
             } else {
-                removed.entry(n).or_default().push(values);
+                // No counted row refers to this value, but an unchanged one may.
+                removed.entry(n).or_default().push(balance.values);
             }
         }
         for (n, values) in removed {

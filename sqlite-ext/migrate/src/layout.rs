@@ -34,42 +34,48 @@ impl Layout {
     /// arbitrary.
     pub(crate) fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
         let mut query = db.prepare("SELECT name, pk > 0, hidden FROM pragma_table_xinfo(?)")?;
-        let all = query.query_map([name], |row| {
-            Ok((
-                Column {
-                    name: row.get(0)?,
-                    is_in_key: row.get(1)?,
-                },
-                row.get::<_, u8>(2)?,
-            ))
-        })?;
-        let all: Vec<(Column, u8)> = all.collect::<Result<_, _>>()?;
+        let mut all_columns = Vec::new();
+        let mut rows = query.query([name])?;
+        while let Some(row) = rows.next()? {
+            let column = Column {
+                name: row.get(0)?,
+                is_in_key: row.get(1)?,
+            };
+            let is_hidden = row.get::<_, u8>(2)? != 0;
+            all_columns.push((column, is_hidden));
+        }
+
+        // Find a name of the rowid that no column has taken. Selecting it fails only WITHOUT ROWID.
         let free = ROWID_NAMES.iter().find(|rowid| {
-            all.iter()
+            all_columns
+                .iter()
                 .all(|(column, _)| !column.name.eq_ignore_ascii_case(rowid))
         });
         let free = free.ok_or_else(|| MigrateError::HiddenRowid {
             table: name.to_owned(),
         })?;
-        let rowid = db
+        let has_rowid = db
             .prepare(&format!("SELECT {free} FROM {}", quote_identifier(name)))
-            .is_ok()
-            .then(|| free.to_string());
-        let columns: Vec<Column> = all
+            .is_ok();
+        let rowid = has_rowid.then(|| free.to_string());
+        let columns: Vec<Column> = all_columns
             .into_iter()
-            .filter(|(_, hidden)| *hidden == 0)
+            .filter(|(_, is_hidden)| !is_hidden)
             .map(|(column, _)| column)
             .collect();
+
+        // A primary key without an index of its own is the INTEGER PRIMARY KEY.
         let has_key_index: bool = db.query_row(
             "SELECT count(*) FROM pragma_index_list(?) WHERE origin = 'pk'",
             [name],
             |row| row.get(0),
         )?;
-        let id = columns
-            .iter()
-            .position(|column| column.is_in_key)
-            .filter(|_| rowid.is_some() && !has_key_index);
-        let copies_rowid = keeps_rowids && rowid.is_some() && id.is_none();
+        let id = if has_rowid && !has_key_index {
+            columns.iter().position(|column| column.is_in_key)
+        } else {
+            None
+        };
+        let copies_rowid = keeps_rowids && has_rowid && id.is_none();
         Ok(Layout {
             name: name.to_owned(),
             columns,
@@ -90,22 +96,26 @@ impl Layout {
 
     /// Returns the quoted names of the copied values.
     pub(crate) fn values(&self) -> Vec<String> {
-        let rowid = self.rowid.clone().filter(|_| self.copies_rowid);
-        rowid
-            .into_iter()
-            .chain(
-                self.columns
-                    .iter()
-                    .map(|column| quote_identifier(&column.name)),
-            )
-            .collect()
+        let mut names = Vec::with_capacity(self.columns.len() + 1);
+        if self.copies_rowid
+            && let Some(rowid) = &self.rowid
+        {
+            names.push(rowid.clone());
+        }
+        names.extend(
+            self.columns
+                .iter()
+                .map(|column| quote_identifier(&column.name)),
+        );
+        names
     }
 
     /// Returns the quoted names that a [`Key`] has values for.
     pub(crate) fn key(&self) -> Vec<String> {
-        self.rowid
-            .clone()
-            .map_or_else(|| self.declared_key(), |rowid| vec![rowid])
+        match &self.rowid {
+            Some(rowid) => vec![rowid.clone()],
+            None => self.declared_key(),
+        }
     }
 
     /// Returns the quoted names of the primary key's columns.
@@ -179,11 +189,10 @@ impl Layout {
             self.quoted_name(),
             self.has_key()
         ))?;
-        keys.into_iter().try_for_each(|key| {
-            delete
-                .execute(params_from_iter(key.iter().map(sql_value)))
-                .map(drop)
-        })
+        for key in keys {
+            delete.execute(params_from_iter(key.iter().map(sql_value)))?;
+        }
+        Ok(())
     }
 
     /// Copies those of the rows that exist.
@@ -195,30 +204,27 @@ impl Layout {
     ) -> rusqlite::Result<()> {
         let mut select = self.select_by_key(from)?;
         let mut insert = self.insert(to)?;
-        keys.into_iter().try_for_each(|key| {
+        for key in keys {
+            let parameters = params_from_iter(key.iter().map(sql_value));
             select
-                .query_row(params_from_iter(key.iter().map(sql_value)), |row| {
-                    pass(row, &mut insert)
-                })
-                .optional()
-                .map(drop)
-        })
+                .query_row(parameters, |row| pass(row, &mut insert))
+                .optional()?;
+        }
+        Ok(())
     }
 
     /// Describes a row of [`Layout::select_all`] by its key, or by all values if it has none.
     pub(crate) fn describe(&self, row: &Row<'_>) -> String {
         let mut object = maniac_base::JsonObject::default();
         let has_key = self.columns.iter().any(|column| column.is_in_key);
-        for (n, column) in self
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(_, column)| column.is_in_key || !has_key)
-        {
-            object.add(
-                &column.name,
-                &base_value(row.get_ref_unwrap(n + usize::from(self.copies_rowid))),
-            );
+        let first_column = usize::from(self.copies_rowid);
+        for (n, column) in self.columns.iter().enumerate() {
+            if column.is_in_key || !has_key {
+                object.add(
+                    &column.name,
+                    &base_value(row.get_ref_unwrap(first_column + n)),
+                );
+            }
         }
         object.finish()
     }
@@ -231,7 +237,8 @@ impl Layout {
     }
 }
 
-/// Compares columns with numbered parameters. The first comparison can use indexes.
+/// Compares columns with numbered parameters. The first comparison can use indexes, and the second
+/// one ignores collations and affinities.
 fn is_exactly(columns: &[String]) -> String {
     let list = |item: &dyn Fn(&str, usize) -> String| {
         columns

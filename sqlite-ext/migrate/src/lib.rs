@@ -6,6 +6,13 @@
 //!   work         ●━━━━━━━━●━━━━━━━━●──●            ━: the script
 //! ```
 //!
+//! Start from [`Migration`]. [`Migration::create`] analyzes a script, [`Migration::prepare`] runs
+//! it and catches up, [`Migration::cut_over`] switches the source, and [`Migration::roll_back`]
+//! undoes that. The crate leaves the SQL functions that call these to the extension, the stored
+//! record to `maniac-history`, and connections to `maniac-sqlite-host`.
+//!
+//! The modules, in the order of a migration:
+//!
 //! - `sections` and `script` find the statements. `analysis` derives a `plan` from them, whose
 //!   `link`s say which rows belong together.
 //! - `slice` follows the links from changed rows, `scratch` runs the script on those rows in

@@ -55,7 +55,7 @@ impl Selection {
             layout
                 .columns
                 .iter()
-                .any(|one| one.is_in_key && one.name.eq_ignore_ascii_case(name))
+                .any(|column| column.is_in_key && column.name.eq_ignore_ascii_case(name))
         };
         let lacks_key = self.columns.values().all(is_key) && self.selects_nulls();
         let mut program = db.prepare(&format!("EXPLAIN SELECT 1 {}", self.clauses(layout)))?;
@@ -77,7 +77,7 @@ impl Selection {
         let renamed = self
             .columns
             .iter()
-            .map(|(to, from)| [from, to].map(|name| quote_identifier(name)).join(" AS "));
+            .map(|(to, from)| format!("{} AS {}", quote_identifier(from), quote_identifier(to)));
         let limit = match &self.extent {
             Extent::All => String::new(),
             Extent::SmallestKey => format!("ORDER BY {} LIMIT 1", key.join(", ")),

@@ -32,7 +32,7 @@ pub(crate) struct Output {
     pub repeatable: Vec<usize>,
 }
 
-/// All names of tables are in lower case.
+/// A script with the results of its analysis. All names of tables are in lower case.
 pub(crate) struct Plan {
     pub statements: Vec<Statement>,
     /// The tables of the source that the script reads or changes.
@@ -63,6 +63,8 @@ impl Plan {
     ) -> Result<Plan> {
         let mut unusable = copy_schema(source, schema, &scratch)?;
         let mut analysis = Analysis::default();
+
+        // Follow the script through the empty database, and then undo it.
         scratch.execute_batch("BEGIN")?;
         for statement in &statements {
             if let Some(error) = statement.table().and_then(|table| unusable.remove(table)) {
@@ -78,7 +80,9 @@ impl Plan {
                         "{name} is an internal table. Use it after the cutover"
                     )));
                 }
-                unusable.remove(name).map_or(Ok(()), Err)?;
+                if let Some(error) = unusable.remove(name) {
+                    return Err(error.into());
+                }
             }
         }
         drop_temporary_tables(&scratch)?;
@@ -86,6 +90,7 @@ impl Plan {
         let outputs = outputs(&scratch, &analysis)?;
         let foreign_keys = CheckedKey::all(source, &scratch, &analysis.enforced)?;
         roll_back(&scratch)?;
+
         let Analysis {
             tables,
             sources,
@@ -98,13 +103,13 @@ impl Plan {
         } = analysis;
         let mut inputs = BTreeMap::new();
         for name in sources {
-            changed.extend(
-                tables
-                    .get(&name)
-                    .is_none_or(|table| !table.is_untouched)
-                    .then(|| name.clone()),
-            );
-            inputs.extend(read_layout(&scratch, &name, true)?.map(|layout| (name, layout)));
+            let is_untouched = tables.get(&name).is_some_and(|table| table.is_untouched);
+            if !is_untouched {
+                changed.insert(name.clone());
+            }
+            if let Some(layout) = read_layout(&scratch, &name, true)? {
+                inputs.insert(name, layout);
+            }
         }
         changed.extend(outputs.keys().cloned());
         Ok(Plan {
@@ -128,29 +133,30 @@ impl Plan {
     pub(crate) fn admit(&self, source: &Connection) -> Result<Vec<String>> {
         let mut warnings = self.warnings.clone();
         let mut warned = BTreeSet::new();
-        for Bounded {
-            rows,
-            statement,
-            reason,
-            is_routine,
-        } in &self.bounded
-        {
+        for bounded in &self.bounded {
+            let Bounded {
+                rows,
+                statement,
+                reason,
+                is_routine,
+            } = bounded;
             let layout = &self.inputs[&rows.table];
             let statement = statement.clone();
             let clauses = rows.clauses(layout);
             let table = &layout.name;
-            if source
+            let is_too_large = source
                 .prepare(&format!(
                     "SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"
                 ))?
-                .exists([])?
-            {
+                .exists([])?;
+            if is_too_large {
                 let reason = format!(
                     "{reason}, so it needs more than {MAX_SMALL_ROWS} rows of {table} at once. Run it on its own, \
                      before or after the migration"
                 );
                 return Err(MigrateError::Refused { statement, reason });
-            } else if !is_routine && rows.can_be_many(source, layout)? && warned.insert(table) {
+            }
+            if !is_routine && rows.can_be_many(source, layout)? && warned.insert(table) {
                 warnings.push(format!(
                     "{statement} runs online only while it needs at most {MAX_SMALL_ROWS} rows of {table}, because \
                      {reason}"
@@ -161,6 +167,7 @@ impl Plan {
     }
 }
 
+/// Describes the tables that the script has changed or created, and that still exist after it.
 fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String, Output>> {
     let mut outputs = BTreeMap::new();
     for (name, table) in analysis
@@ -187,16 +194,14 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
         let repeatable = (0..values.len())
             .filter(|n| !random.contains(&values[*n].to_ascii_lowercase()))
             .collect();
-        let is_filled = table.is_filled;
-        let has_partial_counter = table.has_partial_counter;
         outputs.insert(
             name.clone(),
             Output {
                 layout,
                 sources,
                 is_whole,
-                is_filled,
-                has_partial_counter,
+                is_filled: table.is_filled,
+                has_partial_counter: table.has_partial_counter,
                 repeatable,
             },
         );
@@ -204,12 +209,14 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
     Ok(outputs)
 }
 
+/// Reads the layout of the table with this lower-case name, if `main` has one.
 fn read_layout(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Option<Layout>> {
     let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
     let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
-    stored
-        .map(|name| Layout::read(db, &name, keeps_rowids))
-        .transpose()
+    let Some(stored_name) = stored else {
+        return Ok(None);
+    };
+    Ok(Some(Layout::read(db, &stored_name, keeps_rowids)?))
 }
 
 /// Drops the TEMP tables that a script has left, which are no part of its result.
@@ -220,9 +227,10 @@ fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
         .prepare(query)?
         .query_map([], |row| row.get(0))?
         .collect::<Result<_, _>>()?;
-    names.iter().try_for_each(|name| {
-        db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name)))
-    })
+    for name in &names {
+        db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name)))?;
+    }
+    Ok(())
 }
 
 /// Undoes a script, including its settings.
@@ -231,6 +239,15 @@ pub(crate) fn roll_back(scratch: &Connection) -> rusqlite::Result<()> {
         scratch.execute_batch("ROLLBACK")?;
     }
     scratch.execute_batch("PRAGMA legacy_alter_table = OFF")
+}
+
+/// The order in which the objects of a schema can be created.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum CreationOrder {
+    VirtualTable,
+    Table,
+    IndexOrView,
+    Trigger,
 }
 
 /// Creates the source's objects in `scratch`. Returns an error for each table that needs a module,
@@ -244,21 +261,23 @@ fn copy_schema(
     scratch.pragma_update(None, "encoding", encoding)?;
     // This creates sqlite_sequence.
     scratch.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE t")?;
+
     let mut unusable = BTreeMap::new();
     let mut rows = Vec::from_iter(schema.rows.iter());
     // A virtual table comes first, because it creates its shadow tables.
-    rows.sort_by_key(|row| {
-        (
-            row.kind != "table",
-            row.kind == "trigger",
-            row.kind == "table" && row.root != 0,
-        )
+    rows.sort_by_key(|row| match row.kind.as_str() {
+        "table" if row.root == 0 => CreationOrder::VirtualTable,
+        "table" => CreationOrder::Table,
+        "trigger" => CreationOrder::Trigger,
+        _ => CreationOrder::IndexOrView,
     });
     for row in rows
         .into_iter()
         .filter(|row| !row.name.starts_with("sqlite_"))
     {
-        if let Some(Err(error)) = row.sql.as_deref().map(|sql| scratch.execute_batch(sql))
+        // A shadow table exists already, so ignore the error of an object that does.
+        if let Some(sql) = &row.sql
+            && let Err(error) = scratch.execute_batch(sql)
             && !scratch
                 .prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?
                 .exists([&row.name])?

@@ -9,6 +9,7 @@ const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac
                       source INTEGER, script TEXT, state TEXT, percent INTEGER, error TEXT, foreign_keys INTEGER, \
                       started_ms INTEGER, warnings TEXT)";
 
+/// Replaces the record on the migration's state branch, in one transaction.
 pub(crate) fn save(record: &Record) -> Result<()> {
     let branch = record.store.refs().branch(&record.branch(Role::State))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;

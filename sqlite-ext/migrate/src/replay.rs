@@ -12,7 +12,7 @@ use rusqlite::{Connection, Row, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::{MigrateError, Result};
-use crate::foreign_keys::References;
+use crate::foreign_keys::{DELETED, INSERTED, References};
 use crate::layout::{Key, Layout, counters, pass};
 use crate::plan::{Output, Plan};
 use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
@@ -46,15 +46,18 @@ impl<'r> Replay<'r> {
         let mut references = References::new(&self.plan.foreign_keys);
         let rows = affected(self.plan, snapshots, changes)?;
         let mut count = rows.count();
+
+        // Copy the changes of the tables that the script leaves alone.
         for (name, keys) in changes
             .iter()
             .filter(|(name, _)| !self.plan.changed.contains(&name.to_ascii_lowercase()))
         {
             copy_changes(name, keys, self.new, self.target)?;
-            references.count_keys(self.old, name, &keys.old, -1)?;
-            references.count_keys(self.new, name, &keys.new, 1)?;
+            references.count_keys(self.old, name, &keys.old, DELETED)?;
+            references.count_keys(self.new, name, &keys.new, INSERTED)?;
             count += keys.old.len().max(keys.new.len());
         }
+
         let rows = slice(self.plan, &snapshots, rows)?;
         // All deletions come first, because a new row may take the unique value of an old one.
         self.apply(Pass::DeleteOld, rows.clone(), &mut references)?;
@@ -66,16 +69,19 @@ impl<'r> Replay<'r> {
                 row: orphan.row,
             });
         }
+
         self.copy_statistics()?;
-        // A copy raises the counter to the largest id of all rows.
-        for layout in self
-            .plan
-            .outputs
-            .values()
-            .filter(|table| table.has_partial_counter)
-            .map(|table| &table.layout)
-        {
-            if layout.id.is_some() && counters(self.target)?.is_some() {
+        self.raise_counters()?;
+        Ok(count)
+    }
+
+    /// Raises each partial AUTOINCREMENT counter to the largest id of its table, as a copy of all
+    /// rows would have done.
+    fn raise_counters(&self) -> rusqlite::Result<()> {
+        for table in self.plan.outputs.values() {
+            let layout = &table.layout;
+            if table.has_partial_counter && layout.id.is_some() && counters(self.target)?.is_some()
+            {
                 let largest = format!(
                     "(SELECT max({}) FROM {})",
                     layout.key()[0],
@@ -87,7 +93,7 @@ impl<'r> Replay<'r> {
                 self.target.execute(&raise, [&layout.name])?;
             }
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Takes over the result of an ANALYZE on the source, for the tables and indexes that the
@@ -99,7 +105,12 @@ impl<'r> Replay<'r> {
         }
         // This creates sqlite_stat1 without analyzing a table.
         self.target.execute_batch("ANALYZE sqlite_master")?;
-        for (table, index, figures) in new {
+        for Statistic {
+            table,
+            index,
+            figures,
+        } in new
+        {
             let is_kept = self
                 .plan
                 .outputs
@@ -129,13 +140,14 @@ impl<'r> Replay<'r> {
         mut pending: RowSet<'r>,
         references: &mut References<'_>,
     ) -> Result<()> {
-        let source = if pass == Pass::DeleteOld {
-            self.old
-        } else {
-            self.new
+        let source = match pass {
+            Pass::DeleteOld => self.old,
+            Pass::InsertNew => self.new,
         };
         let mut is_first = true;
         while is_first || pending.count() > 0 {
+            // Take the next rows, with all rows that they need. The whole of `pending` is a slice
+            // already.
             let is_only = is_first && pending.count() <= MAX_ROWS;
             let rows = pending.rows().take(MAX_ROWS).collect();
             let rows = if is_only {
@@ -143,23 +155,27 @@ impl<'r> Replay<'r> {
             } else {
                 slice(self.plan, &[source], rows)?
             };
-            let overlap = rows
-                .rows()
-                .filter(|(table, key)| !pending.remove(table, key))
-                .collect();
+
+            // The rows that are no longer pending were part of an earlier run.
+            let mut overlap = RowSet::default();
+            for (table, key) in rows.rows() {
+                if !pending.remove(table, key) {
+                    overlap.insert(table, key);
+                }
+            }
             let mut done = if is_first {
                 Counts::new()
             } else {
                 self.count_result(source, &overlap)?
             };
+
             let migrated = Migrated::new(self.plan, source, &rows)
                 .map_err(|error| self.blame(source, &rows, error))?;
-            for table in self
-                .plan
-                .outputs
-                .values()
-                .filter(|table| is_first || !table.is_whole)
-            {
+            for table in self.plan.outputs.values() {
+                // Every run produces all rows of a whole table, so only the first one writes it.
+                if table.is_whole && !is_first {
+                    continue;
+                }
                 if table.is_whole && pass == Pass::DeleteOld {
                     self.clear(&table.layout, references)?;
                 } else {
@@ -174,6 +190,7 @@ impl<'r> Replay<'r> {
         Ok(())
     }
 
+    /// Runs the script on `rows`, and counts the rows of its result.
     fn count_result(&self, source: &Connection, rows: &RowSet<'_>) -> Result<Counts<'r>> {
         let migrated = Migrated::new(self.plan, source, rows)?;
         let mut counts = Counts::new();
@@ -195,7 +212,7 @@ impl<'r> Replay<'r> {
         let mut select = table.select_all(self.target)?;
         let mut rows = select.query([])?;
         while let Some(row) = rows.next()? {
-            references.count(table, row, -1);
+            references.count(table, row, DELETED);
         }
         self.target
             .execute_batch(&format!("DELETE FROM {}", table.quoted_name()))
@@ -212,8 +229,11 @@ impl<'r> Replay<'r> {
     ) -> Result<()> {
         let layout = &table.layout;
         let (mut write, sign) = match kind {
-            Pass::DeleteOld => (layout.delete_by_values(self.target, &table.repeatable)?, -1),
-            Pass::InsertNew => (layout.insert(self.target)?, 1),
+            Pass::DeleteOld => (
+                layout.delete_by_values(self.target, &table.repeatable)?,
+                DELETED,
+            ),
+            Pass::InsertNew => (layout.insert(self.target)?, INSERTED),
         };
         let mut select = layout.select_all(migrated)?;
         let mut rows = select.query([])?;
@@ -225,19 +245,23 @@ impl<'r> Replay<'r> {
                 *count -= 1;
                 continue;
             }
-            if kind == Pass::InsertNew {
-                pass(row, &mut write)
-                    .map_err(|error| rejected(error.into(), layout, &layout.describe(row)))?;
-            } else if write.execute(params_from_iter(
-                repeatable(table, row).iter().map(sql_value),
-            ))? != 1
-            {
-                let row = layout.describe(row);
-                let table = &layout.name;
-                let message = format!(
-                    "the script gives another result than before for the row {row} of {table}"
-                );
-                return Err(MigrateError::Diverged(message));
+            match kind {
+                Pass::InsertNew => {
+                    pass(row, &mut write)
+                        .map_err(|error| rejected(error.into(), layout, &layout.describe(row)))?;
+                }
+                Pass::DeleteOld => {
+                    let values = repeatable(table, row);
+                    let deleted = write.execute(params_from_iter(values.iter().map(sql_value)))?;
+                    if deleted != 1 {
+                        let row = layout.describe(row);
+                        let table = &layout.name;
+                        let message = format!(
+                            "the script gives another result than before for the row {row} of {table}"
+                        );
+                        return Err(MigrateError::Diverged(message));
+                    }
+                }
             }
             references.count(layout, row, sign);
         }
@@ -262,6 +286,7 @@ impl<'r> Replay<'r> {
     }
 }
 
+/// Returns the values of a row that are the same in every run.
 fn repeatable(table: &Output, row: &Row<'_>) -> Key {
     table
         .repeatable
@@ -290,6 +315,7 @@ pub(crate) fn copy_changes(
     Ok(())
 }
 
+/// Names the row in an error that its values have caused. Other errors stay as they are.
 fn rejected(error: MigrateError, layout: &Layout, row: &str) -> MigrateError {
     if error.kind() == Kind::Input {
         MigrateError::Rejected {
@@ -302,8 +328,15 @@ fn rejected(error: MigrateError, layout: &Layout, row: &str) -> MigrateError {
     }
 }
 
-/// Returns the rows of `sqlite_stat1`: table, index and figures.
-fn statistics(db: &Connection) -> rusqlite::Result<Vec<(String, Option<String>, String)>> {
+/// A row of `sqlite_stat1`.
+#[derive(PartialEq)]
+struct Statistic {
+    table: String,
+    index: Option<String>,
+    figures: String,
+}
+
+fn statistics(db: &Connection) -> rusqlite::Result<Vec<Statistic>> {
     if !db
         .prepare("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_stat1'")?
         .exists([])?
@@ -311,6 +344,12 @@ fn statistics(db: &Connection) -> rusqlite::Result<Vec<(String, Option<String>, 
         return Ok(Vec::new());
     }
     db.prepare("SELECT tbl, idx, stat FROM sqlite_stat1")?
-        .query_map([], |row| row.try_into())?
+        .query_map([], |row| {
+            Ok(Statistic {
+                table: row.get(0)?,
+                index: row.get(1)?,
+                figures: row.get(2)?,
+            })
+        })?
         .collect()
 }

@@ -24,13 +24,14 @@ impl<'p> Migrated<'p> {
     ) -> Result<Migrated<'p>> {
         plan.scratch.execute_batch("BEGIN")?;
         let scratch = Migrated(&plan.scratch);
-        for (name, table) in plan.inputs.iter() {
+        for (name, table) in &plan.inputs {
             table.copy_keys(source, &scratch, slice.keys(name))?;
         }
         copy_settings(source, &scratch)?;
         for statement in &plan.statements {
             if statement.has_foreign_keys {
-                // Only the actions run here, because a slice may lack the parents of its rows.
+                // A slice may lack the parents of its rows. Defer the checks, which never run
+                // without a commit, so that only the actions take effect.
                 scratch.execute_batch("PRAGMA defer_foreign_keys = ON")?;
             }
             statement.run(&scratch)?;
@@ -49,7 +50,7 @@ impl Deref for Migrated<'_> {
 
 impl Drop for Migrated<'_> {
     fn drop(&mut self) {
-        // After a failure, the next BEGIN fails too.
+        // A failure is only logged, because the next BEGIN then fails too.
         if let Err(error) = roll_back(self.0) {
             tracing::warn!(code = ?error.sqlite_error_code(), "cannot empty the scratch database");
         }
@@ -64,14 +65,14 @@ pub(crate) fn header_field(db: &Connection, name: &str) -> rusqlite::Result<i32>
 
 /// Gives `to` the header fields and the AUTOINCREMENT counters of `from`.
 pub(crate) fn copy_settings(from: &Connection, to: &Connection) -> rusqlite::Result<()> {
-    HEADER_FIELDS
-        .into_iter()
-        .try_for_each(|name| to.pragma_update(None, name, header_field(from, name)?))?;
+    for name in HEADER_FIELDS {
+        to.pragma_update(None, name, header_field(from, name)?)?;
+    }
     if counters(to)?.is_some() {
         to.execute_batch("DELETE FROM main.sqlite_sequence")?;
         let mut insert = to.prepare("INSERT INTO main.sqlite_sequence VALUES (?, ?)")?;
-        for counter in counters(from)?.into_iter().flatten() {
-            insert.execute(counter).map(drop)?;
+        for counter in counters(from)?.unwrap_or_default() {
+            insert.execute(counter)?;
         }
     }
     Ok(())

@@ -26,6 +26,7 @@ const IGNORED_PRAGMAS: &[&str] = &[
     "synchronous",
     "temp_store",
 ];
+/// Pragmas that run as statements of the script.
 const APPLIED_PRAGMAS: &[&str] = &[
     "application_id",
     "defer_foreign_keys",
@@ -83,14 +84,14 @@ impl Statement {
         }
     }
 
+    /// Returns the statement's number and the start of its text, for a message.
     pub(crate) fn describe(&self) -> String {
-        let text = self.sql.split_whitespace().collect::<Vec<_>>().join(" ");
-        let end = text.char_indices().nth(MAX_QUOTED_CHARS);
-        format!(
-            "statement {} ({})",
-            self.number,
-            end.map_or_else(|| text.clone(), |(at, _)| format!("{}...", &text[..at]))
-        )
+        let mut text = self.sql.split_whitespace().collect::<Vec<_>>().join(" ");
+        if let Some((end, _)) = text.char_indices().nth(MAX_QUOTED_CHARS) {
+            text.truncate(end);
+            text.push_str("...");
+        }
+        format!("statement {} ({text})", self.number)
     }
 
     /// Returns the table that the statement writes or defines.
@@ -134,11 +135,12 @@ pub(crate) fn with_actions<T>(
 /// becomes one transaction, so its own BEGIN and COMMIT are left out.
 pub(crate) fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
     let up = UpSection::of(file)?;
-    let all = tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
+    let all_tokens =
+        tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
     let mut statements = Vec::new();
     let mut is_in_transaction = false;
     let mut asks_for_foreign_keys = foreign_keys;
-    for (index, tokens) in split(&up.sql, &all).into_iter().enumerate() {
+    for (index, tokens) in split(&up.sql, &all_tokens).into_iter().enumerate() {
         let sql = &up.sql[tokens[0].start..tokens[tokens.len() - 1].end()];
         let arena = Bump::new();
         let statement = Statement {
@@ -146,6 +148,7 @@ pub(crate) fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
             number: index + 1,
             action: Action::Other,
             scanned_table: None,
+            // Inside the tool's transaction, the pragma cannot turn foreign keys on.
             has_foreign_keys: asks_for_foreign_keys && (foreign_keys || !up.is_in_transaction),
             asks_for_foreign_keys,
         };
@@ -207,6 +210,7 @@ fn is_complete(sql: &str) -> bool {
     CString::new(sql).is_ok_and(|sql| unsafe { ffi::sqlite3_complete(sql.as_ptr()) } != 0)
 }
 
+/// Returns `None` for a statement that a script may not have.
 fn classify(statement: &Stmt<'_>) -> Option<Action> {
     use Stmt::*;
     Some(match statement {

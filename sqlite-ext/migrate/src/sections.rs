@@ -11,6 +11,15 @@ const VARIABLES: &str =
 const OUTSIDE: &str =
     "has statements before its first section. Move them below the line that begins the up section";
 
+/// The part of a file to which a line belongs.
+#[derive(Clone, Copy, PartialEq)]
+enum Section {
+    /// No section has begun.
+    Outside,
+    Up,
+    Down,
+}
+
 /// The part of a file that its tool runs to migrate forwards.
 pub(crate) struct UpSection {
     pub sql: String,
@@ -23,53 +32,62 @@ impl UpSection {
     /// up section.
     pub(crate) fn of(file: &str) -> Result<UpSection> {
         let mut sql = String::new();
-        let mut is_up = None;
+        let mut section = Section::Outside;
         let mut has_up = false;
-        let mut opts_out = false;
+        let mut opts_out_of_transaction = false;
         for line in file.trim_start_matches('\u{feff}').split_inclusive('\n') {
             let comment = line
                 .trim()
                 .strip_prefix("--")
                 .unwrap_or_default()
                 .to_ascii_lowercase();
-            let was_outside = is_up.is_none();
+            let was_outside = section == Section::Outside;
             match Vec::from_iter(comment.split_whitespace()).as_slice() {
                 ["+goose" | "+migrate", "up", options @ ..] | ["migrate:up", options @ ..] => {
-                    is_up = Some(true);
+                    section = Section::Up;
                     has_up = true;
-                    opts_out |= options.contains(&"notransaction")
+                    opts_out_of_transaction |= options.contains(&"notransaction")
                         || options.contains(&"transaction:false");
-                    sql.push_str(if was_outside { "" } else { ";" });
+                    if !was_outside {
+                        // The previous up section may end without a semicolon.
+                        sql.push(';');
+                    }
                 }
-                ["+goose" | "+migrate", "down", ..] | ["migrate:down", ..] => is_up = Some(false),
-                ["+goose", "no", "transaction"] => opts_out = true,
-                _ if is_up == Some(false) => {}
+                ["+goose" | "+migrate", "down", ..] | ["migrate:down", ..] => {
+                    section = Section::Down
+                }
+                ["+goose", "no", "transaction"] => opts_out_of_transaction = true,
+                _ if section == Section::Down => {}
                 ["+goose" | "+migrate", "statementend"] => sql.push_str(";\n"),
                 ["+goose", "envsub", "on"] => return Err(MigrateError::BadScript(VARIABLES)),
                 [.., "cannot", "be", "written", "as", "sql" | "sql:"] => {
                     return Err(MigrateError::BadScript(MISSING_STEP));
                 }
-                _ => sql.extend(
-                    line.trim_end()
-                        .strip_suffix(BREAKPOINT)
-                        .map_or([line, ""], |end| [end, "\n;"]),
-                ),
+                _ => match line.trim_end().strip_suffix(BREAKPOINT) {
+                    Some(statement_end) => {
+                        sql.push_str(statement_end);
+                        sql.push_str("\n;");
+                    }
+                    None => sql.push_str(line),
+                },
             }
+
+            // Only comments may precede the first section.
             if was_outside
-                && is_up.is_some()
-                && maniac_sqlite_format::tokens(&sql).is_none_or(|all| !all.is_empty())
+                && section != Section::Outside
+                && maniac_sqlite_format::tokens(&sql).is_none_or(|tokens| !tokens.is_empty())
             {
                 return Err(MigrateError::BadScript(OUTSIDE));
             }
         }
-        if is_up.is_some() && !has_up {
+        if section != Section::Outside && !has_up {
             return Err(MigrateError::BadScript(
                 "has a down section, but no up section",
             ));
         }
         Ok(UpSection {
             sql,
-            is_in_transaction: (has_up || file.contains(BREAKPOINT)) && !opts_out,
+            is_in_transaction: (has_up || file.contains(BREAKPOINT)) && !opts_out_of_transaction,
         })
     }
 }

@@ -79,7 +79,7 @@ pub(crate) fn slice<'p>(
     mut rows: RowSet<'p>,
 ) -> Result<RowSet<'p>> {
     for db in snapshots {
-        for pinned in plan.pinned.iter() {
+        for pinned in &plan.pinned {
             select(plan, db, pinned, "1", &[], &mut rows)?;
         }
     }
@@ -105,6 +105,8 @@ pub(crate) fn affected<'p>(
             );
         }
     }
+
+    // Find the rows that look up a changed row, and then the rows that need those.
     for link in &plan.links {
         let keys = relevant_changes(plan, link, snapshots, &changed)?;
         let has_new_ids = has_new_ids(link, snapshots)?;
@@ -115,7 +117,10 @@ pub(crate) fn affected<'p>(
             }
         }
     }
-    changed.extend(close(plan, &snapshots, dependents, |link| (&link.to, &link.from))?.rows());
+    let dependents = close(plan, &snapshots, dependents, |link| (&link.to, &link.from))?;
+    changed.extend(dependents.rows());
+
+    // A table that is only looked up has no result of its own.
     changed.0.retain(|table, _| {
         plan.outputs
             .values()
@@ -151,7 +156,9 @@ fn relevant_changes<'k>(
     let mut new = new.prepare(&sql)?;
     let mut relevant = Vec::new();
     for key in keys {
-        relevant.extend((record(&mut old, key)? != record(&mut new, key)?).then_some(key));
+        if record(&mut old, key)? != record(&mut new, key)? {
+            relevant.push(key);
+        }
     }
     Ok(relevant)
 }
@@ -159,14 +166,16 @@ fn relevant_changes<'k>(
 /// Returns true if the rows that the script inserts into the looked-up table may get other ids.
 /// An AUTOINCREMENT counter can advance without leaving a changed row.
 fn has_new_ids(link: &Link, [old, new]: [&Connection; 2]) -> Result<bool> {
-    let counter = |db| {
-        counters(db).map(|all| {
-            all.into_iter()
-                .flatten()
-                .find(|(name, _)| name.eq_ignore_ascii_case(&link.to.table))
-        })
+    if link.watched.is_some() || !link.to.values.is_empty() {
+        return Ok(false);
+    }
+    let counter = |db| -> Result<Option<(String, i64)>> {
+        let counters = counters(db)?.unwrap_or_default();
+        Ok(counters
+            .into_iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(&link.to.table)))
     };
-    Ok(link.watched.is_none() && link.to.values.is_empty() && counter(old)? != counter(new)?)
+    Ok(counter(old)? != counter(new)?)
 }
 
 /// Adds all rows that can be reached by following links in one direction.
@@ -179,23 +188,28 @@ fn close<'p>(
     let is_linked = |table: &str| {
         plan.links
             .iter()
-            .any(|link| direction(link).0.table == table)
+            .map(direction)
+            .any(|(start, _)| start.table == table)
     };
-    let mut newest = RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table)));
-    let given = rows.count();
-    while newest.count() > 0 {
-        let mut found = RowSet::default();
-        for ends in plan.links.iter().map(direction) {
-            let keys = Vec::from_iter(newest.keys(&ends.0.table));
-            for db in snapshots.iter() {
-                follow(plan, db, ends, &keys, &mut found)?;
+    let mut frontier = RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table)));
+    let initial_count = rows.count();
+    while frontier.count() > 0 {
+        let mut reached = RowSet::default();
+        for (start, end) in plan.links.iter().map(direction) {
+            let keys = Vec::from_iter(frontier.keys(&start.table));
+            for db in snapshots {
+                follow(plan, db, (start, end), &keys, &mut reached)?;
             }
-            check_size(rows.count() - given, ends.1)?;
+            check_size(rows.count() - initial_count, end)?;
         }
-        newest = found
-            .rows()
-            .filter(|(table, key)| rows.insert(table, key))
-            .collect();
+
+        // Continue only from the rows that are new.
+        frontier = RowSet::default();
+        for (table, key) in reached.rows() {
+            if rows.insert(table, key) {
+                frontier.insert(table, key);
+            }
+        }
     }
     Ok(rows)
 }
@@ -207,7 +221,7 @@ fn follow<'p>(
     db: &Connection,
     (start, end): (&Selection, &'p Selection),
     keys: &[&Key],
-    found: &mut RowSet<'p>,
+    reached: &mut RowSet<'p>,
 ) -> Result<()> {
     let layout = &plan.inputs[&start.table];
     let width = layout.key().len();
@@ -224,27 +238,29 @@ fn follow<'p>(
                 end.values.join(", "),
                 start.values.join(", ")
             );
-            select(plan, db, end, &condition, keys, found)?;
+            select(plan, db, end, &condition, keys, reached)?;
         } else if db
             .prepare(&format!("SELECT 1 {rows}"))?
             .exists(parameters(keys))?
         {
-            return select(plan, db, end, "1", &[], found);
+            // Without values, one row of `start` needs all rows of `end`.
+            return select(plan, db, end, "1", &[], reached);
         }
     }
     Ok(())
 }
 
+/// Adds the rows of `selection` that satisfy `condition`, whose parameters are `keys`.
 fn select<'p>(
     plan: &Plan,
     db: &Connection,
     selection: &'p Selection,
     condition: &str,
     keys: &[&Key],
-    found: &mut RowSet<'p>,
+    reached: &mut RowSet<'p>,
 ) -> Result<()> {
     let layout = &plan.inputs[&selection.table];
-    let before = found.count();
+    let before = reached.count();
     let sql = format!(
         "SELECT {} {} AND {condition}",
         key_names(layout),
@@ -254,8 +270,8 @@ fn select<'p>(
         .prepare(&sql)?
         .query_map(parameters(keys), |row| Ok(row_values(row)))?
     {
-        found.insert(&selection.table, &key?);
-        check_size(found.count() - before, selection)?;
+        reached.insert(&selection.table, &key?);
+        check_size(reached.count() - before, selection)?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
-use crate::foreign_keys::{CheckedKey, References};
+use crate::foreign_keys::{CheckedKey, DELETED, INSERTED, References};
 use crate::layout::{Key, Layout, counters, pass, record};
 use crate::plan::Plan;
 use crate::replay::copy_changes;
@@ -28,61 +28,80 @@ pub(crate) struct Undo<'u> {
     pub target: &'u Connection,
 }
 
+/// The changes of a table whose rows have the same keys in both schemas.
+struct Conversion<'c> {
+    input: &'c Layout,
+    output: &'c Layout,
+    keys: &'c ChangedKeys,
+    /// The keys of the rows that cannot be converted exactly.
+    lost_keys: Vec<&'c Key>,
+}
+
 impl Undo<'_> {
     /// Returns the writes that cannot be kept. `changes` lead from `cutover` to `head`.
     pub(crate) fn run(&self, changes: &Changes) -> Result<Vec<Conflict>> {
         let mut lost = Vec::new();
-        let mut converted = Vec::new();
+        let mut conversions = Vec::new();
         let mut others = Vec::new();
         let foreign_keys = CheckedKey::all(self.head, self.target, &self.plan.changed)?;
         let mut references = References::new(&foreign_keys);
+
         // A row's result can depend on other tables, so the old rows are verified before all
         // writes, and the new ones after them.
         for (name, keys) in changes {
             let lowercase = name.to_ascii_lowercase();
-            match (
-                self.plan.inputs.get(&lowercase),
-                self.plan.outputs.get(&lowercase),
-            ) {
-                (Some(input), Some(output))
-                    if !output.is_whole && has_same_key(input, &output.layout) =>
-                {
-                    references.count_keys(self.target, name, &keys.old, -1)?;
-                    converted.push((
-                        input,
-                        &output.layout,
-                        keys,
-                        self.inexact(&output.layout, &keys.old, self.cutover)?,
-                    ));
-                }
-                _ => others.push((name, keys, self.plan.changed.contains(&lowercase))),
+            if let Some(input) = self.plan.inputs.get(&lowercase)
+                && let Some(output) = self.plan.outputs.get(&lowercase)
+                && !output.is_whole
+                && has_same_key(input, &output.layout)
+            {
+                references.count_keys(self.target, name, &keys.old, DELETED)?;
+                let lost_keys = self.inexact(&output.layout, &keys.old, self.cutover)?;
+                conversions.push(Conversion {
+                    input,
+                    output: &output.layout,
+                    keys,
+                    lost_keys,
+                });
+            } else {
+                others.push((name, keys));
             }
         }
-        for (name, keys, is_changed) in others {
-            if !is_changed {
-                references.count_keys(self.target, name, &keys.old, -1)?;
-            }
-            let reason = match (!is_changed)
-                .then(|| copy_changes(name, keys, self.head, self.target))
-            {
-                None => "the rows of this table have no counterpart in the old schema".to_owned(),
-                Some(Err(error)) if error.kind() == maniac_base::Kind::Input => error.to_string(),
-                Some(Err(error)) => return Err(error),
-                Some(Ok(())) => continue,
+
+        // Of the other tables, only those that the script has not changed can take their writes.
+        for (name, keys) in others {
+            let reason = if self.plan.changed.contains(&name.to_ascii_lowercase()) {
+                "the rows of this table have no counterpart in the old schema".to_owned()
+            } else {
+                references.count_keys(self.target, name, &keys.old, DELETED)?;
+                match copy_changes(name, keys, self.head, self.target) {
+                    Ok(()) => continue,
+                    Err(error) if error.kind() == maniac_base::Kind::Input => error.to_string(),
+                    Err(error) => return Err(error),
+                }
             };
             lost.extend(self.list(name, keys.old.iter().chain(&keys.new).collect(), &reason)?);
         }
-        for (input, output, keys, failed) in &mut converted {
-            failed.extend(self.convert(input, output, keys)?);
+
+        for conversion in &mut conversions {
+            let moved = self.convert(conversion.input, conversion.output, conversion.keys)?;
+            conversion.lost_keys.extend(moved);
         }
-        for (_, output, keys, mut failed) in converted {
-            failed.extend(self.inexact(output, &keys.new, self.head)?);
+        for Conversion {
+            output,
+            keys,
+            mut lost_keys,
+            ..
+        } in conversions
+        {
+            lost_keys.extend(self.inexact(output, &keys.new, self.head)?);
             lost.extend(self.list(
                 &output.name,
-                failed,
+                lost_keys,
                 "the script cannot produce this row from a row of the old table",
             )?);
         }
+
         self.carry_settings()?;
         if lost.is_empty() {
             self.orphans(changes, references)
@@ -94,13 +113,14 @@ impl Undo<'_> {
     /// Lists the rows that only the rollback would leave without a parent, because it brings back
     /// a row or a foreign key. `references` has counted the old versions of the changed rows.
     fn orphans(&self, changes: &Changes, mut references: References<'_>) -> Result<Vec<Conflict>> {
-        for (name, keys) in changes.iter() {
-            references.count_keys(self.target, name, &keys.new, 1)?;
+        for (name, keys) in changes {
+            references.count_keys(self.target, name, &keys.new, INSERTED)?;
         }
         let current = CheckedKey::declared(self.head)?;
         let mut conflicts = Vec::new();
         for orphan in references.orphans(self.target)? {
-            if !(current.contains(orphan.key) && orphan.is_also_in(self.head)?) {
+            let is_orphan_already = current.contains(orphan.key) && orphan.is_also_in(self.head)?;
+            if !is_orphan_already {
                 let reason = format!(
                     "in the old schema, {}; insert that parent row",
                     orphan.reason()
@@ -129,29 +149,30 @@ impl Undo<'_> {
             self.target,
             keys.old.iter().filter(|key| !new.contains(&encoded(*key))),
         )?;
+
+        // Pair the old columns with the new ones by name. A column that has only changed its name
+        // is at the same position.
         let before = input.values();
         let after = output.values();
-        // A column that has only changed its name is at the same position.
-        let counterpart = |(n, name): (usize, &String)| {
-            let renamed = after
-                .get(n)
-                .filter(|other| before.len() == after.len() && !before.contains(other));
-            Some((
-                name.clone(),
-                after
-                    .iter()
-                    .find(|other| *other == name)
-                    .or(renamed)?
-                    .clone(),
-            ))
-        };
-        let (to, from): (Vec<String>, Vec<String>) =
-            before.iter().enumerate().filter_map(counterpart).unzip();
+        let mut to = Vec::new();
+        let mut from = Vec::new();
+        for (n, name) in before.iter().enumerate() {
+            let counterpart = if after.contains(name) {
+                name
+            } else if before.len() == after.len() && !before.contains(&after[n]) {
+                &after[n]
+            } else {
+                continue;
+            };
+            to.push(name.clone());
+            from.push(counterpart.clone());
+        }
         let moved = if to.len() < before.len() {
             self.possibly_moved(output, keys)?
         } else {
             Vec::new()
         };
+
         let table = input.quoted_name();
         let key_count = input.key().len();
         let marks =
@@ -169,18 +190,19 @@ impl Undo<'_> {
             "UPDATE OR ABORT {table} SET ({to}) = ({marks}) WHERE {}",
             input.has_key()
         ))?;
+
         for key in &keys.new {
             let write = if old.contains(&encoded(key)) {
                 &mut update
             } else {
                 &mut insert
             };
-            // The verification finds a row that a constraint has rejected.
-            match select.query_row(params_from_iter(key.iter().map(sql_value)), |row| {
-                pass(row, write)
-            }) {
-                Err(error) if is_constraint(&error) => {}
-                written => drop(written?),
+            let parameters = params_from_iter(key.iter().map(sql_value));
+            // Ignore a constraint's error, because the verification finds the row that it rejected.
+            if let Err(error) = select.query_row(parameters, |row| pass(row, write))
+                && !is_constraint(&error)
+            {
+                return Err(error.into());
             }
         }
         Ok(moved)
@@ -189,20 +211,26 @@ impl Undo<'_> {
     /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of
     /// a dropped column would stay with the rowid.
     fn possibly_moved<'k>(&self, table: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
+        if !table.copies_rowid {
+            return Ok(Vec::new());
+        }
         let mut before = HashMap::new();
-        let mut moved = Vec::new();
-        for key in keys.old.iter().filter(|_| table.copies_rowid) {
+        for key in &keys.old {
             before.insert(encoded(key), table.describe_key(self.cutover, key)?);
         }
+
+        // A row may have moved if its rowid had another identity, or its identity another rowid.
         let identities: HashSet<&String> = before.values().collect();
-        for key in keys.new.iter().filter(|_| table.copies_rowid) {
-            let now = table.describe_key(self.head, key)?;
-            moved.extend(
-                before
-                    .get(&encoded(key))
-                    .map_or(identities.contains(&now), |old| *old != now)
-                    .then_some(key),
-            );
+        let mut moved = Vec::new();
+        for key in &keys.new {
+            let identity = table.describe_key(self.head, key)?;
+            let may_have_moved = match before.get(&encoded(key)) {
+                Some(old_identity) => *old_identity != identity,
+                None => identities.contains(&identity),
+            };
+            if may_have_moved {
+                moved.push(key);
+            }
         }
         Ok(moved)
     }
@@ -214,9 +242,9 @@ impl Undo<'_> {
         keys: &'k [Key],
         expected: &Connection,
     ) -> Result<Vec<&'k Key>> {
-        let mut failed = Vec::new();
+        let mut inexact = Vec::new();
         let name = output.name.to_ascii_lowercase();
-        let mut wanted = output.select_by_key(expected)?;
+        let mut select_expected = output.select_by_key(expected)?;
         for keys in keys.chunks(MAX_ROWS) {
             let rows = slice(
                 self.plan,
@@ -224,24 +252,31 @@ impl Undo<'_> {
                 keys.iter().map(|key| (name.as_str(), key)).collect(),
             )?;
             let migrated = match Migrated::new(self.plan, self.target, &rows) {
-                Err(error) if error.kind() == maniac_base::Kind::Input => None,
-                migrated => Some(migrated?),
+                Ok(migrated) => migrated,
+                Err(error) if error.kind() == maniac_base::Kind::Input => {
+                    // The script rejects one of these rows, so none of them is verified.
+                    inexact.extend(keys);
+                    continue;
+                }
+                Err(error) => return Err(error),
             };
-            let Some(migrated) =
-                migrated.filter(|migrated| !self.fills_other_table(migrated, &name))
-            else {
-                failed.extend(keys);
+            if self.fills_other_table(&migrated, &name) {
+                inexact.extend(keys);
                 continue;
-            };
-            let mut found = output.select_by_key(&migrated)?;
+            }
+
+            let mut select_migrated = output.select_by_key(&migrated)?;
             for key in keys {
-                failed
-                    .extend((record(&mut found, key)? != record(&mut wanted, key)?).then_some(key));
+                if record(&mut select_migrated, key)? != record(&mut select_expected, key)? {
+                    inexact.push(key);
+                }
             }
         }
-        Ok(failed)
+        Ok(inexact)
     }
 
+    /// Returns true if the script has put rows into another table that `input` feeds, or if that
+    /// cannot be read.
     fn fills_other_table(&self, migrated: &Connection, input: &str) -> bool {
         let others = self
             .plan
@@ -253,11 +288,13 @@ impl Undo<'_> {
             .any(|select| select.and_then(|mut rows| rows.exists([])) != Ok(false))
     }
 
+    /// Returns one conflict for each distinct key.
     fn list(&self, table: &str, mut keys: Vec<&Key>, reason: &str) -> Result<Vec<Conflict>> {
         let layout = Layout::read(self.head, table, true)?;
         let mut seen = HashSet::new();
         keys.retain(|key| seen.insert(encoded(*key)));
         let conflict = |key: &Key| {
+            // A deleted row exists only at the cutover.
             let key = layout
                 .describe_key(self.head, key)
                 .or_else(|_| layout.describe_key(self.cutover, key))?;
@@ -279,11 +316,13 @@ impl Undo<'_> {
                     .pragma_update(None, name, header_field(self.head, name)?)?;
             }
         }
-        for counter in counters(self.target)?
-            .and(counters(self.head)?)
-            .into_iter()
-            .flatten()
-        {
+
+        let target_counters = counters(self.target)?;
+        let head_counters = counters(self.head)?;
+        if target_counters.is_none() {
+            return Ok(());
+        }
+        for counter in head_counters.unwrap_or_default() {
             self.target.execute(
                 "UPDATE main.sqlite_sequence SET seq = ?2 WHERE name = ?1 AND seq < ?2",
                 counter,

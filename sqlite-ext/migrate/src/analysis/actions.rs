@@ -63,6 +63,7 @@ impl Referrer {
                 });
             }
         }
+        // The actions of a dropped table on its own rows have no effect.
         keys.retain(|key| *event != Event::Drop || key.child != parent);
         keys.sort_by(|one, other| one.child.cmp(&other.child));
         Ok(keys)
@@ -70,8 +71,8 @@ impl Referrer {
 
     /// Describes the action as a statement on the child that looks up the parent.
     fn query(&self, db: &Connection, parent: &Definition) -> Option<Query> {
-        let [mut child, mut lookup] = [Definition::read(db, &self.child)?, parent.clone()]
-            .map(|table| Scan::new(table, "t".into(), false));
+        let mut child = Scan::new(Definition::read(db, &self.child)?, "t".into(), false);
+        let mut lookup = Scan::new(parent.clone(), "t".into(), false);
         for (from, to) in &self.columns {
             let from = child.table.column(&from.to_ascii_lowercase())?;
             let to = parent.column(&to.as_ref()?.to_ascii_lowercase())?;
@@ -114,24 +115,26 @@ impl Writes {
         };
         let mut pending = vec![(table, event)];
         while let Some((table, event)) = pending.pop() {
-            if writes
-                .events
-                .iter()
-                .any(|(known, same)| known.name == table.name && *same == event)
-            {
+            let is_known = writes.events.iter().any(|(other_table, other_event)| {
+                other_table.name == table.name && *other_event == event
+            });
+            if is_known {
                 continue;
             }
+
             for sql in triggers(db, &table.name).map_err(|_| FIRES_TRIGGER)? {
                 let columns = updated_columns(&sql, &table, &event).ok_or(FIRES_TRIGGER)?;
-                pending
-                    .extend((!columns.is_empty()).then(|| (table.clone(), Event::Update(columns))));
+                if !columns.is_empty() {
+                    pending.push((table.clone(), Event::Update(columns)));
+                }
             }
+
             let keys = if has_foreign_keys {
-                Referrer::all(db, &table.name, &event)
+                Referrer::all(db, &table.name, &event).map_err(|_| UNKNOWN_KEY)?
             } else {
-                Ok(Vec::new())
+                Vec::new()
             };
-            for key in keys.map_err(|_| UNKNOWN_KEY)? {
+            for key in keys {
                 let query = key.query(db, &table).ok_or(UNKNOWN_KEY)?;
                 let child = &query.scans[0];
                 let parent = &query.scans[1];
@@ -169,6 +172,8 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
     else {
         return None;
     };
+
+    // Find out whether the event fires the trigger. Only triggers on updates are supported.
     let column = |name: &Name<'_>| Some(table.column(&name_of(name.0))?.name.clone());
     let assigned = match (&on, event) {
         (TriggerEvent::UpdateOf(names), Event::Update(columns))
@@ -192,6 +197,8 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
     {
         return None;
     }
+
+    // Each command must have the form `UPDATE table SET ... WHERE key = NEW.key`, or use `OLD`.
     for command in commands {
         let TriggerCmd::Update {
             or_conflict: None,
@@ -203,11 +210,15 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
         else {
             return None;
         };
-        let Expr::Binary(Expr::Id(Id(key)), Operator::Equals, Expr::Qualified(row, same)) = filter
+        let Expr::Binary(Expr::Id(Id(key)), Operator::Equals, Expr::Qualified(row, row_column)) =
+            filter
         else {
             return None;
         };
-        let key = column(&Name(key)).filter(|key| Some(key) == column(same).as_ref())?;
+        let key = column(&Name(key))?;
+        if column(row_column).as_ref() != Some(&key) {
+            return None;
+        }
         let is_key = table.rowid.as_ref().is_some_and(|rowid| rowid.name == key)
             || table.primary_key == [key.clone()];
         let reads_row = |value: &Expr<'_>| {
@@ -232,13 +243,19 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
     Some(updated)
 }
 
-/// Returns true if a trigger of the table mentions one of these columns.
+/// Returns true if a trigger of the table mentions one of these columns, or the triggers cannot be
+/// read.
 pub(crate) fn triggers_mention(db: &Connection, table: &str, columns: &BTreeSet<String>) -> bool {
-    let mentions = |sql: &String| {
-        maniac_sqlite_format::tokens(sql)
-            .iter()
-            .flatten()
-            .any(|token| columns.contains(&name_of(token.text)))
+    if columns.is_empty() {
+        return false;
+    }
+    let Ok(triggers) = triggers(db, table) else {
+        return true;
     };
-    !columns.is_empty() && triggers(db, table).map_or(true, |all| all.iter().any(mentions))
+    triggers.iter().any(|sql| {
+        let tokens = maniac_sqlite_format::tokens(sql).unwrap_or_default();
+        tokens
+            .iter()
+            .any(|token| columns.contains(&name_of(token.text)))
+    })
 }

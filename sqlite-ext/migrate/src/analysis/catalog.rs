@@ -55,18 +55,11 @@ impl Definition {
             is_generated: matches!(column.generated, Generated::Stored | Generated::Virtual),
             has_random_default: column.default_sql.as_deref().is_some_and(calls_random),
         }));
-        let free = ROWID_NAMES
-            .iter()
-            .find(|rowid| columns.iter().all(|column| column.name != **rowid));
-        let hidden = free.filter(|_| !table.without_rowid).map(|name| Column {
-            name: (*name).to_owned(),
-            affinity: Affinity::Integer,
-            collation: Collation::Binary,
-            is_not_null: true,
-            is_generated: false,
-            has_random_default: false,
-        });
-        let rowid = table.rowid_alias.map(|n| columns[n].clone()).or(hidden);
+        let rowid = match table.rowid_alias {
+            Some(n) => Some(columns[n].clone()),
+            None if table.without_rowid => None,
+            None => hidden_rowid(&columns),
+        };
         let primary_key = table
             .key_columns()
             .into_iter()
@@ -83,11 +76,14 @@ impl Definition {
 
     /// Resolves a lower-case name.
     pub(crate) fn column(&self, name: &str) -> Option<&Column> {
-        let rowid = self.rowid.as_ref().filter(|_| ROWID_NAMES.contains(&name));
-        self.columns
-            .iter()
-            .find(|column| column.name == name)
-            .or(rowid)
+        if let Some(column) = self.columns.iter().find(|column| column.name == name) {
+            return Some(column);
+        }
+        if ROWID_NAMES.contains(&name) {
+            self.rowid.as_ref()
+        } else {
+            None
+        }
     }
 
     pub(crate) fn stored_columns(&self) -> impl Iterator<Item = &Column> {
@@ -105,6 +101,21 @@ impl Definition {
     }
 }
 
+/// Describes the rowid under the first of its names that no column has taken.
+fn hidden_rowid(columns: &[Column]) -> Option<Column> {
+    let name = ROWID_NAMES
+        .iter()
+        .find(|rowid| columns.iter().all(|column| column.name != **rowid))?;
+    Some(Column {
+        name: (*name).to_owned(),
+        affinity: Affinity::Integer,
+        collation: Collation::Binary,
+        is_not_null: true,
+        is_generated: false,
+        has_random_default: false,
+    })
+}
+
 pub(crate) fn is_random(function: &str) -> bool {
     ["random", "randomblob"].contains(&function)
 }
@@ -114,6 +125,27 @@ pub(crate) fn calls_random(sql: &str) -> bool {
     tokens
         .windows(2)
         .any(|call| is_random(&call[0].unquoted().to_ascii_lowercase()) && call[1].is_sign("("))
+}
+
+/// One row of `EXPLAIN` (<https://sqlite.org/opcode.html>).
+struct Instruction {
+    opcode: String,
+    p1: i64,
+    p2: i64,
+    p3: i64,
+    p4: String,
+}
+
+impl Instruction {
+    fn read(row: &rusqlite::Row<'_>) -> rusqlite::Result<Instruction> {
+        Ok(Instruction {
+            opcode: row.get("opcode")?,
+            p1: row.get("p1")?,
+            p2: row.get("p2")?,
+            p3: row.get("p3")?,
+            p4: row.get("p4").unwrap_or_default(),
+        })
+    }
 }
 
 /// What a statement uses, including through views, defaults, triggers and foreign keys.
@@ -133,48 +165,54 @@ impl Program {
         sql: &str,
         has_foreign_keys: bool,
     ) -> rusqlite::Result<Program> {
-        let instructions: Vec<(String, i64, i64, i64, String)> =
-            with_actions(db, has_foreign_keys, || {
-                let read = |row: &rusqlite::Row<'_>| {
-                    Ok((
-                        row.get("opcode")?,
-                        row.get("p1")?,
-                        row.get("p2")?,
-                        row.get("p3")?,
-                        row.get("p4").unwrap_or_default(),
-                    ))
-                };
-                db.prepare(&format!("EXPLAIN {sql}"))?
-                    .query_map([], read)?
-                    .collect()
-            })?;
-        // A new table's root page is in a register.
-        let creates = instructions
+        let instructions: Vec<Instruction> = with_actions(db, has_foreign_keys, || {
+            db.prepare(&format!("EXPLAIN {sql}"))?
+                .query_map([], Instruction::read)?
+                .collect()
+        })?;
+
+        // A new table's root page is in a register, so the `OpenWrite` of a statement that creates
+        // a table cannot be resolved.
+        let creates_table = instructions
             .iter()
-            .any(|(opcode, ..)| opcode == "CreateBtree");
+            .any(|instruction| instruction.opcode == "CreateBtree");
         let mut owner = db.prepare(&format!(
             "SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"
         ))?;
         let mut program = Program::default();
-        for (opcode, p1, p2, p3, p4) in instructions {
-            let mut open = |root: (i64, i64), writes: bool| {
-                let table = owner
-                    .query_row(root, |row| row.get::<_, String>(0))
-                    .optional()?;
-                let table = table.filter(|name| !name.starts_with("sqlite_"));
-                program.written.extend(table.clone().filter(|_| writes));
-                program.opened.extend(table);
-                rusqlite::Result::<()>::Ok(())
+        for Instruction {
+            opcode,
+            p1,
+            p2,
+            p3,
+            p4,
+        } in instructions
+        {
+            // `root` is a root page with the number of its schema.
+            let (root, is_write) = match opcode.as_str() {
+                "OpenRead" | "ReopenIdx" => ((p2, p3), false),
+                "OpenWrite" if !creates_table => ((p2, p3), true),
+                "Clear" => ((p1, p2), true),
+                "Function" => {
+                    // The operand has the form `name(argument count)`.
+                    let name = p4.split_once('(').map_or(p4.as_str(), |(name, _)| name);
+                    program.functions.insert(name.to_ascii_lowercase());
+                    continue;
+                }
+                "VOpen" | "VUpdate" => {
+                    program.virtual_tables.insert(p4);
+                    continue;
+                }
+                _ => continue,
             };
-            match opcode.as_str() {
-                "OpenRead" | "ReopenIdx" => open((p2, p3), false)?,
-                "OpenWrite" if !creates => open((p2, p3), true)?,
-                "Clear" => open((p1, p2), true)?,
-                "Function" => program
-                    .functions
-                    .extend(p4.split('(').next().map(str::to_ascii_lowercase)),
-                "VOpen" | "VUpdate" => program.virtual_tables.extend([p4]),
-                _ => {}
+            let table: Option<String> = owner.query_row(root, |row| row.get(0)).optional()?;
+            if let Some(table) = table
+                && !table.starts_with("sqlite_")
+            {
+                if is_write {
+                    program.written.insert(table.clone());
+                }
+                program.opened.insert(table);
             }
         }
         Ok(program)

@@ -76,11 +76,16 @@ impl Lineage {
     /// Renames a column, or drops it if `new` is `None`.
     pub(crate) fn rename_column(&mut self, old: &str, new: Option<&String>) {
         for origin in &mut self.origins {
-            let source = origin.columns.remove(old);
-            origin.columns.extend(new.cloned().zip(source));
+            if let Some(source) = origin.columns.remove(old)
+                && let Some(new) = new
+            {
+                origin.columns.insert(new.clone(), source);
+            }
         }
-        if self.random_columns.remove(old) {
-            self.random_columns.extend(new.cloned());
+        if self.random_columns.remove(old)
+            && let Some(new) = new
+        {
+            self.random_columns.insert(new.clone());
         }
     }
 }

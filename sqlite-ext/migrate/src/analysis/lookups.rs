@@ -9,13 +9,13 @@ use super::resolve::COMBINES_ROWS;
 use crate::link::{Extent, Link, Selection};
 
 /// One end of the links between two scans.
-struct End<'q> {
+struct LinkEnd<'q> {
     scan: &'q Scan,
     filters: Vec<Term>,
     values: Vec<Term>,
 }
 
-impl End<'_> {
+impl LinkEnd<'_> {
     fn selection(&self, origin: &Origin) -> Selection {
         let filters = self.filters.iter().filter(|filter| origin.knows(filter));
         let names = filters
@@ -49,14 +49,16 @@ pub(crate) fn links(query: &Query, tables: &Lineages) -> Result<Vec<Link>, Reaso
         links: Vec::new(),
     };
     let mut pending = Vec::from_iter((0..query.scans.len()).filter(|scan| *scan != query.driver));
-    if linker.lineage(query.driver).has_free_rows
-        && !(pending.is_empty() && query.groups.is_empty())
-    {
+    let relates_rows = !pending.is_empty() || !query.groups.is_empty();
+    if linker.lineage(query.driver).has_free_rows && relates_rows {
         return Err(
             "it relates rows that an earlier statement has inserted or combined to other rows",
         );
     }
     linker.link_groups()?;
+
+    // Link each lookup to a scan that is linked already, by all equalities between the two. A
+    // lookup without a usable equality is linked to the driver.
     while let Some(&first) = pending.first() {
         let usable = pending
             .iter()
@@ -64,9 +66,10 @@ pub(crate) fn links(query: &Query, tables: &Lineages) -> Result<Vec<Link>, Reaso
         let mut usable = Vec::from_iter(
             usable.filter(|pair| !pending.contains(&pair.other.scan) && linker.can_use(pair)),
         );
-        let (from, to) = usable.first().map_or((query.driver, first), |pair| {
-            (pair.other.scan, pair.own.scan)
-        });
+        let (from, to) = match usable.first() {
+            Some(pair) => (pair.other.scan, pair.own.scan),
+            None => (query.driver, first),
+        };
         usable.retain(|pair| (pair.other.scan, pair.own.scan) == (from, to));
         linker.link_equal(from, to, usable.iter().map(|pair| (&pair.other, &pair.own)));
         for pair in usable {
@@ -82,8 +85,10 @@ impl<'q> Linker<'q> {
         &self.tables[&self.query.scans[scan].table.name]
     }
 
+    /// Returns true if both sides of an equality can be evaluated and compared on the source.
     fn can_use(&self, Equality { own, other, nulls }: &Equality) -> bool {
-        // Only the driver always has a row. An expression can have a value without one.
+        // Only the driver always has a row. An expression can have a value without one, so for any
+        // other scan only a plain column is usable.
         (other.scan == self.query.driver || (other.is_column && *nulls == Nulls::NeverMatch))
             && !self.lineage(other.scan).has_free_rows
             && self.lineage(other.scan).knows(other)
@@ -91,19 +96,20 @@ impl<'q> Linker<'q> {
             && collated(other, own).is_some()
     }
 
-    fn end(&self, scan: usize, values: Vec<Term>, filter: Option<Term>) -> End<'q> {
+    fn end(&self, scan: usize, values: Vec<Term>, filter: Option<Term>) -> LinkEnd<'q> {
         let scan = &self.query.scans[scan];
-        // A filter may guard an expression against errors, or may need such a guard itself.
+        // A filter may guard an expression against errors, or may need such a guard itself. Keep
+        // the filters for expressions, and drop them if plain columns already select the rows.
         let needs_filters = values.is_empty() || values.iter().any(|value| !value.is_column);
-        End {
+        let mut filters = if needs_filters {
+            scan.filters.clone()
+        } else {
+            Vec::new()
+        };
+        filters.extend(filter);
+        LinkEnd {
             scan,
-            filters: scan
-                .filters
-                .iter()
-                .filter(|_| needs_filters)
-                .cloned()
-                .chain(filter)
-                .collect(),
+            filters,
             values,
         }
     }
@@ -124,14 +130,16 @@ impl<'q> Linker<'q> {
         );
     }
 
+    /// Adds the links that NOT IN needs for NULL on either side; see [`Nulls::Matter`].
     fn link_nulls(&mut self, Equality { own, other, nulls }: &Equality) {
         let Nulls::Matter { has_where } = *nulls else {
             return;
         };
-        let all = [other, own].map(|term| self.end(term.scan, Vec::new(), None));
+        let all_searching = self.end(other.scan, Vec::new(), None);
+        let all_looked_up = self.end(own.scan, Vec::new(), None);
         if let Some(test) = own.null_test() {
             self.link(
-                &all[0],
+                &all_searching,
                 &self.end(own.scan, Vec::new(), Some(test)),
                 &Extent::All,
             );
@@ -144,7 +152,7 @@ impl<'q> Linker<'q> {
             };
             self.link(
                 &self.end(other.scan, Vec::new(), Some(test)),
-                &all[1],
+                &all_looked_up,
                 &extent,
             );
         }
@@ -163,6 +171,8 @@ impl<'q> Linker<'q> {
         let (mut terms, nullable): (Vec<_>, Vec<_>) =
             usable.partition(|term| term.null_test().is_none());
         if terms.is_empty() {
+            // All usable terms may be NULL, which equals nothing but forms one group. Link the rows
+            // of that group separately.
             let term = *nullable.first().ok_or(COMBINES_ROWS)?;
             let nulls = self.end(driver, Vec::new(), term.null_test());
             self.link(&nulls, &nulls, &Extent::All);
@@ -173,7 +183,7 @@ impl<'q> Linker<'q> {
     }
 
     /// Links each origin of one scan to each origin of another.
-    fn link(&mut self, from: &End<'_>, to: &End<'_>, extent: &Extent) {
+    fn link(&mut self, from: &LinkEnd<'_>, to: &LinkEnd<'_>, extent: &Extent) {
         for looked_up in &self.tables[&to.scan.table.name].origins {
             let watched: Option<_> = to
                 .scan
@@ -186,19 +196,16 @@ impl<'q> Linker<'q> {
             } else {
                 (None, &Extent::All)
             };
-            self.links.extend(
-                self.tables[&from.scan.table.name]
-                    .origins
-                    .iter()
-                    .map(|origin| Link {
-                        from: from.selection(origin),
-                        to: Selection {
-                            extent: extent.clone(),
-                            ..to.selection(looked_up)
-                        },
-                        watched: watched.clone(),
-                    }),
-            );
+            for origin in &self.tables[&from.scan.table.name].origins {
+                self.links.push(Link {
+                    from: from.selection(origin),
+                    to: Selection {
+                        extent: extent.clone(),
+                        ..to.selection(looked_up)
+                    },
+                    watched: watched.clone(),
+                });
+            }
         }
     }
 }
@@ -206,27 +213,24 @@ impl<'q> Linker<'q> {
 /// Gives two terms a collation under which they are equal whenever SQLite finds them equal, in
 /// either order. Returns `None` if none is known.
 fn collated(left: &Term, right: &Term) -> Option<(Term, Term)> {
+    if has_keyword(&left.sql, "collate") || has_keyword(&right.sql, "collate") {
+        return None;
+    }
     let columns = left.columns.values().chain(right.columns.values());
     let mut special = Vec::from_iter(
         columns
             .map(|column| &column.collation)
-            .filter(|one| **one != Collation::Binary),
+            .filter(|collation| **collation != Collation::Binary),
     );
     special.dedup();
     let suffix = match special[..] {
-        _ if has_keyword(&left.sql, "collate") || has_keyword(&right.sql, "collate") => {
-            return None;
-        }
         [] => "",
         [only] if *only == Collation::named("nocase") => " COLLATE NOCASE",
         _ => return None,
     };
-    Some(
-        [left, right]
-            .map(|term| Term {
-                sql: format!("({}){suffix}", term.sql),
-                ..term.clone()
-            })
-            .into(),
-    )
+    let with_collation = |term: &Term| Term {
+        sql: format!("({}){suffix}", term.sql),
+        ..term.clone()
+    };
+    Some((with_collation(left), with_collation(right)))
 }

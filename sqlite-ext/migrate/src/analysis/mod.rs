@@ -47,6 +47,15 @@ pub(crate) struct Bounded {
     pub is_routine: bool,
 }
 
+/// One column of a unique index.
+struct KeyPart {
+    index: String,
+    /// `None` for an expression.
+    column: Option<String>,
+    is_not_null: Option<bool>,
+}
+
+/// What the statements so far have shown about the source's tables and rows.
 #[derive(Default)]
 pub(crate) struct Analysis {
     pub tables: Lineages,
@@ -98,8 +107,9 @@ impl Analysis {
                 let lineage = self.change(db, statement, from)?.clone();
                 self.tables.remove(from);
                 self.tables.insert(to.clone(), lineage);
-                self.enforced
-                    .extend(self.enforced.contains(from).then(|| to.clone()));
+                if self.enforced.contains(from) {
+                    self.enforced.insert(to.clone());
+                }
                 statement.run(db)?;
                 check_one_table(db, statement, to)
             }
@@ -120,19 +130,31 @@ impl Analysis {
             let Some(table) = Definition::read(db, &name) else {
                 continue;
             };
-            let parts: Vec<(String, Option<String>, Option<bool>)> = db
+            let parts: Vec<KeyPart> = db
                 .prepare(keys)?
-                .query_map([&name], |row| row.try_into())?
+                .query_map([&name], |row| {
+                    Ok(KeyPart {
+                        index: row.get(0)?,
+                        column: row.get(1)?,
+                        is_not_null: row.get(2)?,
+                    })
+                })?
                 .collect::<Result<_, _>>()?;
-            let has_key = parts.chunk_by(|one, next| one.0 == next.0).any(|key| {
-                let is_fixed = |column: &String| !lineage.random_columns.contains(column);
-                key.iter().all(|(_, column, is_set)| {
-                    *is_set == Some(true) && column.as_ref().is_some_and(is_fixed)
-                })
-            });
+
+            // A key finds a row again only if none of its columns can be NULL or random.
+            let is_fixed = |part: &KeyPart| {
+                part.is_not_null == Some(true)
+                    && part
+                        .column
+                        .as_ref()
+                        .is_some_and(|column| !lineage.random_columns.contains(column))
+            };
+            let has_key = parts
+                .chunk_by(|part, next| part.index == next.index)
+                .any(|key| key.iter().all(is_fixed));
             if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
                 let reason = "it stores random values in a table that has no other unique key";
-                for source in lineage.sources().iter() {
+                for source in &lineage.sources() {
                     self.pin(source, "the script".into(), reason, false);
                 }
             }
@@ -140,6 +162,7 @@ impl Analysis {
         Ok(())
     }
 
+    /// Returns a table's lineage. A table that the script has not used yet is one of the source.
     fn lineage(
         &mut self,
         db: &Connection,
@@ -147,6 +170,7 @@ impl Analysis {
         name: &str,
     ) -> Result<&mut Lineage> {
         let Some(table) = Definition::read(db, name) else {
+            // Let SQLite report a missing table. If it accepts the statement, the table is virtual.
             db.prepare(&statement.sql)
                 .map_err(|error| statement.failure(error))?;
             return Err(statement.refuse(format!(
@@ -161,6 +185,7 @@ impl Analysis {
         Ok(lineage)
     }
 
+    /// Like `lineage`, for a table that the statement changes.
     fn change(
         &mut self,
         db: &Connection,
@@ -179,7 +204,11 @@ impl Analysis {
         table: &str,
         is_copy: bool,
     ) -> Result<()> {
-        let program = is_copy.then(|| compile(db, statement, false)).transpose()?;
+        let program = if is_copy {
+            Some(compile(db, statement, false)?)
+        } else {
+            None
+        };
         let existed = Definition::read(db, table).is_some();
         statement.run(db)?;
         check_one_table(db, statement, table)?;
@@ -187,9 +216,10 @@ impl Analysis {
             return Ok(());
         }
         self.tables.insert(table.to_owned(), Lineage::default());
-        program.map_or(Ok(()), |program| {
-            self.trace(db, statement, table, program, None)
-        })
+        if let Some(program) = program {
+            self.trace(db, statement, table, program, None)?;
+        }
+        Ok(())
     }
 
     fn drop_table(&mut self, db: &Connection, statement: &Statement, table: &str) -> Result<()> {
@@ -240,6 +270,7 @@ impl Analysis {
         self.trace(db, statement, table, program, last_insert)
     }
 
+    /// Follows a write to `target` row by row if that is possible, and otherwise pins its tables.
     fn trace(
         &mut self,
         db: &Connection,
@@ -259,10 +290,10 @@ impl Analysis {
             .any(|name| program.functions.contains(*name));
         if reads_history {
             let reason = "changes() and last_insert_rowid() can only follow an INSERT with VALUES";
-            program
-                .opened
-                .extend(last_insert.ok_or_else(|| statement.refuse(reason))?);
+            let pinned_by_insert = last_insert.ok_or_else(|| statement.refuse(reason))?;
+            program.opened.extend(pinned_by_insert);
         }
+
         let traced = if names.contains(COUNTERS) {
             self.complete_counters(db, statement);
             Err(USES_COUNTERS)
@@ -275,10 +306,12 @@ impl Analysis {
             Ok(traced) => traced,
             Err(reason) => return self.pin_tables(db, statement, target, program, reason),
         };
+
         self.sources
             .extend(tables.values().flat_map(Lineage::sources));
         self.tables = tables;
         for link in links {
+            // A link without compared values needs all of its rows at once.
             if link.to.values.is_empty() {
                 let rows = link.to.clone();
                 let statement = statement.describe();
@@ -310,6 +343,7 @@ impl Analysis {
             program.opened.insert(target.to_owned());
             program.written.insert(target.to_owned());
         }
+
         let mut is_unrepeatable =
             reason == USES_COUNTERS || program.functions.iter().any(|name| is_random(name));
         let mut sources = BTreeSet::new();
@@ -330,6 +364,8 @@ impl Analysis {
         if target == COUNTERS && program.functions.iter().any(|name| is_random(name)) {
             return Err(statement.refuse(USES_RANDOM));
         }
+
+        // The rows of a written table may now depend on any of the pinned rows.
         let origins = Vec::from_iter(sources.into_iter().map(|source| Origin {
             source,
             ..Origin::default()
@@ -374,15 +410,14 @@ impl Analysis {
         {
             let id = Definition::read(db, &name).and_then(|table| table.rowid);
             for origin in &lineage.origins {
-                match id
-                    .as_ref()
-                    .and_then(|id| origin.columns.get(&id.name))
-                    .filter(|_| origin.has_all_rows)
+                if origin.has_all_rows
+                    && let Some(id) = &id
+                    && let Some(source_id) = origin.columns.get(&id.name)
                 {
-                    Some(id) => self
-                        .pinned
-                        .push(Selection::of(&origin.source, Extent::Largest(id.clone()))),
-                    None => self.pin(&origin.source, statement.describe(), USES_COUNTERS, false),
+                    let largest = Extent::Largest(source_id.clone());
+                    self.pinned.push(Selection::of(&origin.source, largest));
+                } else {
+                    self.pin(&origin.source, statement.describe(), USES_COUNTERS, false);
                 }
             }
             self.tables.insert(
@@ -400,27 +435,31 @@ impl Analysis {
 fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Result<Program> {
     let program = Program::compile(db, &statement.sql, has_foreign_keys)
         .map_err(|error| statement.failure(error))?;
-    let json = || {
-        Program::compile(db, "SELECT 1 FROM json_each(1), json_tree(1)", false).unwrap_or_default()
-    };
+
     let is_local = |name: &&String| {
         name.starts_with("maniac_") || ["sqlite_offset", "total_changes"].contains(&name.as_str())
     };
     if let Some(function) = program.functions.iter().find(is_local) {
-        Err(statement.refuse(format!(
+        return Err(statement.refuse(format!(
             "{function}() would have another result in the replay. Use a constant"
-        )))
-    } else if !program.virtual_tables.is_empty()
-        && !program.virtual_tables.is_subset(&json().virtual_tables)
-    {
-        Err(statement.refuse(
-            "it uses a virtual table, possibly through a trigger. Run it after the cutover",
-        ))
-    } else {
-        Ok(program)
+        )));
     }
+
+    if !program.virtual_tables.is_empty() {
+        // Only the JSON table functions are allowed. A program names a virtual table by its
+        // address, so compile a query to learn theirs.
+        let json = Program::compile(db, "SELECT 1 FROM json_each(1), json_tree(1)", false)
+            .unwrap_or_default();
+        if !program.virtual_tables.is_subset(&json.virtual_tables) {
+            return Err(statement.refuse(
+                "it uses a virtual table, possibly through a trigger. Run it after the cutover",
+            ));
+        }
+    }
+    Ok(program)
 }
 
+/// Returns the schema number and the lower-case name of each table.
 fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, String)>> {
     let query = format!("SELECT db, lower(name) FROM {OBJECTS} WHERE type = 'table'");
     db.prepare(&query)?
@@ -428,15 +467,16 @@ fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, String)>> {
         .collect()
 }
 
+/// Fails if both `temp` and `main` have a table of this name.
 fn check_one_table(db: &Connection, statement: &Statement, table: &str) -> Result<()> {
-    match table_names(db)?
+    let count = table_names(db)?
         .iter()
         .filter(|(_, name)| name == table)
-        .count()
-    {
-        0 | 1 => Ok(()),
-        _ => Err(statement.refuse(format!(
+        .count();
+    if count > 1 {
+        return Err(statement.refuse(format!(
             "the temporary table {table} hides another table. Rename it"
-        ))),
+        )));
     }
+    Ok(())
 }

@@ -30,19 +30,23 @@ impl Term {
 
     /// Returns the column that the term consists of.
     pub(crate) fn column(&self) -> Option<&Column> {
-        self.columns.values().next().filter(|_| self.is_column)
+        if self.is_column {
+            self.columns.values().next()
+        } else {
+            None
+        }
     }
 
     /// Returns the condition that the term is NULL, unless it never is.
     pub(crate) fn null_test(&self) -> Option<Term> {
-        let test = Term {
+        if self.column().is_some_and(|column| column.is_not_null) {
+            return None;
+        }
+        Some(Term {
             sql: format!("({}) IS NULL", self.sql),
             is_column: false,
             ..self.clone()
-        };
-        self.column()
-            .is_none_or(|column| !column.is_not_null)
-            .then_some(test)
+        })
     }
 }
 

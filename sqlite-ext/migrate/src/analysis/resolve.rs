@@ -29,15 +29,23 @@ pub(crate) struct Scope {
     pub merges_columns: bool,
 }
 
+/// One mention of a column.
+struct ColumnUse {
+    scan: usize,
+    /// The name as written, which for the rowid may differ from the column's.
+    name: String,
+    column: Column,
+}
+
 /// What an expression refers to.
 #[derive(Default)]
 struct Uses {
-    /// The scan, the name as written, and the column.
-    columns: Vec<(usize, String, Column)>,
+    columns: Vec<ColumnUse>,
     /// True if the expression may depend on anything else.
     is_opaque: bool,
 }
 
+/// Walks one statement, and builds a [`Scan`] for each occurrence of a table.
 pub(crate) struct Resolver<'c> {
     db: &'c Connection,
     pub scans: Vec<Scan>,
@@ -52,13 +60,12 @@ pub(crate) struct Resolver<'c> {
 
 impl<'c> Resolver<'c> {
     pub(crate) fn new(db: &'c Connection) -> Resolver<'c> {
-        let (scans, scope, outer, common_tables) = Default::default();
         Resolver {
             db,
-            scans,
-            scope,
-            outer,
-            common_tables,
+            scans: Vec::new(),
+            scope: Scope::default(),
+            outer: Vec::new(),
+            common_tables: Vec::new(),
             selects: 0,
             has_random: false,
         }
@@ -68,16 +75,17 @@ impl<'c> Resolver<'c> {
         let tables = with.map_or(&[][..], |with| with.ctes);
         self.common_tables
             .extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
-        let hidden = format!(
+        let find_object = format!(
             "SELECT 1 FROM {} WHERE lower(name) = ?",
             super::catalog::OBJECTS
         );
         for table in tables {
-            if self
+            // Refuse a common table expression that hides an object of the schema.
+            let hides_object = self
                 .db
-                .query_row(&hidden, [name_of(table.tbl_name.0)], |_| Ok(()))
-                .is_ok()
-            {
+                .query_row(&find_object, [name_of(table.tbl_name.0)], |_| Ok(()))
+                .is_ok();
+            if hides_object {
                 return Err(UNKNOWN_FORM);
             }
             self.derived_table(table.select)?;
@@ -89,7 +97,7 @@ impl<'c> Resolver<'c> {
     fn derived_table(&mut self, select: &Select<'_>) -> Result<(), Reason> {
         let first = self.scans.len();
         self.subquery(select)?;
-        for scan in self.scans[first..].iter_mut() {
+        for scan in &mut self.scans[first..] {
             scan.equalities.retain(|pair| pair.other.scan >= first);
         }
         Ok(())
@@ -113,11 +121,8 @@ impl<'c> Resolver<'c> {
             self.scope.derived.push(alias);
         } else {
             self.scope.scans.push(self.scans.len());
-            self.scans.push(Scan::new(
-                Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?,
-                alias,
-                is_optional,
-            ));
+            let table = Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?;
+            self.scans.push(Scan::new(table, alias, is_optional));
         }
         Ok(())
     }
@@ -140,13 +145,17 @@ impl<'c> Resolver<'c> {
                 }
                 _ => (&join.table, JoinType::INNER, join.constraint.as_ref()),
             });
+
+        // Add the tables first, because a condition may refer to any of them.
         let mut conditions = Vec::new();
         let mut arguments = Vec::new();
         for (table, kind, constraint) in first.into_iter().chain(joins) {
+            if kind.contains(JoinType::RIGHT) {
+                return Err(UNKNOWN_FORM);
+            }
             let is_left = kind.contains(JoinType::LEFT);
             let before = self.scope.scans.len();
             match table {
-                _ if kind.contains(JoinType::RIGHT) => return Err(UNKNOWN_FORM),
                 SelectTable::Table(table, alias, _) => {
                     self.add_table(&table.name, alias_of(alias), is_left)?
                 }
@@ -157,7 +166,7 @@ impl<'c> Resolver<'c> {
                     arguments.extend(values.unwrap_or_default());
                 }
                 SelectTable::Select(select, alias) => {
-                    // The subquery does not see the other tables of this FROM clause.
+                    // The subquery does not see the other tables of this FROM clause, so hide them.
                     let scope = std::mem::take(&mut self.scope);
                     self.subquery(select)?;
                     self.scope = scope;
@@ -170,16 +179,21 @@ impl<'c> Resolver<'c> {
                 SelectTable::Sub(..) => return Err(UNKNOWN_FORM),
             }
             if let Some(JoinConstraint::On(condition)) = constraint {
-                conditions.push((
-                    condition,
-                    is_left.then(|| self.scope.scans[before..].to_vec()),
-                ));
+                // The condition of a LEFT JOIN restricts only its right side.
+                let restricted = if is_left {
+                    Some(self.scope.scans[before..].to_vec())
+                } else {
+                    None
+                };
+                conditions.push((condition, restricted));
             } else if constraint.is_some() || kind.contains(JoinType::NATURAL) {
                 self.scope.merges_columns = true;
                 self.read_all();
             }
         }
         self.visit(arguments)?;
+
+        // All other conditions restrict the scans that must have a row.
         let required = Vec::from_iter(
             self.scope
                 .scans
@@ -190,11 +204,15 @@ impl<'c> Resolver<'c> {
         for (condition, restricted) in conditions {
             self.condition(condition, restricted.as_ref().unwrap_or(&required))?;
         }
-        filter.map_or(Ok(()), |filter| self.condition(filter, &required))
+        if let Some(filter) = filter {
+            self.condition(filter, &required)?;
+        }
+        Ok(())
     }
 
+    /// Marks all columns of the current scope's scans as read.
     fn read_all(&mut self) {
-        for n in self.scope.scans.iter() {
+        for n in &self.scope.scans {
             self.scans[*n].read_all();
         }
     }
@@ -207,9 +225,8 @@ impl<'c> Resolver<'c> {
                 return self.condition(&inner[0], restricted);
             }
             Expr::Binary(left, Operator::And, right) => {
-                return self
-                    .condition(left, restricted)
-                    .and_then(|()| self.condition(right, restricted));
+                self.condition(left, restricted)?;
+                return self.condition(right, restricted);
             }
             Expr::InSelect {
                 lhs,
@@ -217,8 +234,10 @@ impl<'c> Resolver<'c> {
                 rhs,
             } => return self.membership(lhs, rhs, true, &mut uses),
             Expr::Binary(left, Operator::Equals, right) => {
-                if let (Some(left), Some(right)) =
-                    (self.term(left, &mut uses)?, self.term(right, &mut uses)?)
+                let left = self.term(left, &mut uses)?;
+                let right = self.term(right, &mut uses)?;
+                if let Some(left) = left
+                    && let Some(right) = right
                 {
                     for (own, other) in [(left.clone(), right.clone()), (right, left)] {
                         if own.scan != other.scan && restricted.contains(&own.scan) {
@@ -233,8 +252,10 @@ impl<'c> Resolver<'c> {
             }
             _ => self.walk(condition, &mut uses)?,
         }
-        if let Some(filter) =
-            term_of(condition, &uses).filter(|filter| restricted.contains(&filter.scan))
+
+        // A condition on a single restricted scan filters that scan's rows.
+        if let Some(filter) = term_of(condition, &uses)
+            && restricted.contains(&filter.scan)
         {
             self.scans[filter.scan].filters.push(filter);
         }
@@ -252,16 +273,14 @@ impl<'c> Resolver<'c> {
         let other = self.term(value, uses)?;
         let own = self.subquery(select)?;
         uses.is_opaque = true;
-        if let (
-            Some(own),
-            Some(other),
-            OneSelect::Select {
+        if let Some(own) = own
+            && let Some(other) = other
+            && let OneSelect::Select {
                 from: Some(from),
                 where_clause,
                 group_by,
                 ..
-            },
-        ) = (own, other, &select.body.select)
+            } = &select.body.select
             && (must_hold || (from.joins.is_none() && group_by.is_none()))
         {
             let nulls = if must_hold {
@@ -301,14 +320,17 @@ impl<'c> Resolver<'c> {
             )?;
             self.scope = self.outer.pop().unwrap_or_default();
         }
-        Ok(result.filter(|_| {
-            select.body.compounds.is_none() && select.limit.is_none() && select.order_by.is_none()
-        }))
+        let is_simple =
+            select.body.compounds.is_none() && select.limit.is_none() && select.order_by.is_none();
+        Ok(if is_simple { result } else { None })
     }
 
     fn simple_select(&mut self, select: &OneSelect<'_>) -> Result<Option<Term>, Reason> {
         let (columns, groups, having) = match select {
-            OneSelect::Values(rows) => return self.visit(rows.iter().flatten()).map(|()| None),
+            OneSelect::Values(rows) => {
+                self.visit(rows.iter().flatten())?;
+                return Ok(None);
+            }
             OneSelect::Select {
                 columns,
                 from,
@@ -342,10 +364,10 @@ impl<'c> Resolver<'c> {
     pub(crate) fn begin_select(&mut self, columns: &[ResultColumn<'_>]) {
         self.selects += 1;
         for column in columns {
-            if let ResultColumn::Expr(_, alias) = column {
-                self.scope
-                    .result_names
-                    .extend(alias_of(alias).map(|name| name_of(name.0)));
+            if let ResultColumn::Expr(_, alias) = column
+                && let Some(name) = alias_of(alias)
+            {
+                self.scope.result_names.push(name_of(name.0));
             }
         }
     }
@@ -354,9 +376,10 @@ impl<'c> Resolver<'c> {
         &mut self,
         values: impl IntoIterator<Item = &'e Expr<'e>>,
     ) -> Result<(), Reason> {
-        values
-            .into_iter()
-            .try_for_each(|value| self.walk(value, &mut Uses::default()))
+        for value in values {
+            self.walk(value, &mut Uses::default())?;
+        }
+        Ok(())
     }
 
     /// Returns the column that an expression consists of, without counting it as read.
@@ -388,18 +411,20 @@ impl<'c> Resolver<'c> {
             columns: Vec::new(),
             is_opaque: matches!(value, Expr::DoublyQualified(..)),
         };
+
+        // The innermost scope that has such a column defines the name.
         for scope in [&self.scope].into_iter().chain(self.outer.iter().rev()) {
-            let scans = scope
-                .scans
-                .iter()
-                .filter(|n| is_meant(&self.scans[**n].alias));
-            uses.columns.extend(scans.filter_map(|n| {
-                Some((
-                    *n,
-                    name.clone(),
-                    self.scans[*n].table.column(&name)?.clone(),
-                ))
-            }));
+            for &scan in &scope.scans {
+                if is_meant(&self.scans[scan].alias)
+                    && let Some(column) = self.scans[scan].table.column(&name)
+                {
+                    uses.columns.push(ColumnUse {
+                        scan,
+                        name: name.clone(),
+                        column: column.clone(),
+                    });
+                }
+            }
             if !uses.columns.is_empty() {
                 uses.is_opaque |= table.is_none() && scope.merges_columns;
                 return Some(uses);
@@ -411,15 +436,17 @@ impl<'c> Resolver<'c> {
         Some(uses)
     }
 
+    /// Visits an expression: marks its columns as read, and adds what it refers to to `uses`.
     fn walk(&mut self, value: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
-        if let Some(mut found) = self.resolve(value) {
-            for (scan, _, column) in found.columns.iter() {
-                self.scans[*scan].reads.extend([column.name.clone()])
+        if let Some(mut resolved) = self.resolve(value) {
+            for used in &resolved.columns {
+                self.scans[used.scan].reads.insert(used.column.name.clone());
             }
-            uses.columns.append(&mut found.columns);
-            uses.is_opaque |= found.is_opaque;
+            uses.columns.append(&mut resolved.columns);
+            uses.is_opaque |= resolved.is_opaque;
             return Ok(());
         }
+
         let operands: Vec<&Expr<'_>> = match value {
             Expr::Literal(_) => Vec::new(),
             Expr::Cast { expr, .. } | Expr::Collate(expr, _) | Expr::Unary(_, expr) => vec![expr],
@@ -446,16 +473,18 @@ impl<'c> Resolver<'c> {
             Expr::InSelect { lhs, rhs, .. } => return self.membership(lhs, rhs, false, uses),
             Expr::Exists(select) | Expr::Subquery(select) => {
                 uses.is_opaque = true;
-                return self.subquery(select).map(drop);
+                self.subquery(select)?;
+                return Ok(());
             }
             Expr::FunctionCall { .. } | Expr::FunctionCallStar { .. } => {
                 return self.call(value, uses);
             }
             _ => return Err(UNKNOWN_FORM),
         };
-        operands
-            .into_iter()
-            .try_for_each(|operand| self.walk(operand, uses))
+        for operand in operands {
+            self.walk(operand, uses)?;
+        }
+        Ok(())
     }
 
     fn call(&mut self, call: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
@@ -486,22 +515,27 @@ impl<'c> Resolver<'c> {
         for operand in arguments.iter().chain(filter).chain(order) {
             self.walk(operand, uses)?;
         }
+
         let query = "SELECT count(*) FROM pragma_function_list WHERE name = ? AND type != 's' AND narg IN (?, -1)";
         let is_aggregate = self
             .db
             .query_row(query, (&name, arguments.len() as i64), |row| row.get(0))
             .unwrap_or(true);
-        // An aggregate of nothing but outer columns belongs to the outer query.
-        let own = &uses.columns[first..];
-        let is_outer = !own.is_empty()
-            && own
+        // An aggregate of nothing but outer columns belongs to the outer query, whose rows it then
+        // combines.
+        let operand_columns = &uses.columns[first..];
+        let is_outer = !operand_columns.is_empty()
+            && operand_columns
                 .iter()
-                .all(|(scan, ..)| !self.scope.scans.contains(scan));
-        if (is_aggregate && is_outer) || tail.is_some_and(|tail| tail.over_clause.is_some()) {
+                .all(|used| !self.scope.scans.contains(&used.scan));
+        let is_window = tail.is_some_and(|tail| tail.over_clause.is_some());
+        if (is_aggregate && is_outer) || is_window {
             return Err(COMBINES_ROWS);
-        } else if is_random(&name) && !self.outer.is_empty() {
+        }
+        if is_random(&name) && !self.outer.is_empty() {
             return Err(USES_RANDOM);
         }
+
         self.scope.has_aggregate |= is_aggregate;
         self.has_random |= is_random(&name);
         uses.is_opaque |= is_aggregate || is_random(&name);
@@ -509,15 +543,19 @@ impl<'c> Resolver<'c> {
     }
 }
 
+/// Returns the expression as a term, if it depends on the columns of one scan and nothing else.
 fn term_of(value: &Expr<'_>, uses: &Uses) -> Option<Term> {
-    let scan = uses.columns.first()?.0;
-    (!uses.is_opaque && uses.columns.iter().all(|(other, ..)| *other == scan)).then(|| Term {
+    let scan = uses.columns.first()?.scan;
+    if uses.is_opaque || uses.columns.iter().any(|used| used.scan != scan) {
+        return None;
+    }
+    Some(Term {
         scan,
         sql: value.to_string(),
         columns: uses
             .columns
             .iter()
-            .map(|(_, name, column)| (name.clone(), column.clone()))
+            .map(|used| (used.name.clone(), used.column.clone()))
             .collect(),
         is_column: matches!(value, Expr::Id(_) | Expr::Qualified(..)),
     })

@@ -24,6 +24,7 @@ pub(crate) fn trace(
     target: &str,
     mut tables: Lineages,
 ) -> Result<(Vec<Link>, Lineages), Reason> {
+    // Find all writes, including those of triggers and foreign keys.
     let query = syntax::read(db, &statement.sql)?;
     let target = Definition::read(db, target).ok_or(UNKNOWN_FORM)?;
     let columns: Vec<&Column> = match &query.columns {
@@ -48,6 +49,8 @@ pub(crate) fn trace(
         event.clone(),
         statement.has_foreign_keys,
     )?;
+
+    // Check that the statement works row by row, and collect the links that it needs.
     let scans = || {
         writes
             .cascades
@@ -60,38 +63,45 @@ pub(crate) fn trace(
             .entry(table.name.clone())
             .or_insert_with(|| Lineage::of_source(table));
     }
-    scans().try_for_each(|scan| check_repeatable(scan, &tables[&scan.table.name]))?;
-    check_writes(&query, &writes, &tables)?;
-    let mut all = links(&query, &tables)?;
-    for cascade in &writes.cascades {
-        // Any column of the parent may decide whether the action runs.
-        all.extend(links(cascade, &tables)?.into_iter().map(|link| Link {
-            watched: None,
-            ..link
-        }));
+    for scan in scans() {
+        check_repeatable(scan, &tables[&scan.table.name])?;
     }
+    check_writes(&query, &writes, &tables)?;
+    let mut all_links = links(&query, &tables)?;
+    for cascade in &writes.cascades {
+        for link in links(cascade, &tables)? {
+            // Any column of the parent may decide whether the action runs, so watch all of them.
+            all_links.push(Link {
+                watched: None,
+                ..link
+            });
+        }
+    }
+
+    // Update the lineage of the target, and then that of each written table.
     let driver = tables[&query.scans[query.driver].table.name].clone();
     let lineage = tables.entry(target.name.clone()).or_default();
     let stored = Vec::from_iter(columns.into_iter().zip(&query.values));
-    let random = stored
-        .iter()
-        .filter(|(_, value)| matches!(value, Stored::Random));
-    lineage
-        .random_columns
-        .extend(random.map(|(column, _)| column.name.clone()));
+    for (column, value) in &stored {
+        if matches!(value, Stored::Random) {
+            lineage.random_columns.insert(column.name.clone());
+        }
+    }
     if event == Event::Insert {
         fill(lineage, &target, &driver, &query, &stored)?;
     }
     for (table, event) in &writes.events {
         let lineage = tables.entry(table.name.clone()).or_default();
         let random = &lineage.random_columns;
+        // Random values must not reach other columns or rows, or become a row's id.
         let spreads =
             !writes.cascades.is_empty() || table.columns.iter().any(|column| column.is_generated);
+        let has_random_id = table
+            .rowid
+            .as_ref()
+            .is_some_and(|rowid| random.contains(&rowid.name));
         if (spreads && !random.is_empty())
-            || table
-                .rowid
-                .as_ref()
-                .is_some_and(|rowid| random.contains(&rowid.name))
+            || has_random_id
             || triggers_mention(db, &table.name, random)
         {
             return Err(USES_RANDOM);
@@ -105,7 +115,7 @@ pub(crate) fn trace(
             }
         }
     }
-    Ok((all, tables))
+    Ok((all_links, tables))
 }
 
 /// Checks that the values that a scan reads are the same in every run.
@@ -113,37 +123,41 @@ fn check_repeatable(scan: &Scan, lineage: &Lineage) -> Result<(), Reason> {
     let may_derive = !lineage.random_columns.is_empty()
         && scan.table.columns.iter().any(|column| column.is_generated);
     if lineage.is_unrepeatable || may_derive || !lineage.random_columns.is_disjoint(&scan.reads) {
-        Err(USES_RANDOM)
-    } else if lineage.is_renumbered
-        && scan
-            .table
-            .hidden_rowid()
-            .is_some_and(|rowid| scan.reads.contains(&rowid.name))
-    {
-        Err("it reads rowids that an earlier statement has assigned")
-    } else {
-        Ok(())
+        return Err(USES_RANDOM);
     }
+    let reads_hidden_rowid = scan
+        .table
+        .hidden_rowid()
+        .is_some_and(|rowid| scan.reads.contains(&rowid.name));
+    if lineage.is_renumbered && reads_hidden_rowid {
+        return Err("it reads rowids that an earlier statement has assigned");
+    }
+    Ok(())
 }
 
 /// Checks that writing one row does not influence what happens to another.
 fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(), Reason> {
-    // An INSERT or a DELETE finishes its lookups before it writes.
-    let interleaves = matches!(writes.events[0].1, Event::Update(_));
+    // An INSERT or a DELETE finishes its lookups before it writes, so only an UPDATE can observe
+    // its own changes.
+    let (_, statement_event) = &writes.events[0];
+    let interleaves = matches!(statement_event, Event::Update(_));
     for (table, event) in &writes.events {
         let is_observed = |columns: &BTreeSet<String>| {
             let is_changed = |name: &String| {
-                columns.contains(name) || table.column(name).is_some_and(|one| one.is_generated)
+                columns.contains(name)
+                    || table.column(name).is_some_and(|column| column.is_generated)
             };
             query
                 .lookups()
                 .any(|scan| scan.table.name == table.name && scan.reads.iter().any(is_changed))
         };
-        let resolves = table.has_keyword("conflict")
+        let resolves_conflicts = table.has_keyword("conflict")
             && (table.has_keyword("ignore") || table.has_keyword("replace"));
         let lineage = &tables[&table.name];
         let loses_ids = match event {
-            Event::Insert | Event::Update(_) if resolves => return Err(RESOLVES_CONFLICTS),
+            Event::Insert | Event::Update(_) if resolves_conflicts => {
+                return Err(RESOLVES_CONFLICTS);
+            }
             Event::Insert if lineage.is_unrepeatable => return Err(USES_RANDOM),
             Event::Update(columns) if interleaves && is_observed(columns) => {
                 return Err("it looks up values that it also changes");
@@ -169,6 +183,8 @@ fn fill(
     query: &Query,
     stored: &[(&Column, &Stored)],
 ) -> Result<(), Reason> {
+    // An INTEGER PRIMARY KEY must come from the source, because the ids that SQLite assigns depend
+    // on the other rows. Hidden rowids may be assigned.
     let is_never_null =
         |term: &Term| term.null_test().is_none() && !query.scans[term.scan].is_optional;
     match stored
@@ -179,6 +195,8 @@ fn fill(
         None if target.rowid.as_ref() == target.hidden_rowid() => lineage.is_renumbered = true,
         _ => return Err(NEW_IDS),
     }
+
+    // A column is random if it is copied from a random one, or gets a random default.
     let copied = Vec::from_iter(stored.iter().filter_map(|(to, value)| match value {
         Stored::Column(term) if term.scan == query.driver => Some((term.column()?, *to)),
         _ => None,
@@ -195,20 +213,21 @@ fn fill(
     lineage
         .random_columns
         .extend(random.map(|column| column.name.clone()));
-    lineage.origins.extend(driver.origins.iter().map(|origin| {
+
+    // A copied column still stands for the source's if it has the same affinity and collation.
+    for origin in &driver.origins {
         let exact = copied
             .iter()
-            .filter(|(from, to)| (from.affinity, &from.collation) == (to.affinity, &to.collation));
+            .filter(|(from, to)| from.affinity == to.affinity && from.collation == to.collation);
         let columns = exact.filter_map(|(from, to)| {
             Some((to.name.clone(), origin.columns.get(&from.name)?.clone()))
         });
-        let has_all_rows = origin.has_all_rows && query.is_complete;
-        Origin {
+        lineage.origins.push(Origin {
             source: origin.source.clone(),
             columns: columns.collect(),
-            has_all_rows,
-        }
-    }));
+            has_all_rows: origin.has_all_rows && query.is_complete,
+        });
+    }
     lineage.has_free_rows |= driver.has_free_rows;
     lineage.is_filled = true;
     lineage.has_partial_counter = target.has_keyword("autoincrement");

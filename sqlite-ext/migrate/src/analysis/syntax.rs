@@ -9,7 +9,7 @@ use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 use rusqlite::Connection;
 
 use super::catalog::Reason;
-use super::query::{Query, Scan, Stored, Term};
+use super::query::{Query, Stored, Term};
 use super::resolve::{COMBINES_ROWS, Resolver, UNKNOWN_FORM, USES_RANDOM};
 
 pub(crate) const RESOLVES_CONFLICTS: Reason =
@@ -26,6 +26,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
         .ok()
         .flatten()
         .ok_or(UNKNOWN_FORM)?;
+
     if let Stmt::Insert { with, .. } | Stmt::Update { with, .. } | Stmt::Delete { with, .. } =
         &statement
     {
@@ -89,20 +90,26 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
         Stmt::Delete { where_clause, .. } => resolver.add_clauses(None, where_clause.as_ref())?,
         _ => {}
     }
+
     if resolver.has_random {
         return Err(USES_RANDOM);
-    } else if resolver.selects
-        != tokens(sql)
-            .iter()
-            .flatten()
-            .filter(|token| token.is("select"))
-            .count()
-    {
+    }
+    // If the text has more SELECTs than were visited, one is in a clause that is not understood.
+    let select_count = tokens(sql)
+        .iter()
+        .flatten()
+        .filter(|token| token.is("select"))
+        .count();
+    if resolver.selects != select_count {
         return Err(UNKNOWN_FORM);
-    } else if resolver.scope.has_aggregate && query.groups.is_empty() {
+    }
+    if resolver.scope.has_aggregate && query.groups.is_empty() {
         return Err(COMBINES_ROWS);
-    } else if resolver.may_miss_reads() {
-        resolver.scans.iter_mut().for_each(Scan::read_all);
+    }
+    if resolver.may_miss_reads() {
+        for scan in &mut resolver.scans {
+            scan.read_all();
+        }
     }
     Ok(Query {
         scans: resolver.scans,
@@ -110,6 +117,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     })
 }
 
+/// Reads the SELECT of an INSERT or a CREATE TABLE. The result has no scans yet.
 fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reason> {
     if select.body.compounds.is_some() || select.limit.is_some() {
         return Err(COMBINES_ROWS);
@@ -126,6 +134,7 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
     else {
         return Err(INSERTS_CONSTANTS);
     };
+
     resolver.add_common_tables(select.with.as_ref())?;
     resolver.begin_select(columns);
     resolver.add_clauses(Some(from), *where_clause)?;
@@ -137,31 +146,32 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
             .chain(*having)
             .chain(order_by.iter().map(|column| &column.expr)),
     )?;
-    let values = columns
-        .iter()
-        .map(|column| results(resolver, column))
-        .collect::<Result<Vec<_>, _>>()?
-        .concat();
-    let copied = values.iter().filter_map(|value| {
-        if let Stored::Column(term) = value {
-            Some(term)
-        } else {
-            None
-        }
+    let mut values = Vec::new();
+    for column in *columns {
+        values.extend(results(resolver, column)?);
+    }
+    let copied = values.iter().filter_map(|value| match value {
+        Stored::Column(term) => Some(term),
+        _ => None,
     });
-    let groups = match (
-        *distinctness == Some(Distinctness::Distinct),
-        !group_by.is_empty() || having.is_some(),
-    ) {
-        (false, false) => None,
-        (true, false) => Some(Vec::from_iter(copied.clone().cloned())),
-        (false, true) => Some(
+
+    // Find the columns on which combined rows agree, and choose the driving scan.
+    let is_distinct = *distinctness == Some(Distinctness::Distinct);
+    let is_grouped = !group_by.is_empty() || having.is_some();
+    if is_distinct && is_grouped {
+        return Err(COMBINES_ROWS);
+    }
+    let groups: Option<Vec<Term>> = if is_distinct {
+        Some(copied.clone().cloned().collect())
+    } else if is_grouped {
+        Some(
             group_by
                 .iter()
                 .filter_map(|group| resolver.column(group))
                 .collect(),
-        ),
-        (true, true) => return Err(COMBINES_ROWS),
+        )
+    } else {
+        None
     };
     if resolver.scope.has_aggregate && group_by.is_empty() {
         return Err(COMBINES_ROWS);
@@ -182,7 +192,9 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
             .ok_or(COMBINES_ROWS)?,
     };
     let is_complete = groups.is_none() && from.joins.is_none() && where_clause.is_none();
-    // Conditions and groups can refer to results by their aliases.
+
+    // Conditions and groups can refer to results by their aliases. A copied column then counts as
+    // read, like one of a lookup.
     let has_aliases = columns
         .iter()
         .any(|column| matches!(column, ResultColumn::Expr(_, Some(_))));
@@ -211,11 +223,15 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
     })
 }
 
+/// Returns the values of one result column. A star stands for several.
 fn results(resolver: &mut Resolver<'_>, result: &ResultColumn<'_>) -> Result<Vec<Stored>, Reason> {
     let table = match result {
         ResultColumn::Expr(value, _) => {
-            let column = resolver.column(value).map(Stored::Column);
-            return Ok(vec![column.map_or_else(|| computed(resolver, value), Ok)?]);
+            let stored = match resolver.column(value) {
+                Some(term) => Stored::Column(term),
+                None => computed(resolver, value)?,
+            };
+            return Ok(vec![stored]);
         }
         ResultColumn::Star => None,
         ResultColumn::TableStar(name) => Some(name_of(name.0)),
@@ -239,16 +255,22 @@ fn results(resolver: &mut Resolver<'_>, result: &ResultColumn<'_>) -> Result<Vec
     Ok(terms.map(Stored::Column).collect())
 }
 
+/// Visits and classifies a value that is not a plain column.
 fn computed(resolver: &mut Resolver<'_>, value: &Expr<'_>) -> Result<Stored, Reason> {
-    let earlier = std::mem::take(&mut resolver.has_random);
+    // A random value may be stored, so keep it out of the flag that refuses the statement.
+    let had_random = resolver.has_random;
+    resolver.has_random = false;
     resolver.visit([value])?;
-    Ok(
-        match (std::mem::replace(&mut resolver.has_random, earlier), value) {
-            (true, _) => Stored::Random,
-            (false, Expr::Cast { expr, .. }) => {
-                resolver.column(expr).map_or(Stored::Computed, Stored::Cast)
-            }
-            (false, _) => Stored::Computed,
-        },
-    )
+    let is_random = resolver.has_random;
+    resolver.has_random = had_random;
+
+    if is_random {
+        return Ok(Stored::Random);
+    }
+    if let Expr::Cast { expr, .. } = value
+        && let Some(term) = resolver.column(expr)
+    {
+        return Ok(Stored::Cast(term));
+    }
+    Ok(Stored::Computed)
 }
