@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::{PageNo, Version};
-use maniac_route::protocol::{Answer, Cell, Refusal, Request, Tier};
+use maniac_route::protocol::{Answer, Cell, Query, Refusal, Request, Tier};
 use maniac_route::{Choice, Engine, Program, Stage, StatementText, Work, estimate_work};
 use maniac_sqlite_format::{Database, Encoding};
 use maniac_sqlite_host::{HostError, Vfs};
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::environment::{ProgressCheck, compile, describe, holds_snapshot, while_reading};
 use crate::error::Result;
-use crate::state::RouterState;
+use crate::state::{CachedProgram, RefusedShape, RouterState};
 use crate::store_times;
 
 /// The offset of the schema cookie in a database's header.
@@ -78,6 +78,7 @@ impl Decision {
         text: &StatementText<'_>,
         parameters: &[Cell],
     ) -> Result<Decision> {
+        // Apply the rules first, beginning with those that cost least to check.
         if let Some(reason) = text.store_rule() {
             return Ok(Decision::by_rule(reason, None));
         }
@@ -105,6 +106,8 @@ impl Decision {
         if let Some(reason) = program.store_rule() {
             return Ok(Decision::by_rule(reason, None));
         }
+
+        // Otherwise, compare the estimated costs.
         let work = estimate_work(&program, &pages, parameters);
         let shape = text.shape();
         let is_hinted = text.hint().is_some();
@@ -115,28 +118,31 @@ impl Decision {
                 state.estimator.choose(shape, &work).costs,
             ));
         }
-        let tier = state
-            .client
-            .tier()
-            .inspect(|tier| state.estimator.set_tier(*tier));
+        let tier = state.client.tier();
+        if let Some(tier) = tier {
+            state.estimator.set_tier(tier);
+        }
         if let Some(ratio) = store_times::excess(shape, &work) {
             state.estimator.adopt(shape, &work, ratio);
         }
         let estimated = state.estimator.choose(shape, &work);
-        let choice = match state.refusals.get(&shape) {
-            _ if tier.is_none() => {
-                Choice::store("no mirror with routing := true is up", estimated.costs)
-            }
-            _ if is_hinted => Choice {
+
+        let refusal = state.refusals.get(&shape);
+        let choice = if tier.is_none() {
+            Choice::store("no mirror with routing := true is up", estimated.costs)
+        } else if is_hinted {
+            Choice {
                 engine: Engine::Mirror,
                 stage: Stage::Rule,
                 reason: "a hint asks for the mirror".into(),
                 ..estimated
-            },
-            Some((reason, retry)) if Instant::now() < *retry => {
-                Choice::store(reason, estimated.costs)
             }
-            _ => estimated,
+        } else if let Some(refusal) = refusal
+            && Instant::now() < refusal.retry_at
+        {
+            Choice::store(&refusal.reason, estimated.costs)
+        } else {
+            estimated
         };
         Ok(Decision {
             choice,
@@ -159,44 +165,28 @@ impl Decision {
         parameters: &[Cell],
         is_dry_run: bool,
     ) -> Result<Option<Answer>> {
-        let (Engine::Mirror, Some(tier), Some([store_ms, mirror_ms])) =
-            (self.choice.engine, self.tier, self.choice.costs)
-        else {
+        if self.choice.engine != Engine::Mirror {
+            return Ok(None);
+        }
+        let (Some(tier), Some(costs)) = (self.tier, self.choice.costs) else {
             return Ok(None);
         };
+
         let db = router.db;
         let start = Instant::now();
         let outcome = match describe(db, sql, parameters) {
             Ok(Ok(query)) => {
                 // The first use of a time zone is slow, which says nothing about later queries.
+                // Count that time as waiting, so that it stays out of the estimates.
                 let setup = if query.time_zones.is_empty() {
                     Duration::ZERO
                 } else {
                     start.elapsed()
                 };
-                let gain = Duration::from_secs_f64(
-                    ((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS) / 1e3,
-                );
-                let max_wait = if self.is_hinted {
-                    MAX_WAIT_WITH_HINT
-                } else {
-                    gain
-                };
-                let is_pinned = holds_snapshot(db) || router.is_at_fixed_version;
-                let time_limit =
-                    Duration::try_from_secs_f64((MIN_LIMIT_MS + LIMIT_FACTOR * store_ms) / 1e3)
-                        .ok();
-                let time_limit = time_limit.filter(|_| !self.is_hinted && !is_dry_run);
-                let request = Request {
-                    query,
-                    version: self.version.0,
-                    is_pinned,
-                    max_wait,
-                    is_dry_run,
-                    time_limit,
-                };
-                let (mut client, mut progress) =
-                    (router.state.lock().client, ProgressCheck::new(db));
+                let request = self.request(router, query, costs, is_dry_run);
+                // Work on a copy of the client, so that the state is not locked during the query.
+                let mut client = router.state.lock().client;
+                let mut progress = ProgressCheck::new(db);
                 let outcome = client.query(tier, &request, &mut || progress.should_continue());
                 progress.finish()?;
                 router.state.lock().client = client;
@@ -208,21 +198,53 @@ impl Decision {
             Ok(Err(reason)) => Err(Refusal::Unsupported(reason.into())),
             Err(error) => Err(Refusal::Unsupported(error.to_string())),
         };
-        let (Refusal::Unavailable(reason) | Refusal::Unsupported(reason)) = match &outcome {
-            Ok(_) => return Ok(outcome.ok()),
+        let refusal = match outcome {
+            Ok(answer) => return Ok(Some(answer)),
             Err(refusal) => refusal,
         };
-        self.choice = Choice::store(reason, self.choice.costs);
-        if matches!(outcome, Err(Refusal::Unsupported(_)))
-            && !is_dry_run
-            && !router.vfs.is_interrupted(db)
-        {
-            router.state.lock().refusals.put(
-                self.shape,
-                (reason.clone(), start + start.elapsed() * RETRY_FACTOR),
-            );
+
+        // SQLite answers instead. If the mirror cannot run this shape of query, remember that.
+        let is_unsupported = matches!(refusal, Refusal::Unsupported(_));
+        let (Refusal::Unavailable(reason) | Refusal::Unsupported(reason)) = refusal;
+        self.choice = Choice::store(&reason, self.choice.costs);
+        if is_unsupported && !is_dry_run && !router.vfs.is_interrupted(db) {
+            let retry_at = start + start.elapsed() * RETRY_FACTOR;
+            router
+                .state
+                .lock()
+                .refusals
+                .put(self.shape, RefusedShape { reason, retry_at });
         }
         Ok(None)
+    }
+
+    /// Builds the request for a mirror, with time limits that follow from the estimated costs.
+    fn request(
+        &self,
+        router: &Router<'_>,
+        query: Query,
+        [store_ms, mirror_ms]: [f64; 2],
+        is_dry_run: bool,
+    ) -> Request {
+        let half_gain_ms = ((store_ms - mirror_ms) / 2.0).clamp(0.0, MAX_WAIT_MS);
+        let max_wait = if self.is_hinted {
+            MAX_WAIT_WITH_HINT
+        } else {
+            Duration::from_secs_f64(half_gain_ms / 1e3)
+        };
+        let time_limit = if self.is_hinted || is_dry_run {
+            None
+        } else {
+            Duration::try_from_secs_f64((MIN_LIMIT_MS + LIMIT_FACTOR * store_ms) / 1e3).ok()
+        };
+        Request {
+            query,
+            version: self.version.0,
+            is_pinned: holds_snapshot(router.db) || router.is_at_fixed_version,
+            max_wait,
+            is_dry_run,
+            time_limit,
+        }
     }
 
     /// Logs the execution. `engine_time` is the part of `elapsed` that the chosen engine needed for
@@ -235,7 +257,10 @@ impl Decision {
         engine_time: Option<Duration>,
     ) {
         let mut state = router.state.lock();
-        if let (Some(work), Some(time), Some(_)) = (self.work, engine_time, self.tier) {
+        if self.tier.is_some()
+            && let Some(work) = self.work
+            && let Some(time) = engine_time
+        {
             state
                 .estimator
                 .observe(self.shape, &work, self.choice.engine, millis(time));
@@ -269,7 +294,8 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
     } = decision.choice;
     let tier = router.state.lock().client.tier();
     let rounded = |ms: f64| (ms * 1e3).round() / 1e3;
-    let [store_ms, mirror_ms] = [0, 1].map(|engine| costs.map(|costs| rounded(costs[engine])));
+    let store_ms = costs.map(|[store_ms, _]| rounded(store_ms));
+    let mirror_ms = costs.map(|[_, mirror_ms]| rounded(mirror_ms));
     let object = json!({
         "route": engine.name(), "reason": reason, "stage": stage.name(), "store_ms": store_ms, "mirror_ms": mirror_ms,
         "tier": tier.map(Tier::name),
@@ -277,27 +303,25 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
     Ok(object.to_string())
 }
 
+/// Returns the statement's plan, which is compiled again only after the schema has changed.
 fn cached_program(router: &Router<'_>, sql: &str, pages: &Database<'_>) -> Result<Arc<Program>> {
     let header = pages
         .page(PageNo(1), PageNo(1), 0)
         .map_err(HostError::from)?;
     let cookie = std::array::from_fn(|index| header[SCHEMA_COOKIE + index]);
-    if let Some((_, program)) = router
-        .state
-        .lock()
-        .programs
-        .get(sql)
-        .filter(|cached| cached.0 == cookie)
-        .cloned()
+    if let Some(cached) = router.state.lock().programs.get(sql)
+        && cached.schema_cookie == cookie
     {
-        return Ok(program);
+        return Ok(cached.program.clone());
     }
-    let program = Arc::new(compile(router.db, sql, &[])?.0);
-    router
-        .state
-        .lock()
-        .programs
-        .put(sql.to_string(), (cookie, program.clone()));
+
+    let (program, _) = compile(router.db, sql, &[])?;
+    let program = Arc::new(program);
+    let cached = CachedProgram {
+        schema_cookie: cookie,
+        program: program.clone(),
+    };
+    router.state.lock().programs.put(sql.to_string(), cached);
     Ok(program)
 }
 

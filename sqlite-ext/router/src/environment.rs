@@ -19,11 +19,21 @@ const ROUNDING: &str = "SELECT sum(column1) IS 1, datetime('2000-01-01 00:00:59.
 const KNOWN_FUNCTIONS: &str = "_maniac_known_functions";
 const TRANSITIONS: &str = "_maniac_transitions";
 
+/// Positions of the columns of `EXPLAIN`.
+mod explain_column {
+    pub(super) const OPCODE: usize = 1;
+    pub(super) const P1: usize = 2;
+    pub(super) const P2: usize = 3;
+    pub(super) const P3: usize = 4;
+    pub(super) const P4: usize = 5;
+}
+
 /// Runs `work` in a read transaction, in which the connection has the current schema.
 pub(crate) fn while_reading<T, E: From<rusqlite::Error>>(
     db: &Connection,
     work: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
+    // The query has exactly one row, and its transaction is open while the callback runs.
     db.query_row(
         "SELECT count(*) FROM main.sqlite_master WHERE 0",
         [],
@@ -67,14 +77,19 @@ impl<'c> ProgressCheck<'c> {
         }
     }
 
+    /// Runs a short statement, which fails if the connection is interrupted or its progress handler
+    /// asks for that.
     pub(crate) fn should_continue(&mut self) -> bool {
-        let statement = self
-            .statement
-            .take()
-            .map_or_else(|| self.db.prepare(Self::LOOP), Ok);
-        self.outcome = statement
-            .and_then(|statement| self.statement.insert(statement).query_row([], |_| Ok(())));
+        self.outcome = self.run_loop();
         self.outcome.is_ok()
+    }
+
+    fn run_loop(&mut self) -> Result<()> {
+        let statement = match &mut self.statement {
+            Some(statement) => statement,
+            none => none.insert(self.db.prepare(Self::LOOP)?),
+        };
+        statement.query_row([], |_| Ok(()))
     }
 
     /// Returns the error that has ended the wait, if any.
@@ -98,11 +113,15 @@ pub(crate) fn compile(
                 .and_then(|value| value.as_str().ok())
                 .unwrap_or_default()
         };
-        Ok(Instruction::new(
-            text(1),
-            [row.get(2)?, row.get(3)?, row.get(4)?],
-            || text(5),
-        ))
+        let opcode = text(explain_column::OPCODE);
+        let operands = [
+            row.get(explain_column::P1)?,
+            row.get(explain_column::P2)?,
+            row.get(explain_column::P3)?,
+        ];
+        Ok(Instruction::new(opcode, operands, || {
+            text(explain_column::P4)
+        }))
     };
     let program = Program(
         statement
@@ -119,8 +138,9 @@ pub(crate) fn describe(
     sql: &str,
     parameters: &[Cell],
 ) -> Result<Result<Query, &'static str>> {
-    // A cached plan is good enough for costs, but ties are decided by the plan of this execution.
     let text = StatementText::new(sql);
+    // A cached plan is good enough for costs, but ties are decided by the plan of this execution,
+    // so compile it with these parameters.
     let (program, names) = compile(db, sql, parameters)?;
     if let Some(reason) = program.store_rule() {
         return Ok(Err(reason));
@@ -131,6 +151,9 @@ pub(crate) fn describe(
     {
         return Ok(Err("it names a temporary object"));
     }
+
+    // Turn the query's constants into parameters, whose values SQLite computes. The same statement
+    // checks that NOCASE still ignores the case of ASCII letters only.
     let standard = text.with_standard_strings(|sql| {
         !db.prepare(sql)
             .is_err_and(|error| is_missing_column(&error))
@@ -151,7 +174,8 @@ pub(crate) fn describe(
     let mut parameters = parameters.to_vec();
     parameters.resize(names.len(), Cell::Null);
     parameters.extend((1..=constants.len()).map(|column| cell_of(row.get_ref_unwrap(column))));
-    // `PRAGMA case_sensitive_like` also defines a function.
+
+    // Find the application's functions. `PRAGMA case_sensitive_like` also defines one.
     let mut custom_functions = texts(
         db,
         "SELECT name FROM main.pragma_function_list WHERE NOT builtin",
@@ -166,6 +190,7 @@ pub(crate) fn describe(
         let names = texts(db, &format!("SELECT {KNOWN_FUNCTIONS}()"))?.concat();
         custom_functions.extend(names.split_whitespace().map(String::from));
     }
+
     // SQLite's sorter promises to keep the order within a group only without worker threads.
     let aggregates_by_rowid =
         program.scans_by_rowid() && db.query_row("PRAGMA threads", [], |row| row.get(0)) == Ok(0);
@@ -188,21 +213,22 @@ pub(crate) fn describe(
 /// a query whose zone is missing here, so that SQLite reports the error.
 fn time_zones(db: &Connection, parameters: &[Cell]) -> BTreeMap<String, String> {
     let describe = |pair: &[Cell]| {
-        let name = pair[0]
-            .value()
-            .as_str()
-            .filter(|name| *name != "UTC" && pair[1].value().as_str() == Some("UTC"))?
-            .to_string();
+        let zone = pair[0].value();
+        let name = zone.as_str()?;
+        if name == "UTC" || pair[1].value().as_str() != Some("UTC") {
+            return None;
+        }
         let transitions = db
-            .query_row(&format!("SELECT {TRANSITIONS}(?)"), [&name], |row| {
+            .query_row(&format!("SELECT {TRANSITIONS}(?)"), [name], |row| {
                 row.get(0)
             })
             .ok()?;
-        Some((name, transitions))
+        Some((name.to_string(), transitions))
     };
     parameters.windows(2).filter_map(describe).collect()
 }
 
+/// Returns the first column of each row, in lower case.
 fn texts(db: &Connection, sql: &str) -> Result<Vec<String>> {
     db.prepare(sql)?
         .query_map([], |row| Ok(row.get::<_, String>(0)?.to_ascii_lowercase()))?

@@ -5,6 +5,11 @@
 //!                                 │ at each execution
 //!   maniac_route(query) ──────> Decision ── a mirror, or else the query itself in SQLite
 //! ```
+//!
+//! Start from [`rewrite()`], which replaces a query by one that is routed, and from [`Decision`],
+//! which routes one execution. [`Router`] describes the connection, and [`RouterState`] is what it
+//! remembers between queries. The crate leaves the cost model and the protocol to `maniac-route`,
+//! and the SQL functions and the virtual table to the extension.
 
 #![warn(missing_docs)]
 

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use maniac_route::{Choice, Engine, Stage, StatementText};
+use maniac_route::{Engine, Stage, StatementText};
 use maniac_sqlite_format::{quote_identifier, quote_literal};
 use maniac_sqlite_host::HostError;
 use rusqlite::{Connection, Statement};
@@ -42,44 +42,51 @@ pub fn rewrite<'c>(
     if text.store_rule().is_some() {
         return None;
     }
-    let rewritten = while_reading(db, || match Decision::new(&router()?, &text, &[])? {
-        Decision { work: None, .. } => Ok(None),
-        Decision {
-            work: Some(work),
-            choice:
-                Choice {
-                    costs: Some([..MIN_ROUTED_MS, _]),
-                    ..
-                },
-            is_hinted: false,
-            ..
-        } if !work.is_speculative() => Ok(None),
-        Decision {
-            work: Some(work),
-            choice:
-                Choice {
-                    engine: Engine::Store,
-                    stage: Stage::Cost | Stage::Model,
-                    ..
-                },
-            ..
-        } if work.result_values > MAX_OBSERVED_VALUES => Ok(None),
-        Decision { tier: None, .. } => Ok(Some(sql.to_string())),
-        _ => select_from_table(db, sql, table_for),
+    let rewritten = while_reading(db, || {
+        let decision = Decision::new(&router()?, &text, &[])?;
+        if belongs_in_sqlite(&decision) {
+            Ok(None)
+        } else if decision.tier.is_none() {
+            // No mirror can answer at this moment, but one may later.
+            Ok(Some(sql.to_string()))
+        } else {
+            select_from_table(db, sql, table_for)
+        }
     });
     rewritten.unwrap_or_else(|_| Some(sql.to_string()))
 }
 
+/// Returns true if routing the statement at each execution is not worth its cost.
+fn belongs_in_sqlite(decision: &Decision) -> bool {
+    let Some(work) = &decision.work else {
+        return true;
+    };
+    let choice = &decision.choice;
+    let is_cheap = choice
+        .costs
+        .is_some_and(|[store_ms, _]| store_ms < MIN_ROUTED_MS);
+    if is_cheap && !decision.is_hinted && !work.is_speculative() {
+        return true;
+    }
+    let is_faster_in_sqlite =
+        choice.engine == Engine::Store && matches!(choice.stage, Stage::Cost | Stage::Model);
+    is_faster_in_sqlite && work.result_values > MAX_OBSERVED_VALUES
+}
+
+/// Returns a SELECT from the virtual table that routes `sql`, or `None` if that would exceed
+/// SQLite's limits.
 fn select_from_table(
     db: &Connection,
     sql: &str,
     table_for: TableFor<'_>,
 ) -> Result<Option<String>> {
     let statement = db.prepare(sql)?;
-    let (columns, parameters) = (statement.columns(), parameter_names(&statement));
+    let columns = statement.columns();
+    let parameters = parameter_names(&statement);
     if parameters.len() > MAX_PARAMETERS || columns.len() > MAX_COLUMNS {
         return Ok(None);
     }
+
     let table = table_for(
         columns
             .iter()
@@ -90,11 +97,13 @@ fn select_from_table(
         .iter()
         .enumerate()
         .map(|(index, column)| format!("c{index} AS {}", quote_identifier(column.name())));
-    let pack = |packed, chunk: &[String]| format!("{PACK}({packed}, {})", chunk.join(", "));
-    let packed = parameters
-        .chunks(PARAMETERS_PER_CALL)
-        .fold("x''".to_string(), pack);
-    let (list, quoted) = (list.collect::<Vec<_>>().join(", "), quote_literal(sql));
+    let list = list.collect::<Vec<_>>().join(", ");
+    let quoted = quote_literal(sql);
+    // All parameters travel in one blob, which nested calls build.
+    let mut packed = "x''".to_string();
+    for chunk in parameters.chunks(PARAMETERS_PER_CALL) {
+        packed = format!("{PACK}({packed}, {})", chunk.join(", "));
+    }
     Ok(Some(format!(
         "SELECT {list} FROM main.{table}({quoted}, {}, {packed})",
         signature(&statement)
@@ -104,9 +113,8 @@ fn select_from_table(
 /// Returns a hash of the names and the declared types of a statement's columns.
 pub fn signature(statement: &Statement<'_>) -> i64 {
     let mut hasher = DefaultHasher::new();
-    statement
-        .columns()
-        .iter()
-        .for_each(|column| (column.name(), column.decl_type()).hash(&mut hasher));
+    for column in statement.columns() {
+        (column.name(), column.decl_type()).hash(&mut hasher);
+    }
     (hasher.finish() >> 1) as i64
 }

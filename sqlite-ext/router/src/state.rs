@@ -27,14 +27,27 @@ pub struct LoggedQuery {
     pub elapsed_ms: f64,
 }
 
+/// A statement's plan, which is valid while the database has this schema cookie.
+pub(crate) struct CachedProgram {
+    pub schema_cookie: [u8; 4],
+    pub program: Arc<Program>,
+}
+
+/// The mirror's refusal of one shape of query.
+pub(crate) struct RefusedShape {
+    pub reason: String,
+    /// Until this time, such queries stay in SQLite without asking the mirror.
+    pub retry_at: Instant,
+}
+
 /// The router's caches, estimates and log for one connection.
 pub struct RouterState {
     pub(crate) client: MirrorClient,
     pub(crate) estimator: Estimator,
-    /// The plan of each statement, with the schema cookie for which it was made.
-    pub(crate) programs: LruCache<String, ([u8; 4], Arc<Program>)>,
-    /// The reason why the mirror has refused a shape of query, and the time of the next attempt.
-    pub(crate) refusals: LruCache<u64, (String, Instant)>,
+    /// The plans, by the text of their statement.
+    pub(crate) programs: LruCache<String, CachedProgram>,
+    /// The mirror's refusals, by the shape of their query.
+    pub(crate) refusals: LruCache<u64, RefusedShape>,
     /// The last routed queries, newest first.
     pub log: VecDeque<LoggedQuery>,
 }

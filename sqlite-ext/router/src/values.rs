@@ -31,9 +31,10 @@ pub fn output_of(cell: &Cell) -> ToSqlOutput<'_> {
 /// # Errors
 /// Fails if a value is too large.
 pub fn bind(statement: &mut Statement<'_>, parameters: &[Cell]) -> Result<()> {
-    (1..=statement.parameter_count())
-        .zip(parameters)
-        .try_for_each(|(index, cell)| statement.raw_bind_parameter(index, output_of(cell)))
+    for (index, cell) in (1..=statement.parameter_count()).zip(parameters) {
+        statement.raw_bind_parameter(index, output_of(cell))?;
+    }
+    Ok(())
 }
 
 /// Returns the name of each parameter. In this order, the names get the same indexes again.
