@@ -16,6 +16,7 @@ from following import (
     MANIAC,
     ROOT,
     Service,
+    connect,
     create,
     duckdb,
     maniac,
@@ -335,7 +336,10 @@ def real_prometheus():
                 "maniac_cluster_node_last_contact_seconds",
                 "maniac_cluster_certificate_expires_in_seconds",
             }
-            eventually(lambda: scraped() >= expected)
+            # A write lock has a metric only while it is held.
+            with contextlib.closing(connect("node.maniac?vfs=maniac")) as writer:
+                writer.execute("BEGIN IMMEDIATE")
+                eventually(lambda: scraped() >= expected)
             assert scraped() <= documented
             rules = " ".join(re.findall("expr: (.*)", (CONFIG / "alerts.yml").read_text()))
             assert set(re.findall(r"maniac_\w+", rules)) <= documented

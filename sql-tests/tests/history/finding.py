@@ -56,7 +56,8 @@ def filters():
     ] == [0, 1, 1, 0, 0]
     assert versions("--since", row["time"], "--until", 4) == [4, 3]
     assert versions("--since", "2001-01-01", "--until", "2999-01-01", "--op", "update") == [3]
-    assert versions("--until", "2001-01-01") == versions("--since", "2999-01-01") == []
+    assert versions("--until", "2001-01-01") == []
+    assert "is in the future" in maniac("log", STORE, "--since", "2999-01-01", code=2)
     lines = [line.split("Z  ")[1] for line in maniac("log", STORE, "-t", "t", "-n", 4).splitlines()]
     assert lines == ["drop table t  drop index i", "create index i", "t +2 -1", "u -1  t ~1"], lines
     assert maniac_json("show", STORE, 4, "--stat") == [
