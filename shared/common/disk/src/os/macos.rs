@@ -3,6 +3,7 @@
 use std::ffi::CStr;
 use std::fs::File;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 use std::{io, mem, ptr};
