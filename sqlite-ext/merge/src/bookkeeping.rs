@@ -46,27 +46,40 @@ const AMBIGUOUS_NAME: &str = "migrations";
 /// other columns than these, of which the first two are required.
 const COMMON_COLUMNS: [&str; 4] = ["name", "applied_at", "id", "migration_set"];
 
-fn entry(table: &Table) -> Option<Option<&'static str>> {
+/// A table of a migration tool.
+struct ToolTable {
+    /// The column that names a migration, if the table lists migrations.
+    migration_column: Option<&'static str>,
+}
+
+fn recognize(table: &Table) -> Option<ToolTable> {
     let has = |name: &str| table.position(name).is_some();
     if table.name.ends_with("_migrations")
         && COMMON_COLUMNS[..2].iter().all(|name| has(name))
         && COMMON_COLUMNS.iter().filter(|name| has(name)).count() == table.columns.len()
     {
-        return Some(Some(COMMON_COLUMNS[0]));
+        return Some(ToolTable {
+            migration_column: Some(COMMON_COLUMNS[0]),
+        });
     }
     let mut named = TABLES
         .iter()
         .filter(|(name, _)| table.name.eq_ignore_ascii_case(name));
     let (name, column) = named.find(|(_, column)| column.is_none_or(has))?;
-    (*name != AMBIGUOUS_NAME || table.columns.len() == 3).then_some(*column)
+    if *name == AMBIGUOUS_NAME && table.columns.len() != 3 {
+        return None;
+    }
+    Some(ToolTable {
+        migration_column: *column,
+    })
 }
 
 /// Returns true if the table belongs to a migration tool.
 pub(crate) fn is_bookkeeping(table: &Table) -> bool {
-    entry(table).is_some()
+    recognize(table).is_some()
 }
 
 /// Returns the column that names the applied migrations, if the table lists them.
 pub(crate) fn migration_column(table: &Table) -> Option<&'static str> {
-    entry(table)?
+    recognize(table)?.migration_column
 }

@@ -8,14 +8,14 @@ use maniac_store::Snapshot;
 use rusqlite::Connection;
 
 use crate::apply::guard::SettingsGuard;
-use crate::apply::key_collisions::{Side, misplaced_rows};
+use crate::apply::key_collisions::{BranchKeys, misplaced_rows};
 use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::virtual_tables;
 use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
-use crate::identity::ledger::{self, undo_event};
+use crate::identity::ledger::{self, RecordKey, undo_event};
 use crate::identity::relocation::relocate;
 use crate::matching::Matching;
 use crate::outcome::{Applied, Merged};
@@ -79,30 +79,35 @@ impl Check<'_> {
     pub(crate) fn run(&mut self, policy: Policy) -> Result<(Merged, bool)> {
         let db = self.db;
         let mut merged = self.sides.summary();
+
+        // An undo that changes neither a row nor these header fields is refused as empty.
         let header = || {
             ["schema_version", "user_version", "application_id"].map(|name| {
                 db.pragma_query_value(Some("main"), name, |row| row.get::<_, i64>(0))
                     .ok()
             })
         };
-        let before = matches!(self.sides.source, Incoming::Revert { .. }).then(header);
+        let is_undo = matches!(self.sides.source, Incoming::Revert { .. });
+        let header_before = is_undo.then(header);
+
         let trial = Savepoint::begin(db)?;
         let applied = &mut merged.applied;
         let source_changed = self.attempt(policy, applied)?;
         if !applied.rolled_back
             && applied.rows == 0
-            && before.is_some_and(|before| before == header())
+            && header_before.is_some_and(|before| before == header())
         {
             applied.refuse_empty_undo();
         }
-        if before.is_some() {
-            applied
-                .conflicts
-                .iter_mut()
-                .for_each(Conflict::name_sides_of_undo);
+        if is_undo {
+            for conflict in &mut applied.conflicts {
+                conflict.name_sides_of_undo();
+            }
         }
+
         if !applied.rolled_back {
-            return trial.keep().map(|()| (merged, source_changed));
+            trial.keep()?;
+            return Ok((merged, source_changed));
         }
         drop(trial);
         self.sides.add_remedies(&mut applied.conflicts)?;
@@ -115,56 +120,62 @@ impl Check<'_> {
         let db = self.db;
         let guard = self.guard;
         let Sides { ours, theirs, .. } = &self.sides;
+        // The tables whose new definition has rejected our rows. Each causes another plan.
         let mut theirs_first = HashSet::new();
         loop {
-            let mut plan = prepared
-                .take()
-                .map_or_else(|| self.sides.plan(policy, &theirs_first), Ok)?;
-            let refusals = [
-                virtual_tables::refused(db, &plan),
-                misplaced(db, [ours, theirs], &plan, policy)?,
-            ];
-            plan.refusals.extend(refusals.concat());
+            let mut plan = match prepared.take() {
+                Some(plan) => plan,
+                None => self.sides.plan(policy, &theirs_first)?,
+            };
+            let missing_modules = virtual_tables::refused(db, &plan);
+            let misplaced = misplaced(db, [ours, theirs], &plan, policy)?;
+            plan.refusals.extend(missing_modules);
+            plan.refusals.extend(misplaced);
             *applied = planned(&plan, policy);
-            if !applied.rolled_back && plan.source_changed {
-                let trial = Savepoint::begin(db)?;
-                self.atomic.hide_temp_triggers()?;
-                if let Some(matching) = &self.sides.matching {
-                    let stored = &matching.sides[OURS].snapshot;
-                    let rules = matching.identities.rules_in(stored)?;
-                    relocate(db, stored, &matching.alignment.sides[OURS], &rules)?;
-                }
-                if let Some(table) =
-                    execute_plan(db, &plan, policy, guard, [ours, theirs], applied)?
-                {
-                    theirs_first.insert(table);
-                    continue;
-                }
-                refuse_omitted_changes(&plan, applied);
-                let mixed_rows = self.sides.mixed_rows(&applied.conflicts)?;
-                applied.rolled_back |= !mixed_rows.is_empty();
-                applied.conflicts.extend(mixed_rows);
-                if !applied.rolled_back {
-                    self.record_restored_ids()?;
-                    let counters = plan
-                        .counted
-                        .conflicts(&applied.conflicts, &plan.rules, policy);
-                    applied.rolled_back = counters.iter().any(Conflict::is_unresolved);
-                    applied.conflicts.extend(counters);
-                    applied.renumbered_source = self.sides.reused.new_ids.rows().collect();
-                }
-                if !applied.rolled_back {
-                    applied.conflicts.append(&mut plan.superseded);
-                }
-                if let Some(Matching { alignment, .. }) = &self.sides.matching
-                    && !applied.rolled_back
-                    && !matches!(self.sides.source, Incoming::Base)
-                {
-                    [applied.renumbered, applied.renumbered_source] =
-                        alignment.record(db, [ours, theirs], &plan)?;
-                }
-                trial.keep()?;
+            if applied.rolled_back || !plan.source_changed {
+                return Ok(plan.source_changed);
             }
+
+            // Give our rows the ids that the plan assumes, and execute it.
+            let trial = Savepoint::begin(db)?;
+            self.atomic.hide_temp_triggers()?;
+            if let Some(matching) = &self.sides.matching {
+                let stored = &matching.sides[OURS].snapshot;
+                let rules = matching.identities.rules_in(stored)?;
+                relocate(db, stored, &matching.alignment.sides[OURS], &rules)?;
+            }
+            if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
+                theirs_first.insert(table);
+                continue;
+            }
+
+            // Add the conflicts that only the executed plan reveals.
+            refuse_omitted_changes(&plan, applied);
+            let mixed_rows = self.sides.mixed_rows(&applied.conflicts)?;
+            applied.rolled_back |= !mixed_rows.is_empty();
+            applied.conflicts.extend(mixed_rows);
+            if !applied.rolled_back {
+                self.record_restored_ids()?;
+                let counters = plan
+                    .counted
+                    .conflicts(&applied.conflicts, &plan.rules, policy);
+                applied.rolled_back = counters.iter().any(Conflict::is_unresolved);
+                applied.conflicts.extend(counters);
+                applied.renumbered_source = self.sides.reused.new_ids.rows().collect();
+            }
+            if !applied.rolled_back {
+                applied.conflicts.append(&mut plan.superseded);
+            }
+
+            // Record the changed ids, so that later merges can follow their rows.
+            if let Some(Matching { alignment, .. }) = &self.sides.matching
+                && !applied.rolled_back
+                && !matches!(self.sides.source, Incoming::Base)
+            {
+                [applied.renumbered, applied.renumbered_source] =
+                    alignment.record(db, [ours, theirs], &plan)?;
+            }
+            trial.keep()?;
             return Ok(plan.source_changed);
         }
     }
@@ -179,7 +190,8 @@ impl Check<'_> {
             ..
         } = &self.sides;
         let moves = restored_ids.then(&reused.new_ids);
-        // A followed file belongs to its application, and a single branch has nothing to merge.
+        // A followed file belongs to its application, and a single branch has nothing to merge, so
+        // neither gets a record.
         let is_of_file = options
             .scope
             .as_ref()
@@ -189,7 +201,11 @@ impl Check<'_> {
         }
         let event = undo_event(ours.store(), ours.branch(), ours.version());
         for row in moves.rows() {
-            ledger::record(self.db, &(event.clone(), row.table, row.old), Some(row.new))?;
+            ledger::record(
+                self.db,
+                &RecordKey::new(&event, &row.table, row.old),
+                Some(row.new),
+            )?;
         }
         Ok(())
     }
@@ -219,31 +235,31 @@ impl Check<'_> {
                 // An interrupt or a full disk has rolled back the transaction.
                 Err(error) if self.db.is_autocommit() => return Err(error),
                 // Any other error is reported when the caller chooses this policy.
-                outcome => {
-                    policies.extend((outcome.is_ok() && !applied.rolled_back).then_some(name))
-                }
+                Err(_) => {}
+                Ok(_) if applied.rolled_back => {}
+                Ok(_) => policies.push(name),
             }
-            // A restored parent row is the resolution of its orphan's conflict, and loses no values.
+
+            // A restored parent row is the resolution of its orphan's conflict, and loses no
+            // values, so it is not listed beside that conflict.
             applied
                 .conflicts
                 .retain(|conflict| !(lists_orphans && conflict.restores_parent()));
-            refused.conflicts.extend(
-                applied
-                    .conflicts
-                    .into_iter()
-                    .filter(|conflict| listed.insert(identity(conflict))),
-            );
+            for conflict in applied.conflicts {
+                if listed.insert(identity(&conflict)) {
+                    refused.conflicts.push(conflict);
+                }
+            }
         }
-        for conflict in refused
-            .conflicts
-            .iter_mut()
-            .filter(|conflict| !conflict.is_unresolved())
-        {
-            // The rest of the reason would describe a resolution that has not happened.
-            if let Some(reason) = conflict
-                .reason
-                .as_mut()
-                .filter(|_| conflict.kind == Kind::Constraint)
+
+        // The trials were rolled back, so none of their conflicts is resolved.
+        for conflict in &mut refused.conflicts {
+            if conflict.is_unresolved() {
+                continue;
+            }
+            // Cut the reason, because its rest describes a resolution that has not happened.
+            if conflict.kind == Kind::Constraint
+                && let Some(reason) = &mut conflict.reason
             {
                 reason.truncate(reason.find("; ").unwrap_or(reason.len()));
             }
@@ -264,12 +280,12 @@ pub(crate) fn misplaced(
         return Ok(Vec::new());
     }
     let source = to_snapshot(theirs)?;
-    let ours = Side {
+    let ours = BranchKeys {
         db,
         keys: plan.rules.foreign_keys(db, &*schema_of(ours)?)?,
         table: |collision| &collision.our_table,
     };
-    let theirs = Side {
+    let theirs = BranchKeys {
         db: &source,
         keys: plan.rules.foreign_keys(&source, &*schema_of(theirs)?)?,
         table: |collision| &collision.their_table,

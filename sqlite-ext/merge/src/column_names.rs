@@ -6,8 +6,8 @@ use maniac_sqlite_format::{Schema, Table, TableKind};
 
 use crate::bookkeeping::is_bookkeeping;
 
-/// Returns the table, the index among its stored columns and the parent table of each column that is
-/// named like a reference to an INTEGER PRIMARY KEY.
+/// Returns the table, the index among its stored columns and the parent table of each column that
+/// is named like a reference to an INTEGER PRIMARY KEY.
 pub(crate) fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)> {
     let tables = Vec::from_iter(
         schema
@@ -17,23 +17,20 @@ pub(crate) fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)>
             .filter(|table| is_application_table(table)),
     );
     let parents = Parents::new(&tables);
-    let mut found = Vec::new();
+    let mut references = Vec::new();
     for table in tables {
         for (field, (n, column)) in table.changeset_columns().enumerate() {
-            let is_other_id = |parent: &&Table| {
-                parent
-                    .rowid_alias
-                    .is_some_and(|id| parent.name != table.name || id != n)
-            };
-            found.extend(
-                parents
-                    .guess(&table.name, &column.name)
-                    .filter(is_other_id)
-                    .map(|parent| (table, field, parent)),
-            );
+            if let Some(parent) = parents.guess(&table.name, &column.name)
+                && let Some(id) = parent.rowid_alias
+            {
+                let is_the_id_itself = parent.name == table.name && id == n;
+                if !is_the_id_itself {
+                    references.push((table, field, parent));
+                }
+            }
         }
     }
-    found
+    references
 }
 
 /// Returns the table and the index among its stored columns of each column that is named like a
@@ -67,22 +64,16 @@ struct Parents<'s>(HashMap<String, &'s Table>);
 
 impl<'s> Parents<'s> {
     fn new(tables: &[&'s Table]) -> Parents<'s> {
-        let names = [("ies", "y"), ("es", ""), ("s", ""), ("", "")]
-            .into_iter()
-            .flat_map(|(plural, singular)| {
-                tables.iter().filter_map(move |table| {
-                    Some((
-                        table
-                            .name
-                            .to_ascii_lowercase()
-                            .strip_suffix(plural)?
-                            .to_owned()
-                            + singular,
-                        *table,
-                    ))
-                })
-            });
-        Parents(names.collect())
+        // Later entries replace earlier ones, so that a table's exact name wins.
+        let mut by_name = HashMap::new();
+        for (plural, singular) in [("ies", "y"), ("es", ""), ("s", ""), ("", "")] {
+            for &table in tables {
+                if let Some(stem) = table.name.to_ascii_lowercase().strip_suffix(plural) {
+                    by_name.insert(format!("{stem}{singular}"), table);
+                }
+            }
+        }
+        Parents(by_name)
     }
 
     /// Returns `albums` for `album`, `album_id`, `albumId`, `first_album_id`, `albums.parent_id`
@@ -99,7 +90,8 @@ impl<'s> Parents<'s> {
             Some(stem @ ("entity" | "object" | "owner")) => {
                 find(stem).or_else(|| find(table.rsplit_once('_')?.0))
             }
-            // A name such as `discogs_albumid` is that of another system's id.
+            // A name such as `discogs_albumid` is that of another system's id, so only the whole
+            // stem may match.
             Some(stem) if !column.ends_with("_id") => find(stem),
             Some(stem) => find(stem).or_else(|| {
                 stem.match_indices('_')

@@ -186,11 +186,11 @@ impl Conflict {
             ("both branches", "the undo and a later version"),
             (" on one branch", ""),
         ];
-        self.reason = self.reason.take().map(|reason| {
-            PHRASES
-                .iter()
-                .fold(reason, |text, (old, new)| text.replace(old, new))
-        });
+        if let Some(reason) = &mut self.reason {
+            for (old, new) in PHRASES {
+                *reason = reason.replace(old, new);
+            }
+        }
     }
 
     /// Returns the row's id, if its key is one integer.
@@ -234,6 +234,7 @@ impl Conflict {
         }
     }
 
+    /// Adds a merge rule that would resolve the conflict.
     pub(crate) fn advising(mut self, target: &str, rule: &impl std::fmt::Display) -> Conflict {
         self.rules.push(format!("{target}={rule}"));
         self

@@ -28,12 +28,12 @@ pub fn declare_rule(
     rule: Option<&str>,
 ) -> Result<usize> {
     let Some(rule) = rule else {
-        return Ok(if definition(db, RULES_TABLE)?.is_some() {
-            db.execute(DELETE, [target])?
-        } else {
-            0
-        });
+        if definition(db, RULES_TABLE)?.is_none() {
+            return Ok(0);
+        }
+        return Ok(db.execute(DELETE, [target])?);
     };
+
     let refuse = |reason: String| {
         MergeError::BadArgument(format!(
             "cannot declare a merge rule for {target}: {reason}"
@@ -47,6 +47,7 @@ pub fn declare_rule(
     if let Rule::References(parent) = &rule {
         referenced_id(parent, definition(db, parent)?.as_ref()).map_err(refuse)?;
     }
+
     db.execute_batch(CREATE)?;
     let changed = db.execute(
         INSERT,
@@ -76,6 +77,10 @@ fn definition(db: &Connection, name: &str) -> Result<Option<Table>> {
     let row: Option<(String, String)> = db
         .query_row(DEFINITION, [name], |row| row.try_into())
         .optional()?;
-    let table = row.map(|(name, sql)| Table::from_sql(&name, &sql, Encoding::default()));
-    table.transpose().map_err(MergeError::BadArgument)
+    let Some((name, sql)) = row else {
+        return Ok(None);
+    };
+    let table =
+        Table::from_sql(&name, &sql, Encoding::default()).map_err(MergeError::BadArgument)?;
+    Ok(Some(table))
 }

@@ -21,7 +21,7 @@ use crate::schema_cache::schema_of;
 /// changeset, which readers need not derive.
 const MAX_SMALL_PAGES: usize = 64;
 /// The offset of the number of free pages in SQLite's header.
-const FREE_PAGES: usize = 36;
+const FREE_PAGES_OFFSET: usize = 36;
 
 /// Fast-forwards the connection's branch, or returns `None` if the merge must compare rows.
 pub(crate) fn fast_forward(
@@ -67,7 +67,7 @@ pub(crate) fn can_fast_forward(
     {
         return Ok(false);
     }
-    // A row merge keeps the rows of local tables, and reports the rules that do not fit.
+    // Only a row merge keeps the rows of local tables, and reports the rules that do not fit.
     let our_rules = Rules::read(ours)?;
     let their_rules = Rules::read(theirs)?;
     let mut rules = our_rules.iter().chain(their_rules.iter());
@@ -80,12 +80,12 @@ pub(crate) fn can_fast_forward(
     if Ledger::open(&[base])?.count()? != Ledger::open(&[theirs])?.count()? {
         return Ok(false);
     }
-    // A row merge lists the rows that violate a foreign key.
+    // Only a row merge lists the rows that violate a foreign key, so there must be none.
     Ok(!checks_keys || Violations::count(&to_snapshot(theirs)?)? == 0)
 }
 
 fn is_small(from: &Snapshot, to: &Snapshot) -> Result<bool> {
-    // Deleting rows frees pages without writing them.
+    // Deleting rows frees pages without writing them, so count the freed pages too.
     let freed = free_pages(from)?.abs_diff(free_pages(to)?)
         + from.page_count().saturating_sub(to.page_count());
     Ok(to.page_count() == 0 || from.differing_pages(to)?.len() + freed as usize <= MAX_SMALL_PAGES)
@@ -95,7 +95,7 @@ fn free_pages(snapshot: &Snapshot) -> Result<u32> {
     let mut count = [0; 4];
     if snapshot.page_count() > 0 {
         snapshot
-            .read(PageNo(1), FREE_PAGES, &mut count)
+            .read(PageNo(1), FREE_PAGES_OFFSET, &mut count)
             .map_err(maniac_connection::ConnectionError::from)?;
     }
     Ok(u32::from_be_bytes(count))

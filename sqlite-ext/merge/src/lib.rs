@@ -7,6 +7,23 @@
 //!
 //! `planner` reads only snapshots, and `apply` writes only through SQL. Conflicts are results and
 //! not errors, so that the caller can list them.
+//!
+//! # Where to start
+//!
+//! - [`merge()`] merges a source into a branch. It takes [`Options`], whose [`Policy`] decides
+//!   conflicts, and returns [`Merged`], which lists each [`Conflict`].
+//! - [`revert`] undoes earlier commits, and [`reset()`] returns a branch to another version.
+//! - [`pull`], [`push`] and [`sync`] synchronize a clone with its origin.
+//! - [`apply()`] applies a changeset to a database that need not be a store.
+//! - [`declare_rule`] stores a merge rule, and [`sync_check()`] suggests rules for a schema.
+//!
+//! These functions need SQLite as their host. `docs/design/merges.md` explains the design.
+//!
+//! # What other crates do
+//!
+//! `maniac_store` keeps the branches and finds their merge bases, `maniac_history` and
+//! `maniac_diff` compute the differences between snapshots, and `maniac_sync` transfers commits
+//! to and from an origin. The SQL functions that call this crate are not defined here.
 
 #![warn(missing_docs)]
 

@@ -28,7 +28,13 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// The offset of the first trunk page of the freelist in SQLite's header.
-const FIRST_TRUNK: usize = 32;
+const FIRST_TRUNK_OFFSET: usize = 32;
+/// The offsets in a trunk page of the next trunk, of the number of leaves, and of the leaves.
+const NEXT_TRUNK_OFFSET: usize = 0;
+const LEAF_COUNT_OFFSET: usize = 4;
+const LEAVES_OFFSET: usize = 8;
+/// The size of each of these numbers.
+const NUMBER_BYTES: usize = 4;
 /// SQLite's tables that hold values of other tables, each with the column that names the table.
 const BOOKKEEPING: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_stat4", "tbl")];
 
@@ -43,8 +49,8 @@ pub fn divergence(tracking: &Tracking, main: &Snapshot) -> Result<Divergence> {
     }
     let base = LocalRows::of(&main.merge_bases(&tracking.snapshot)?.newest)?;
     Ok(Divergence {
-        has_incoming: pages.has_incoming && !base.explain(&tracking.snapshot)?,
-        has_outgoing: pages.has_outgoing && !base.explain(main)?,
+        has_incoming: pages.has_incoming && !base.are_only_difference(&tracking.snapshot)?,
+        has_outgoing: pages.has_outgoing && !base.are_only_difference(main)?,
     })
 }
 
@@ -76,21 +82,18 @@ impl LocalRows {
     }
 
     /// Returns true if there are local tables, and `other` differs in nothing but their rows.
-    fn explain(&self, other: &Snapshot) -> Result<bool> {
+    fn are_only_difference(&self, other: &Snapshot) -> Result<bool> {
         if self.tables.is_empty() {
             return Ok(false);
         }
         let mut settings = [Settings::read(&self.snapshot)?, Settings::read(other)?];
-        for side in settings.iter_mut() {
+        for side in &mut settings {
             side.sequences.retain(|table, _| !self.has(table));
         }
         let (schema, pieces) = difference_in_pieces(&self.snapshot, other)?;
         for piece in pieces {
-            if !Spool::in_memory(&piece?)?
-                .tables()
-                .iter()
-                .all(|table| self.has(table))
-            {
+            let changed_tables = Spool::in_memory(&piece?)?.tables();
+            if !changed_tables.iter().all(|table| self.has(table)) {
                 return Ok(false);
             }
         }
@@ -103,6 +106,7 @@ impl LocalRows {
             return Ok(self.snapshot.clone());
         }
         let (staging, db) = stage(main, &self.snapshot, &self.snapshot)?;
+        // The pages are pushed, so no deleted value may remain in them.
         db.pragma_update(None, "secure_delete", true)?;
         for (table, rows) in self.selections()? {
             db.execute_batch(&format!(
@@ -118,39 +122,39 @@ impl LocalRows {
     /// Returns `origin` with the local rows, or `None` if only a merge of rows can combine them.
     pub(crate) fn add_to(&self, main: &Branch, origin: &Snapshot) -> Result<Option<Snapshot>> {
         let theirs = LocalRows::of(origin)?.tables;
-        if !self
-            .tables
-            .iter()
-            .map(|table| &table.sql)
-            .eq(theirs.iter().map(|table| &table.sql))
-        {
+        let our_definitions = self.tables.iter().map(|table| &table.sql);
+        if !our_definitions.eq(theirs.iter().map(|table| &table.sql)) {
             return Ok(None);
-        } else if self.tables.is_empty() {
+        }
+        if self.tables.is_empty() {
             return Ok(Some(origin.clone()));
         }
+
         let from = to_snapshot(&self.snapshot)?;
         let (staging, db) = stage(main, &self.snapshot, origin)?;
-        let has_orphans = |table: &Arc<Table>| {
-            db.prepare(&format!(
-                "PRAGMA foreign_key_check({})",
-                quote_identifier(&table.name)
-            ))?
-            .exists([])
-        };
-        let copied = self
-            .selections()?
-            .iter()
-            .try_for_each(|(table, rows)| copy(&from, &db, table, rows));
-        match copied.and_then(|()| {
-            self.tables
-                .iter()
-                .try_fold(false, |any, table| Ok(any || has_orphans(table)?))
-        }) {
+        let copied = copy_all(&from, &db, &self.selections()?);
+        match copied.and_then(|()| self.has_orphans(&db)) {
             Ok(false) => db.execute_batch("COMMIT")?,
-            Err(error) if !is_refusal(&error) => return Err(error.into()),
-            _ => return Ok(None),
+            // The local rows do not fit the origin's rows.
+            Ok(true) => return Ok(None),
+            Err(error) if is_refusal(&error) => return Ok(None),
+            Err(error) => return Err(error.into()),
         }
         Ok(Some(staging.head()?))
+    }
+
+    /// Returns true if a row of a local table violates a foreign key in `db`.
+    fn has_orphans(&self, db: &Connection) -> rusqlite::Result<bool> {
+        for table in &self.tables {
+            let check = format!(
+                "PRAGMA foreign_key_check({})",
+                quote_identifier(&table.name)
+            );
+            if db.prepare(&check)?.exists([])? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the tables that have local rows, each with the clause that selects those.
@@ -158,18 +162,17 @@ impl LocalRows {
         let names =
             Vec::from_iter(self.tables.iter().map(|table| quote_literal(&table.name))).join(", ");
         let schema = schema_of(&self.snapshot)?;
-        let internal = BOOKKEEPING.iter().filter_map(|(table, column)| {
-            Some((
-                schema.table(table)?.clone(),
-                format!("WHERE {column} IN ({names})"),
-            ))
-        });
-        Ok(self
-            .tables
-            .iter()
-            .map(|table| (table.clone(), String::new()))
-            .chain(internal)
-            .collect())
+        let mut selections = Vec::from_iter(
+            self.tables
+                .iter()
+                .map(|table| (table.clone(), String::new())),
+        );
+        for (table, column) in BOOKKEEPING {
+            if let Some(table) = schema.table(table) {
+                selections.push((table.clone(), format!("WHERE {column} IN ({names})")));
+            }
+        }
+        Ok(selections)
     }
 }
 
@@ -179,14 +182,13 @@ fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, 
     let refs = main.store.refs();
     let fork = VersionRef::Version(head.version());
     let id = match refs.branch(STAGING_BRANCH) {
-        Err(StoreError::NoSuchBranch { .. }) => refs.create_branch(
-            STAGING_BRANCH,
-            &refs.branch_by_id(main.id)?.name,
-            Some(fork),
-        ),
-        known => known,
-    }?
-    .id;
+        Ok(existing) => existing.id,
+        Err(StoreError::NoSuchBranch { .. }) => {
+            let parent = refs.branch_by_id(main.id)?.name;
+            refs.create_branch(STAGING_BRANCH, &parent, Some(fork))?.id
+        }
+        Err(error) => return Err(error.into()),
+    };
     let staging = Branch {
         vfs: main.vfs,
         store: main.store.clone(),
@@ -198,6 +200,18 @@ fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, 
     Ok((staging, db))
 }
 
+/// Runs [`copy`] for each result of [`LocalRows::selections`].
+fn copy_all(
+    from: &Connection,
+    to: &Connection,
+    selections: &[(Arc<Table>, String)],
+) -> rusqlite::Result<()> {
+    for (table, rows) in selections {
+        copy(from, to, table, rows)?;
+    }
+    Ok(())
+}
+
 /// Replaces the selected rows of a table with those of another database, rowids included.
 fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqlite::Result<()> {
     let keeps_rowid = rows.is_empty() && !table.without_rowid && table.rowid_alias.is_none();
@@ -206,21 +220,20 @@ fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqli
             .changeset_columns()
             .map(|(_, column)| quote_identifier(&column.name)),
     );
-    columns.extend(
-        rowid_name([table])
-            .filter(|_| keeps_rowid)
-            .map(str::to_owned),
-    );
+    if keeps_rowid && let Some(rowid) = rowid_name([table]) {
+        columns.push(rowid.to_owned());
+    }
     let name = quote_identifier(&table.name);
     let list = columns.join(", ");
     let marks = vec!["?"; columns.len()].join(", ");
+
     to.execute_batch(&format!("DELETE FROM {name} {rows}"))?;
     let mut insert = to.prepare(&format!(
         "INSERT OR ABORT INTO {name}({list}) VALUES ({marks})"
     ))?;
     let mut query = from.prepare(&format!("SELECT {list} FROM {name} {rows}"))?;
-    let mut found = query.query([])?;
-    while let Some(row) = found.next()? {
+    let mut source_rows = query.query([])?;
+    while let Some(row) = source_rows.next()? {
         insert.execute(params_from_iter(
             (0..columns.len()).map(|n| ToSqlOutput::Borrowed(row.get_ref_unwrap(n))),
         ))?;
@@ -233,7 +246,7 @@ fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqli
 fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionError> {
     let head = writer.head().clone();
     let mut transaction = Transaction::new(writer.head().clone());
-    let number = |page: &[u8], at: usize| u32::from_be_bytes(page.as_chunks().0[at / 4]);
+    let number = |page: &[u8], at: usize| u32::from_be_bytes(page.as_chunks().0[at / NUMBER_BYTES]);
     let mut clear = |no: u32, from: usize| -> std::result::Result<(), ConnectionError> {
         let mut page = head.page(PageNo(no))?;
         if page[from..].iter().any(|byte| *byte != 0) {
@@ -242,16 +255,18 @@ fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionE
         }
         Ok(())
     };
-    let mut trunk = number(&head.page(PageNo(1))?, FIRST_TRUNK);
+
+    let mut trunk = number(&head.page(PageNo(1))?, FIRST_TRUNK_OFFSET);
     let mut seen = std::collections::HashSet::new();
     while trunk != 0 && seen.insert(trunk) {
         let page = head.page(PageNo(trunk))?;
-        let end = page.len().min(8 + 4 * number(&page, 4) as usize);
-        for at in (8..end).step_by(4) {
+        let leaves = number(&page, LEAF_COUNT_OFFSET) as usize;
+        let end = page.len().min(LEAVES_OFFSET + NUMBER_BYTES * leaves);
+        for at in (LEAVES_OFFSET..end).step_by(NUMBER_BYTES) {
             clear(number(&page, at), 0)?;
         }
         clear(trunk, end)?;
-        trunk = number(&page, 0);
+        trunk = number(&page, NEXT_TRUNK_OFFSET);
     }
     writer.commit(transaction, Durability::Full)?;
     Ok(())

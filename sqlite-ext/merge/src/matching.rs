@@ -1,7 +1,7 @@
 //! Gives the planner three versions in which equal keys mean the same row.
 //!
-//! The planner compares snapshots, and knows nothing of the history between them. Where that history
-//! matters, it gets drafts instead: see `identity` and `virtual_base`.
+//! The planner compares snapshots, and knows nothing of the history between them. Where that
+//! history matters, it gets drafts instead: see `identity` and `virtual_base`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -49,7 +49,7 @@ impl Identities {
         names: Names,
         is_pull: bool,
     ) -> Result<Identities> {
-        // A reset may have removed records of the base from a side.
+        // A reset may have removed records of the base from a side, so read the base's too.
         let ledger = Ledger::open(&[base, ours, theirs])?;
         let mut tables = BTreeSet::new();
         let mut has_changed_ids = false;
@@ -62,7 +62,9 @@ impl Identities {
                     ledger.has_moves(ours.store(), &table.name)?
                 };
                 has_changed_ids |= has_changed && !is_pull;
-                if has_changed || constraints.is_some_and(|known| known.assigns_ids(table)) {
+                if has_changed
+                    || constraints.is_some_and(|constraints| constraints.assigns_ids(table))
+                {
                     tables.insert(table.name.to_ascii_lowercase());
                 }
             }
@@ -99,7 +101,8 @@ pub(crate) struct Matching {
 }
 
 impl Matching {
-    /// Also returns the base, our side and their side after the moves. No row of `keeper` moves.
+    /// Aligns the ids of a merge, and also returns the base, our side and their side after the
+    /// moves. No row of the side `keeper` moves.
     pub(crate) fn new(
         identities: &Rc<Identities>,
         base: &Base,
@@ -107,16 +110,18 @@ impl Matching {
         keeper: usize,
         lookup_ids: &NewIds,
     ) -> Result<(Matching, [Snapshot; 3])> {
-        let mut alignment = Aligner {
+        let mover = 1 - keeper;
+        let aligner = Aligner {
             ledger: &identities.ledger,
             base: &base.node,
             sides,
             keeper,
+        };
+        let mut alignment = aligner.run(&identities.tables)?;
+        for row in lookup_ids.rows() {
+            alignment.sides[mover].insert(&row.table, row.old, row.new);
         }
-        .run(&identities.tables)?;
-        lookup_ids
-            .rows()
-            .for_each(|row| alignment.sides[1 - keeper].insert(&row.table, row.old, row.new));
+
         let mut aligned_base = identities.relocated(&base.node.snapshot, &alignment.base)?;
         let mut disputes = None;
         if let Some(rival) = &base.rival {
@@ -126,12 +131,13 @@ impl Matching {
         }
 
         // A reset to another branch removes records of changed ids that other branches still need.
+        // Without the base's records, the merge keeps those of both sides.
         if ledger::exists(&aligned_base)? && may_have_lost_records(&base.node, sides)? {
             aligned_base =
                 ledger::without_records(&aligned_base, sides.map(|side| &side.snapshot))?;
         }
 
-        let mover = 1 - keeper;
+        // Give one id to the rows that both sides have inserted and that are the same row.
         let mut uniter = Uniter {
             base: &aligned_base,
             keeper: &sides[keeper].snapshot,
@@ -147,7 +153,8 @@ impl Matching {
         {
             uniter.unite_restored(&identities.ledger, &sides[mover].snapshot)?;
         }
-        // In a pull, the policy chooses one of two identical rows, and the other's children follow.
+        // A pull needs no such step: its policy chooses one of two identical rows, and the other's
+        // children follow.
         if !identities.is_pull {
             uniter.unite_identified()?;
         }
@@ -179,7 +186,8 @@ impl Matching {
         self.identities
             .relocated(theirs, &moves)
             .map_err(|error| match error {
-                // A draft lacks the functions and collations that the application's connection has.
+                // A draft lacks the functions and collations that the application's connection
+                // has. In the other direction our rows move on that connection, so advise that.
                 MergeError::Host(error) if error.kind == maniac_base::Kind::Input => {
                     MergeError::Host(error.context(
                         "merge this branch into the source first, and then merge back".to_owned(),
@@ -220,16 +228,21 @@ impl Matching {
                           from the newest base; check the result with maniac_diff)";
             conflicts.push(Conflict::of_object("database", "main", reason, policy));
         }
+
         let mut plan = plan_from(&bases)?;
         let mut replaced = BTreeSet::new();
-        // A replaced row counts as inserted, so its references may reveal further ones.
-        while let found = self.replaced_rows(&plan, &replaced)?
-            && !found.is_subset(&replaced)
-        {
-            bases.newest = reuse::without(&bases.newest, &found)?;
+        // A replaced row counts as inserted, so its references may reveal further ones. Plan again
+        // until no more appear.
+        loop {
+            let rows = self.replaced_rows(&plan, &replaced)?;
+            if rows.is_subset(&replaced) {
+                break;
+            }
+            bases.newest = reuse::without(&bases.newest, &rows)?;
             plan = plan_from(&bases)?;
-            replaced.extend(found);
+            replaced.extend(rows);
         }
+
         reuse::explain(&mut plan.conflicts, &replaced);
         pruned::add_conflicts(&self.base.node, &self.sides, sides, &mut plan)?;
         let (of_rows, of_tables): (Vec<_>, _) = conflicts
@@ -244,7 +257,7 @@ impl Matching {
     fn replaced_rows(
         &self,
         plan: &MergePlan,
-        known: &BTreeSet<(String, i64)>,
+        replaced_so_far: &BTreeSet<(String, i64)>,
     ) -> Result<BTreeSet<(String, i64)>> {
         let Identities {
             ledger,
@@ -257,13 +270,13 @@ impl Matching {
             reuse::add_children(
                 [&self.base.node.snapshot, &side.snapshot],
                 rules,
-                known,
+                replaced_so_far,
                 &mut updates,
             )?;
-            for (table, ids) in updates
-                .iter()
-                .filter(|(table, _)| !tables.contains(&table.to_ascii_lowercase()))
-            {
+            for (table, ids) in &updates {
+                if tables.contains(&table.to_ascii_lowercase()) {
+                    continue;
+                }
                 let replaced = reuse::replaced(
                     ledger,
                     [&self.base.node, side],
@@ -276,7 +289,8 @@ impl Matching {
         Ok(rows)
     }
 
-    /// Returns the node for the result of a virtual merge, in which the planner has `renumbered` rows.
+    /// Returns the node for the result of a virtual merge, in which the planner has `renumbered`
+    /// rows.
     pub(crate) fn into_node(self, snapshot: Snapshot, renumbered: &[Renumbered]) -> Node {
         let [ours, theirs] = self.sides;
         let [our_ids, their_ids] = self.alignment.sides;
@@ -313,15 +327,19 @@ fn may_both_have_restored(base: &Node, keeper: &Node, mover: &Node) -> Result<bo
         return Ok(!unpushed_sources(&mover.snapshot, &keeper.snapshot)?.is_empty());
     }
     for side in [&mover.snapshot, &keeper.snapshot] {
-        let mut has_sources = false;
-        for part in base.stored_parts() {
-            has_sources = has_sources
-                || !merged_versions(part, side)?.is_empty()
-                || !restored_versions(part, side)?.is_empty();
-        }
-        if !has_sources {
+        if !may_have_restored(base, side)? {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Returns true if `side` has merged or restored a version from which a row can have returned.
+fn may_have_restored(base: &Node, side: &Snapshot) -> Result<bool> {
+    for part in base.stored_parts() {
+        if !merged_versions(part, side)?.is_empty() || !restored_versions(part, side)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

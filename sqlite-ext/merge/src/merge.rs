@@ -30,7 +30,8 @@ use crate::virtual_base::Base;
 /// Merges the branch named `source`, by a fast-forward if possible.
 ///
 /// # Errors
-/// `BadRename`, `AmbiguousRename`, `UnmatchedRows` or `Host`. [`Merged::outcome`] reports conflicts.
+/// `BadRename`, `AmbiguousRename`, `UnmatchedRows` or `Host`. [`Merged::outcome`] reports
+/// conflicts.
 pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) -> Result<Merged> {
     let source = Incoming::Branch(source);
     let ours = branch.vfs.snapshot(db)?;
@@ -75,7 +76,10 @@ pub fn merge_diff(
 /// Returns the result for a source without new commits. It merges even if a schema is unreadable.
 fn up_to_date(bases: &MergeBases, theirs: &Snapshot) -> Option<Merged> {
     let has_nothing_new = bases.is_up_to_date && bases.newest.version() == theirs.version();
-    has_nothing_new.then(|| Merged {
+    if !has_nothing_new {
+        return None;
+    }
+    Some(Merged {
         ancestor: theirs.version(),
         source: theirs.version(),
         ..Merged::default()
@@ -92,8 +96,10 @@ pub(crate) fn merge_rows(
     let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
     if options.is_dry_run {
         let ours = branch.head()?;
-        if can_use_draft(db, [&ours, &source.resolve(&ours)?.1])? {
-            return Ok(preview(branch.vfs, &ours, source, options, checks_keys)?.0);
+        let (_, theirs) = source.resolve(&ours)?;
+        if can_use_draft(db, [&ours, &theirs])? {
+            let (merged, _) = preview(branch.vfs, &ours, source, options, checks_keys)?;
+            return Ok(merged);
         }
     }
 
@@ -121,7 +127,8 @@ pub(crate) fn merge_rows(
         }
         tracing::info!(rows = merged.applied.rows, "merge committed");
     } else if merged.applied.rolled_back && !merged.is_undo {
-        // The application must not wait for the search, so release its write lock first.
+        // Search on a draft for the policies that would succeed. The application must not wait for
+        // that search, so release its write lock first.
         drop(atomic);
         if can_use_draft(db, [ours, &sides.theirs])? {
             on_draft(
@@ -199,8 +206,10 @@ fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
                 continue;
             };
             let is_lacking = table.kind == TableKind::Ordinary || Cause::of(&error).is_some();
-            let own_error = db.prepare(&insert).err();
-            if is_lacking && own_error.is_none_or(|own| own.to_string() != error.to_string()) {
+            let callers_error = db.prepare(&insert).err();
+            let fails_alike =
+                callers_error.is_some_and(|other| other.to_string() == error.to_string());
+            if is_lacking && !fails_alike {
                 return Ok(false);
             }
         }
@@ -208,6 +217,7 @@ fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
     Ok(true)
 }
 
+/// Reads the versions that a merge or an undo compares.
 fn sides<'m>(
     db: &Connection,
     vfs: &dyn Vfs,

@@ -27,7 +27,7 @@ impl Names {
         }));
         for pair in sides.into_iter().flat_map(|side| match_tables(base, side)) {
             if let (Some(old), Some(table)) = (pair.old, pair.new)
-                && let Some(index) = base.tables.iter().position(|known| known.name == old.name)
+                && let Some(index) = base.tables.iter().position(|other| other.name == old.name)
             {
                 tables[index].push(Definition {
                     table,
@@ -54,7 +54,7 @@ impl Names {
         let mut names = self
             .definitions(table)
             .iter()
-            .map(|known| &*known.table.name);
+            .map(|definition| &*definition.table.name);
         names
             .find(|name| schema.table(name).is_some())
             .unwrap_or(table)
@@ -72,17 +72,19 @@ impl Names {
         if target.position(column).is_some() {
             return None;
         }
+
+        // Find the column's index in the base, and then a name for it that `target` has.
         let definitions = self.definitions(table);
         let origin = definitions
             .iter()
-            .find_map(|known| known.origins[known.table.position(column)?])?;
-        definitions.iter().find_map(|known| {
-            let index = known
+            .find_map(|definition| definition.origins[definition.table.position(column)?])?;
+        definitions.iter().find_map(|definition| {
+            let index = definition
                 .origins
                 .iter()
                 .position(|other| *other == Some(origin))?;
-            let name = &known.table.columns[index].name;
-            target.position(name).map(|_| name.as_str())
+            let name = &definition.table.columns[index].name;
+            target.position(name).is_some().then_some(name.as_str())
         })
     }
 }

@@ -89,13 +89,16 @@ impl Merged {
         } else {
             advice(&self.applied.conflicts, self.viable_policies.as_deref())
         };
-        let mut of_rows = self
+        let explained = self
             .applied
             .conflicts
             .iter()
-            .filter(|conflict| conflict.kind == Kind::Both || self.is_undo);
-        advice
-            .extend(of_rows.find_map(|conflict| Some(format!("; {}", conflict.reason.as_ref()?))));
+            .filter(|conflict| conflict.kind == Kind::Both || self.is_undo)
+            .find_map(|conflict| conflict.reason.as_ref());
+        if let Some(reason) = explained {
+            advice += &format!("; {reason}");
+        }
+
         let is_unique = |conflict: &Conflict| {
             conflict
                 .reason
@@ -105,12 +108,16 @@ impl Merged {
         if self.applied.conflicts.iter().any(is_unique) {
             advice += "; a row that loses its unique key leaves with its children, unless its table has the rule 'identified by'";
         }
+
         let rule = self
             .applied
             .conflicts
             .iter()
             .find_map(|conflict| conflict.rules.first());
-        advice.extend(rule.map(|rule| format!("; consider the rule {rule}")));
+        if let Some(rule) = rule {
+            advice += &format!("; consider the rule {rule}");
+        }
+
         let rows = self.applied.outcome(&advice)?;
         Ok((!self.is_fast_forward).then_some(rows))
     }
@@ -125,16 +132,15 @@ fn advice(conflicts: &[Conflict], viable_policies: Option<&[&str]>) -> String {
     let remedy = conflicts
         .iter()
         .find_map(|conflict| conflict.remedy.as_deref());
-    if viable_policies.is_none_or(<[_]>::is_empty) {
-        match (
-            reason(Kind::VirtualTable).or(reason(Kind::Constraint)),
-            remedy,
-        ) {
-            (Some(reason), Some(remedy)) => return format!("{reason}; {remedy}"),
-            (Some(reason), None) => return reason.to_owned(),
-            (None, _) => {}
-        }
+    if viable_policies.is_none_or(<[_]>::is_empty)
+        && let Some(reason) = reason(Kind::VirtualTable).or(reason(Kind::Constraint))
+    {
+        return match remedy {
+            Some(remedy) => format!("{reason}; {remedy}"),
+            None => reason.to_owned(),
+        };
     }
+
     let has_orphans = conflicts
         .iter()
         .any(|conflict| conflict.kind == Kind::ForeignKey);

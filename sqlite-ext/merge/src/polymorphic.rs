@@ -38,7 +38,7 @@ pub(crate) fn withhold_renumbering(
     for (column, ids) in written_ids(plan, base, mover)? {
         for conflict in &plan.conflicts {
             // Rows do not usually refer to their own table in this way, and such a table, as a log
-            // or a list of tags, often has colliding ids itself.
+            // or a list of tags, often has colliding ids itself. So its own column does not count.
             if let Some(table) = advised_table(conflict)
                 && !column.starts_with(&format!("{}.", conflict.table))
                 && conflict.id().is_some_and(|id| ids.contains(&id))
@@ -85,11 +85,12 @@ fn written_ids(
     if references.is_empty() {
         return Ok(written);
     }
-    changes(base, mover)?.0.for_each(&mut |header, change| {
-        for (table, column, from_end) in references
-            .iter()
-            .filter(|(table, ..)| *table == header.name)
-        {
+    let (changes, _) = changes(base, mover)?;
+    changes.for_each(&mut |header, change| {
+        for (table, column, from_end) in &references {
+            if *table != header.name {
+                continue;
+            }
             let value = change
                 .new
                 .and_then(|new| new.values().nth(header.columns() - from_end)?);

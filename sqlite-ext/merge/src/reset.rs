@@ -24,7 +24,8 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
     let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
     let head = writer.head();
     if target.branch() == branch.id {
-        // A reset must also recover a branch with an unreadable schema, and then only copies pages.
+        // A reset must also recover a branch with an unreadable schema. If the records cannot be
+        // read, it therefore only copies pages.
         let content = with_later_records(&target, head).unwrap_or_else(|error| {
             tracing::warn!(kind = ?error.kind(), "the reset cannot keep the records of changed ids");
             target.clone()
@@ -50,6 +51,7 @@ fn with_later_records(target: &Snapshot, head: &Snapshot) -> Result<Snapshot> {
     later_records.added_to(target)
 }
 
+/// Returns the snapshot that a branch name, a tag, a version or a time stands for.
 fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
     let text = match to {
         Point::Version(version) => return resolve_version(branch, &version.to_string()),
@@ -63,7 +65,11 @@ fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
         Ok(_) if resolve_version(branch, text).is_ok() => refuse(format!(
             "\"{text}\" names a branch, and also a tag, version or time; rename the branch first"
         )),
-        source => Ok(branch.store.newest_snapshot(source?.id)?.1),
+        Ok(source) => {
+            let (_, snapshot) = branch.store.newest_snapshot(source.id)?;
+            Ok(snapshot)
+        }
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -83,12 +89,12 @@ fn resolve_version(branch: &Branch, text: &str) -> Result<Snapshot> {
         };
     }
     match (store.refs().resolve(branch.id, at.clone())?, at) {
-        (own, VersionRef::Version(asked)) if own != asked => refuse(format!(
-            "branch \"{}\" never had version {asked}, and was at version {own} then; name that version, another \
+        (actual, VersionRef::Version(asked)) if actual != asked => refuse(format!(
+            "branch \"{}\" never had version {asked}, and was at version {actual} then; name that version, another \
              branch or a tag",
             store.refs().branch_by_id(branch.id)?.name
         )),
-        (own, _) => Ok(store.snapshot(branch.id, own)?),
+        (actual, _) => Ok(store.snapshot(branch.id, actual)?),
     }
 }
 

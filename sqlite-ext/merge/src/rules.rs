@@ -1,5 +1,5 @@
-//! Reads merge rules. They are rows of `maniac_merge_rules`, an ordinary table, so
-//! that they travel with branches and clones.
+//! Reads merge rules. They are rows of `maniac_merge_rules`, an ordinary table, so that they travel
+//! with branches and clones.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,13 +13,15 @@ use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 
-use crate::conflict::Policy;
+use crate::conflict::{OURS, Policy, THEIRS};
 use crate::error::{MergeError, Result};
 use crate::names::Names;
 use crate::schema_cache::schema_of;
 
 /// The name of the table that holds the rules.
 pub(crate) const RULES_TABLE: &str = "maniac_merge_rules";
+/// The indexes of the columns `table_name`, `column_name` and `rule` in that table.
+const STORED_COLUMNS: [usize; 3] = [0, 1, 3];
 
 /// A rule for a column or a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,13 +120,15 @@ impl Rule {
             }
             Some(n) => Ok(&table.columns[n]),
         };
-        match (
-            self,
-            (!column.is_empty()).then(|| find(column)).transpose()?,
-        ) {
-            _ if table.name == RULES_TABLE || table.name.starts_with("sqlite_") => {
-                Err("the table is internal".into())
-            }
+        let target = if column.is_empty() {
+            None
+        } else {
+            Some(find(column)?)
+        };
+        if table.name == RULES_TABLE || table.name.starts_with("sqlite_") {
+            return Err("the table is internal".into());
+        }
+        match (self, target) {
             (Rule::Sum | Rule::Max | Rule::Min | Rule::References(_) | Rule::Default(_), None) => {
                 Err(format!("'{self}' needs a column, as table.column"))
             }
@@ -132,15 +136,21 @@ impl Rule {
                 Rule::Local | Rule::Renumber | Rule::IdsNotReused | Rule::IdentifiedBy(_),
                 Some(_),
             ) => Err(format!("'{self}' is a rule for a whole table")),
-            (Rule::Sum, Some(found)) if found.affinity == Affinity::Text => {
+            (Rule::Sum, Some(target)) if target.affinity == Affinity::Text => {
                 Err(format!("{column} holds text"))
             }
             (Rule::Renumber, _) if table.rowid_alias.is_none() && !table.key.is_empty() => {
                 Err("its key is not an INTEGER PRIMARY KEY".into())
             }
-            (Rule::NewestBy(time), _) => find(time).map(drop),
+            (Rule::NewestBy(time), _) => {
+                find(time)?;
+                Ok(())
+            }
             (Rule::IdentifiedBy(names), _) => {
-                names.iter().try_for_each(|name| find(name).map(drop))
+                for name in names {
+                    find(name)?;
+                }
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -160,6 +170,7 @@ impl Rule {
     }
 }
 
+// The results of `Rule::kind` that several places need. They are stored with the rules.
 const VALUES: &str = "values";
 const IDENTITY: &str = "identity";
 const DEFAULT: &str = "default";
@@ -232,10 +243,29 @@ pub(crate) fn referenced_id<'t>(
     id.ok_or_else(|| format!("there is no table {name} with an INTEGER PRIMARY KEY"))
 }
 
-/// The rules of a database, by table, column and kind. Names are in lower case, and the column is
-/// empty in a rule for a table.
+/// What a rule applies to, and what it decides. Names are in lower case.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RuleKey {
+    table: String,
+    /// Empty in a rule for a table.
+    column: String,
+    /// See [`Rule::kind`].
+    kind: String,
+}
+
+impl RuleKey {
+    fn new(table: &str, column: &str, kind: String) -> RuleKey {
+        RuleKey {
+            table: table.to_ascii_lowercase(),
+            column: column.to_ascii_lowercase(),
+            kind,
+        }
+    }
+}
+
+/// The rules of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rules(BTreeMap<(String, String, String), Rule>);
+pub(crate) struct Rules(BTreeMap<RuleKey, Rule>);
 
 impl Rules {
     /// Reads the rules that a snapshot declares.
@@ -244,29 +274,27 @@ impl Rules {
     /// `BadRule` for a rule that this release does not know, or `Host`.
     pub(crate) fn read(snapshot: &Snapshot) -> Result<Rules> {
         let (rules, unknown) = Rules::parse(snapshot)?;
-        unknown.map_or(Ok(rules), Err)
+        match unknown {
+            Some(error) => Err(error),
+            None => Ok(rules),
+        }
     }
 
     /// Returns the known rules, and the error for an unknown one.
     fn parse(snapshot: &Snapshot) -> Result<(Rules, Option<MergeError>)> {
         let schema = schema_of(snapshot)?;
         let Some(stored) = schema.table(RULES_TABLE).filter(|table| table.is_tracked()) else {
-            return Ok(Default::default());
+            return Ok((Rules::default(), None));
         };
         let mut rules = BTreeMap::new();
         let mut unknown = None;
         each_row(snapshot, stored, &mut |_, values| {
             let [table, column, text] =
-                [0, 1, 3].map(|n| values.get(n).and_then(Value::as_str).unwrap_or_default());
+                STORED_COLUMNS.map(|n| values.get(n).and_then(Value::as_str).unwrap_or_default());
             match Rule::parse(text) {
-                Ok(rule) => drop(rules.insert(
-                    (
-                        table.to_ascii_lowercase(),
-                        column.to_ascii_lowercase(),
-                        rule.kind(),
-                    ),
-                    rule,
-                )),
+                Ok(rule) => {
+                    rules.insert(RuleKey::new(table, column, rule.kind()), rule);
+                }
                 Err(reason) => unknown = Some(bad_rule(table, column, reason)),
             }
         })?;
@@ -288,41 +316,36 @@ impl Rules {
         let Rules(base) = Rules::known(base)?;
         let Rules(ours) = Rules::read(ours)?;
         let Rules(theirs) = Rules::read(theirs)?;
-        let entries = ours.keys().chain(theirs.keys()).filter_map(|key| {
+        let mut merged = BTreeMap::new();
+        for key in ours.keys().chain(theirs.keys()) {
             let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
             let takes_theirs = here == before || (there != before && policy == Policy::Theirs);
-            Some((
-                key.clone(),
-                if takes_theirs { there } else { here }?.clone(),
-            ))
-        });
-        Ok(Rules(entries.collect()))
+            let chosen = if takes_theirs { there } else { here };
+            if let Some(rule) = chosen {
+                merged.insert(key.clone(), rule.clone());
+            }
+        }
+        Ok(Rules(merged))
     }
 
     /// Adds the rules of one call, which replace declared ones. Each must fit one of the sides.
     pub(crate) fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
         for (target, rule) in given {
             let fit = |schema: &Schema| {
-                let found = splits(target).find(|(table, _)| schema.table(table).is_some());
-                let (table, column) = found.ok_or("there is no such table")?;
-                self.mismatch(schema, table, column, rule)
-                    .map_or(Ok((table, column)), Err)
+                let split = splits(target).find(|(table, _)| schema.table(table).is_some());
+                let (table, column) = split.ok_or("there is no such table")?;
+                match self.mismatch(schema, table, column, rule) {
+                    Some(reason) => Err(reason),
+                    None => Ok((table, column)),
+                }
             };
-            let (table, column) = fit(&*schema_of(sides[1])?)
-                .or(fit(&*schema_of(sides[0])?))
-                .map_err(|reason| {
-                    MergeError::BadArgument(format!(
-                        "the rule {target}={rule} does not fit: {reason}"
-                    ))
-                })?;
-            self.0.insert(
-                (
-                    table.to_ascii_lowercase(),
-                    column.to_ascii_lowercase(),
-                    rule.kind(),
-                ),
-                rule.clone(),
-            );
+            let in_theirs = fit(&*schema_of(sides[THEIRS])?);
+            let in_ours = fit(&*schema_of(sides[OURS])?);
+            let (table, column) = in_theirs.or(in_ours).map_err(|reason| {
+                MergeError::BadArgument(format!("the rule {target}={rule} does not fit: {reason}"))
+            })?;
+            self.0
+                .insert(RuleKey::new(table, column, rule.kind()), rule.clone());
         }
         Ok(self)
     }
@@ -351,7 +374,8 @@ impl Rules {
         }
     }
 
-    /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the index.
+    /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the
+    /// index.
     pub(crate) fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
         self.iter().find_map(|(table, key, rule)| match rule {
             Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => {
@@ -380,7 +404,15 @@ impl Rules {
     /// Returns the rules with the names that their tables and columns have in `schema`.
     pub(crate) fn named_as_in(&self, schema: &Schema, names: &Names) -> Rules {
         let mut renamed = BTreeMap::new();
-        for ((table, column, kind), rule) in &self.0 {
+        for (
+            RuleKey {
+                table,
+                column,
+                kind,
+            },
+            rule,
+        ) in &self.0
+        {
             let column_name = |column: &String| names.column_in(schema, table, column);
             let rule = match rule {
                 Rule::References(parent) => Rule::References(names.table_in(schema, parent)),
@@ -389,8 +421,12 @@ impl Rules {
                 }
                 other => other.clone(),
             };
-            let table = names.table_in(schema, table).to_ascii_lowercase();
-            renamed.insert((table, column_name(column), kind.clone()), rule);
+            let key = RuleKey::new(
+                &names.table_in(schema, table),
+                &column_name(column),
+                kind.clone(),
+            );
+            renamed.insert(key, rule);
         }
         Rules(renamed)
     }
@@ -453,47 +489,55 @@ impl Rules {
         })
     }
 
+    /// Returns the reason why a rule does not fit a schema, or `None` if it fits.
     fn mismatch(&self, schema: &Schema, table: &str, column: &str, rule: &Rule) -> Option<String> {
-        match schema.table(table) {
-            None => Some(format!("there is no table {table}")),
-            Some(found) if found.kind != TableKind::Ordinary => {
-                Some(format!("{table} is not an ordinary table"))
+        let Some(definition) = schema.table(table) else {
+            return Some(format!("there is no table {table}"));
+        };
+        if definition.kind != TableKind::Ordinary {
+            return Some(format!("{table} is not an ordinary table"));
+        }
+        if *rule == Rule::Local {
+            let mut shared = schema
+                .tables
+                .iter()
+                .filter(|other| !self.is_local(&other.name));
+            let user = shared.find(|other| depends_on(other, table))?;
+            return Some(format!(
+                "{} is not local, but refers to its rows",
+                user.name
+            ));
+        }
+        if let Err(reason) = rule.check(definition, column) {
+            return Some(reason);
+        }
+
+        // Check the other table that the rule names.
+        match rule {
+            Rule::References(parent) if self.is_local(parent) && !self.is_local(table) => {
+                Some(format!("{parent} is local"))
             }
-            Some(_) if *rule == Rule::Local => {
-                let mut shared = schema
-                    .tables
+            Rule::References(parent) => {
+                referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err()
+            }
+            Rule::IndexedBy(index, column) => {
+                let Some(call) = schema
+                    .table(index)
+                    .and_then(|index| ModuleCall::parse(&index.sql))
+                else {
+                    return Some(format!("there is no virtual table {index}"));
+                };
+                let column = column.as_ref()?;
+                if call
+                    .arguments
                     .iter()
-                    .filter(|other| !self.is_local(&other.name));
-                let user = shared.find(|other| depends_on(other, table));
-                user.map(|user| format!("{} is not local, but refers to its rows", user.name))
+                    .any(|argument| argument.name.eq_ignore_ascii_case(column))
+                {
+                    return None;
+                }
+                Some(format!("{index} has no column {column}"))
             }
-            Some(found) => rule.check(found, column).err().or_else(|| match rule {
-                Rule::References(parent) if self.is_local(parent) && !self.is_local(table) => {
-                    Some(format!("{parent} is local"))
-                }
-                Rule::References(parent) => {
-                    referenced_id(parent, schema.table(parent).map(AsRef::as_ref)).err()
-                }
-                Rule::IndexedBy(index, column) => {
-                    let call = schema
-                        .table(index)
-                        .and_then(|index| ModuleCall::parse(&index.sql));
-                    let Some(call) = call else {
-                        return Some(format!("there is no virtual table {index}"));
-                    };
-                    let is_missing = |name: &&String| {
-                        !call
-                            .arguments
-                            .iter()
-                            .any(|known| known.name.eq_ignore_ascii_case(name))
-                    };
-                    column
-                        .as_ref()
-                        .filter(is_missing)
-                        .map(|column| format!("{index} has no column {column}"))
-                }
-                _ => None,
-            }),
+            _ => None,
         }
     }
 
@@ -501,15 +545,11 @@ impl Rules {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
         self.0
             .iter()
-            .map(|((table, column, _), rule)| (table.as_str(), column.as_str(), rule))
+            .map(|(key, rule)| (key.table.as_str(), key.column.as_str(), rule))
     }
 
     fn get(&self, table: &str, column: &str, kind: &str) -> Option<&Rule> {
-        self.0.get(&(
-            table.to_ascii_lowercase(),
-            column.to_ascii_lowercase(),
-            kind.to_owned(),
-        ))
+        self.0.get(&RuleKey::new(table, column, kind.to_owned()))
     }
 }
 
@@ -519,8 +559,8 @@ fn depends_on(table: &Table, other: &str) -> bool {
         .into_iter()
         .flat_map(|call| call.arguments);
     let mut contents = arguments
-        .filter(|one| one.name.eq_ignore_ascii_case("content"))
-        .filter_map(|one| one.value);
+        .filter(|argument| argument.name.eq_ignore_ascii_case("content"))
+        .filter_map(|argument| argument.value);
     table.refers_to(other) || contents.any(|name| name.eq_ignore_ascii_case(other))
 }
 

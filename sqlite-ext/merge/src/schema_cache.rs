@@ -22,7 +22,10 @@ pub(crate) fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError
         return maniac_history::schema_of(snapshot);
     };
     SCHEMAS.with_borrow_mut(|schemas| {
-        let schema = match schemas.iter().position(|(known, _)| *known == rows) {
+        let schema = match schemas
+            .iter()
+            .position(|(cached_rows, _)| *cached_rows == rows)
+        {
             Some(position) => schemas.remove(position).1,
             None => maniac_history::schema_of(snapshot)?,
         };
@@ -32,7 +35,8 @@ pub(crate) fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError
     })
 }
 
-/// Returns the rowids and the records of `sqlite_schema`. A version would not identify a draft.
+/// Returns the rowids and the records of `sqlite_schema`. They are the key of the cache, because a
+/// version would not identify a draft.
 fn stored_rows(snapshot: &Snapshot) -> Result<Vec<u8>, FormatError> {
     let mut rows = Vec::new();
     if let Some(database) = Database::open(snapshot)? {

@@ -41,7 +41,7 @@ impl Stamp {
             let field = |name: &str| {
                 table
                     .changeset_columns()
-                    .position(|(_, own)| own.name.eq_ignore_ascii_case(name))
+                    .position(|(_, column)| column.name.eq_ignore_ascii_case(name))
             };
             each_row(snapshot, table, &mut |_, values| {
                 stamp.add(column, &|name| values.get(field(name)?).cloned())
@@ -50,7 +50,8 @@ impl Stamp {
         Ok(stamp)
     }
 
-    /// Adds a row of a tool's table.
+    /// Adds a row of a tool's table. `column` names the migration, and `get` returns the value of
+    /// any column that the table has.
     fn add<'v>(&mut self, column: &str, get: &dyn Fn(&str) -> Option<Value<'v>>) {
         let text = |value: Value<'_>| match value {
             Value::Integer(number) => number.to_string(),
@@ -63,6 +64,8 @@ impl Stamp {
             .map(text)
             .collect::<Vec<_>>()
             .join(".");
+
+        // The tools mark failed and reverted migrations in different columns.
         let is = |column, number| get(column) == Some(Value::Integer(number));
         if get("rolled_back_at").is_some_and(|time| !time.is_null()) {
             return;
@@ -70,10 +73,10 @@ impl Stamp {
         self.is_unfinished |=
             is("dirty", 1) || is("success", 0) || get("finished_at") == Some(Value::Null);
         if is("is_applied", 0) {
-            self.migrations.remove(&name)
+            self.migrations.remove(&name);
         } else {
-            self.migrations.insert(name)
-        };
+            self.migrations.insert(name);
+        }
     }
 
     /// Describes a difference from the stamp of the other side, which is `there`.
@@ -84,17 +87,17 @@ impl Stamp {
                 self.user_version, other.user_version
             ));
         }
-        let only = |(one, other, place): (&Stamp, &Stamp, &str)| {
-            let unfinished = one.is_unfinished && !other.is_unfinished;
-            let name = one.migrations.difference(&other.migrations).last();
-            (unfinished.then(|| format!("a migration is unfinished {place}")))
-                .or(name.map(|name| format!("migration {name} is recorded only {place}")))
+        let only_in = |one: &Stamp, other: &Stamp, place: &str| {
+            if one.is_unfinished && !other.is_unfinished {
+                return Some(format!("a migration is unfinished {place}"));
+            }
+            let name = one.migrations.difference(&other.migrations).last()?;
+            Some(format!("migration {name} is recorded only {place}"))
         };
-        let sides = [(self, other, "here"), (other, self, there)];
-        sides
-            .into_iter()
-            .filter_map(only)
-            .reduce(|one, other| format!("{one}, and {other}"))
+        match (only_in(self, other, "here"), only_in(other, self, there)) {
+            (Some(ours), Some(theirs)) => Some(format!("{ours}, and {theirs}")),
+            (ours, theirs) => ours.or(theirs),
+        }
     }
 
     /// Returns true if this stamp is known to precede the other one.
@@ -105,6 +108,7 @@ impl Stamp {
     }
 }
 
+/// A schema with its stamp. Two are equal if [`SchemaVersion::difference`] finds none.
 pub(crate) struct SchemaVersion {
     pub stamp: Stamp,
     pub schema: Arc<Schema>,

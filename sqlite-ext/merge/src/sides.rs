@@ -88,7 +88,8 @@ pub(crate) struct Sides<'m> {
     pub options: Options,
     /// Present if colliding rows are renumbered.
     constraints: Option<Constraints>,
-    /// Present once the three snapshots have been replaced by those in which equal keys mean one row.
+    /// Present once the three snapshots have been replaced by those in which equal keys mean one
+    /// row.
     pub matching: Option<Matching>,
     upgrade: UpgradeOutcome,
     /// The ids of an undo's rows that later rows have taken.
@@ -153,13 +154,17 @@ impl<'m> Sides<'m> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         if let Incoming::Revert { before, after } = source {
             let rules = sides.rules(options.policy)?;
-            (sides.theirs, sides.restored_ids) = moved_rows::with_later_ids(before, after, &rules)?;
+            let (theirs, restored_ids) = moved_rows::with_later_ids(before, after, &rules)?;
+            sides.theirs = theirs;
+            sides.restored_ids = restored_ids;
             let scope = sides.options.scope.get_or_insert_default();
             scope.reassigned_ids = moved_rows::reassigned_ids(after, ours)?;
             if !options.is_forced {
                 sides.returned = moved_rows::returned_rows([before, after, ours])?;
             }
         }
+
+        // If later rows have taken ids that the undo needs, resolve that and plan again.
         let mut plan = sides.plan(options.policy, &HashSet::new())?;
         if !plan.reused_ids.is_empty() {
             sides.reused = ReusedIds::resolve(
@@ -224,12 +229,20 @@ impl<'m> Sides<'m> {
             self.names()?,
             is_pull,
         )?);
-        let base = virtual_base::build(&self.bases, &|base, nodes, policy| {
+
+        // Merge several bases into a virtual one, if that is possible.
+        let virtual_base = virtual_base::build(&self.bases, &|base, nodes, policy| {
             merge(&identities, base, nodes, policy)
         })?;
-        let base = base
-            .inspect(|_| self.bases.others.clear())
-            .unwrap_or_else(|| Base::stored(&self.bases.newest));
+        let base = match virtual_base {
+            Some(base) => {
+                self.bases.others.clear();
+                base
+            }
+            None => Base::stored(&self.bases.newest),
+        };
+
+        // If the sides have upgraded their schema, derive a base that has the upgrade too.
         let stored = [&base.node.snapshot, &self.ours, &self.theirs];
         let policy = self.options.policy;
         let keeper = self.keeper;
@@ -245,6 +258,8 @@ impl<'m> Sides<'m> {
         } else {
             UpgradeOutcome::of_branches(stored, upgrade)?
         };
+
+        // Replace the three versions by drafts in which equal keys mean one row.
         let nodes = [&self.ours, &self.theirs].map(Node::stored);
         let (mut matching, aligned) = Matching::new(
             &identities,
@@ -283,9 +298,8 @@ impl<'m> Sides<'m> {
             is_upgraded: self.upgrade.base.is_some(),
             scope: None,
         };
-        let base = matching
-            .settled_base(&self.bases, [&self.ours, &self.theirs], self.options.policy)?
-            .0;
+        let (base, _) =
+            matching.settled_base(&self.bases, [&self.ours, &self.theirs], self.options.policy)?;
         renumbered_rows([&base, &self.theirs, &self.ours], options)
     }
 
@@ -299,7 +313,8 @@ impl<'m> Sides<'m> {
         let is_pull = matches!(self.source, Incoming::Origin);
         let is_renumbered = |table: &&Arc<Table>| match self.options.renumbers {
             _ if rules.is_local(&table.name) || is_bookkeeping(table) => false,
-            // Nothing refers to a row without a key, and two devices may well record equal events.
+            // Nothing refers to a row without a key, and two devices may well record equal events,
+            // so a pull keeps both rows even without a rule.
             Renumbers::Declared => {
                 rules.renumbers(&table.name) || (is_pull && table.key.is_empty())
             }
@@ -317,6 +332,7 @@ impl<'m> Sides<'m> {
         }))
     }
 
+    /// Returns the names that tables and columns have in the three versions.
     fn names(&self) -> Result<Names> {
         let sides = [schema_of(&self.ours)?, schema_of(&self.theirs)?];
         Ok(Names::read(
@@ -331,10 +347,10 @@ impl<'m> Sides<'m> {
         let Incoming::Revert { before, after } = self.source else {
             return Ok(Vec::new());
         };
-        let mut ids = BTreeMap::<_, BTreeSet<_>>::new();
         if self.options.is_forced {
             return Ok(Vec::new());
         }
+        let mut ids = BTreeMap::<_, BTreeSet<_>>::new();
         for conflict in resolved {
             ids.entry(conflict.table.clone())
                 .or_default()
@@ -378,6 +394,7 @@ impl<'m> Sides<'m> {
         declared.with(&self.options.rules, [&self.ours, &self.theirs])
     }
 
+    /// Plans the merge under a policy. See [`MergeOptions::theirs_first`].
     pub(crate) fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
         let no_rows = SameRows::default();
         let options = MergeOptions {
@@ -403,6 +420,7 @@ impl<'m> Sides<'m> {
             None => plan_from(&self.bases)?,
         };
         self.reused.add_to(&mut plan);
+
         let mover = if self.keeper == THEIRS && self.matching.is_some() {
             &self.ours
         } else {
@@ -415,9 +433,11 @@ impl<'m> Sides<'m> {
             .as_ref()
             .is_some_and(|scope| !scope.ignores_foreign_keys);
         if checks_references && policy == Policy::Ours {
-            // This policy would omit the restored row, and give its references to the later one.
+            // This policy would omit the restored row, and give its references to the later one, so
+            // it is refused.
             plan.refusals.extend(withheld);
         }
+
         match self.source {
             Incoming::Revert { before, after } => {
                 let updated = &plan.shared_updates[THEIRS];
@@ -430,6 +450,8 @@ impl<'m> Sides<'m> {
             Incoming::Base => plan.has_rows_of = [false; 2],
             Incoming::Branch(_) | Incoming::Origin => {}
         }
+
+        // If our side keeps its ids, the planner must not have renumbered any of our rows.
         if self.keeper == OURS
             && let Some(Renumbered { table, old, .. }) = plan.renumbered.first()
         {
@@ -439,11 +461,10 @@ impl<'m> Sides<'m> {
             plan.refusals
                 .push(Conflict::broken("table", table, &reason));
         }
-        if self
-            .matching
-            .iter()
-            .flat_map(|matching| &matching.alignment.sides)
-            .any(|ids| !ids.is_empty())
+
+        // An index without triggers or a rule cannot follow rows that have moved.
+        if let Some(matching) = &self.matching
+            && matching.alignment.sides.iter().any(|ids| !ids.is_empty())
         {
             let indexes = undeclared_indexes(&*schema_of(&self.ours)?, &plan.rules);
             let mut conflicts =
@@ -451,10 +472,11 @@ impl<'m> Sides<'m> {
             conflicts.retain(|conflict| {
                 plan.schema_conflicts
                     .iter()
-                    .all(|known| known.key != conflict.key)
+                    .all(|listed| listed.key != conflict.key)
             });
             plan.schema_conflicts.extend(conflicts);
         }
+
         plan.conflicts
             .extend(self.upgrade.conflicts.iter().cloned());
         plan.source_changed |= self.upgrade.base.is_some();

@@ -118,6 +118,7 @@ impl Spool {
         }
     }
 
+    /// Writes the table's header, unless the current piece continues that table.
     fn begin(&mut self, header: &TableHeader<'_>) {
         let is_new = self
             .sections
@@ -140,21 +141,21 @@ impl Spool {
         }
     }
 
+    /// Appends the tail to the spill file, as one piece.
     fn spill(&mut self, store: &Arc<Store>) -> std::result::Result<(), StoreError> {
         let start = self.spilled_bytes();
-        let failed = || StoreError::io(store.path(), "spill changes in");
-        // The application of a followed file needs the same disk.
-        let _claim = store
-            .followed_file()
-            .path()?
-            .map(|_| store.space_guard().admit(self.tail.len() as u64))
-            .transpose()?;
+        let io_error = || StoreError::io(store.path(), "spill changes in");
+        // The application of a followed file needs the same disk, so ask the space guard first.
+        let _claim = match store.followed_file().path()? {
+            Some(_) => Some(store.space_guard().admit(self.tail.len() as u64)?),
+            None => None,
+        };
         let file = match &mut self.file {
             Some(file) => file,
             none => none
-                .insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(failed())?),
+                .insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(io_error())?),
         };
-        file.write(&self.tail, start as u64).map_err(failed())?;
+        file.write(&self.tail, start as u64).map_err(io_error())?;
         self.spilled.push(start..start + self.tail.len());
         Ok(())
     }
@@ -194,25 +195,30 @@ impl Spool {
             return Ok(Cow::Borrowed(&self.tail[range]));
         };
         let start = self.spilled_bytes();
-        let failed = StoreError::io(store.path(), "read spilled changes in");
+        let io_error = StoreError::io(store.path(), "read spilled changes in");
         if self.is_lost {
-            let again = || failed(std::io::Error::other("an earlier write has failed"));
+            let again = || io_error(std::io::Error::other("an earlier write has failed"));
             return Err(self.failure.take().unwrap_or_else(again));
         }
-        let Some(file) = self.file.as_ref().filter(|_| range.start < start) else {
-            return Ok(Cow::Borrowed(
+        match &self.file {
+            Some(file) if range.start < start => {
+                let mut bytes = vec![0; range.len()];
+                file.read(&mut bytes, range.start as u64)
+                    .map_err(io_error)?;
+                Ok(Cow::Owned(bytes))
+            }
+            _ => Ok(Cow::Borrowed(
                 &self.tail[range.start - start..range.end - start],
-            ));
-        };
-        let mut bytes = vec![0; range.len()];
-        file.read(&mut bytes, range.start as u64).map_err(failed)?;
-        Ok(Cow::Owned(bytes))
+            )),
+        }
     }
 
     /// Passes `call` each change, with the header of its table.
     pub(crate) fn for_each(&self, call: &mut dyn FnMut(TableHeader<'_>, Change<'_>)) -> Result<()> {
-        self.pieces()
-            .try_for_each(|piece| each(&self.read(piece)?, &mut *call))
+        for piece in self.pieces() {
+            each(&self.read(piece)?, &mut *call)?;
+        }
+        Ok(())
     }
 
     /// Like [`Spool::for_each`], but makes no call after the first one that fails.

@@ -16,6 +16,7 @@ use maniac_sqlite_host::syntax::ast::{
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 
+/// The cache is emptied when it has this many triggers.
 const MAX_CACHED: usize = 4096;
 
 /// Bounds the depth of a syntax tree, which is printed recursively. The schema may be untrusted.
@@ -26,6 +27,7 @@ thread_local! {
     static TRIGGERS: RefCell<HashMap<String, Rc<Trigger>>> = RefCell::default();
 }
 
+/// What a trigger does, as far as a merge needs to know.
 #[derive(Default)]
 pub(crate) struct Trigger {
     /// The operation that fires the trigger. It is `None` if the trigger cannot be parsed, and
@@ -89,11 +91,13 @@ impl Trigger {
             .collect()
     }
 
+    /// Parses a CREATE TRIGGER statement, or returns the cached result.
     pub(crate) fn read(sql: &str) -> Rc<Trigger> {
         TRIGGERS.with_borrow_mut(|cache| {
-            if let Some(known) = cache.get(sql) {
-                return known.clone();
-            } else if cache.len() == MAX_CACHED {
+            if let Some(cached) = cache.get(sql) {
+                return cached.clone();
+            }
+            if cache.len() == MAX_CACHED {
                 cache.clear();
             }
             let trigger = Trigger::parse(sql).unwrap_or_else(|| Trigger::unknown(sql));
@@ -110,6 +114,7 @@ impl Trigger {
             .any(|write| write.table.eq_ignore_ascii_case(table))
     }
 
+    /// Describes a trigger that cannot be parsed. It may write to any name in its text.
     fn unknown(sql: &str) -> Trigger {
         let names = tokens(sql)
             .into_iter()
@@ -189,8 +194,7 @@ impl Write {
             write.add_assignments(sets, printer);
             if let Some(from) = from {
                 write.add_source(&printer.text(from));
-            }
-            for condition in where_clause.iter().filter(|_| from.is_none()) {
+            } else if let Some(condition) = where_clause {
                 write.add_condition(condition);
             }
         } else if let Insert {
@@ -239,17 +243,18 @@ impl Write {
                 .map(|word| name_of(word.text))
                 .collect()
         };
-        let known = names(from);
+        let source_names = names(from);
         for (_, value) in &mut self.assignments {
             if names(value.as_str())
                 .iter()
-                .any(|name| known.contains(name))
+                .any(|name| source_names.contains(name))
             {
                 *value = format!("{value} FROM {from}");
             }
         }
     }
 
+    /// Adds to `matched_columns` the equalities that a WHERE clause requires.
     fn add_condition(&mut self, condition: &Expr<'_>) {
         match condition {
             Expr::Parenthesized(inner) if inner.len() == 1 => self.add_condition(&inner[0]),
@@ -258,11 +263,12 @@ impl Write {
                 self.add_condition(right);
             }
             Expr::Binary(left, Operator::Equals | Operator::Is, right) => {
-                for (own, row) in [(left, right), (right, left)] {
-                    let own = column_of(own, &["", &self.table]);
-                    let row = column_of(row, &["new", "old"]);
-                    self.matched_columns
-                        .extend(own.filter(|own| Some(own) == row.as_ref()));
+                for (target, row) in [(left, right), (right, left)] {
+                    if let Some(column) = column_of(target, &["", &self.table])
+                        && column_of(row, &["new", "old"]).as_ref() == Some(&column)
+                    {
+                        self.matched_columns.push(column);
+                    }
                 }
             }
             _ => {}
@@ -284,8 +290,10 @@ impl InsertedRow {
                 Expr::Literal(Literal::String(_) | Literal::Numeric(_))
             ),
         };
+        if select.with.is_some() {
+            return None;
+        }
         let (values, clauses) = match &select.body.select {
-            _ if select.with.is_some() => return None,
             OneSelect::Values(rows) if rows.len() > 1 || select.body.compounds.is_some() => {
                 return None;
             }
@@ -297,15 +305,15 @@ impl InsertedRow {
                     ResultColumn::Expr(expression, _) => Some(value(expression)),
                     _ => None,
                 });
+                // The clauses are the text that follows the list of expressions.
                 let list =
                     Vec::from_iter(results.iter().map(|result| printer.text(result))).join(", ");
-                let clauses = printer
-                    .text(select)
-                    .split_once(&format!(" {list}"))?
-                    .1
-                    .trim_start()
-                    .to_owned();
-                (values.collect::<Option<_>>()?, clauses)
+                let text = printer.text(select);
+                let (_, clauses) = text.split_once(&format!(" {list}"))?;
+                (
+                    values.collect::<Option<_>>()?,
+                    clauses.trim_start().to_owned(),
+                )
             }
         };
         Some(InsertedRow {
@@ -316,23 +324,43 @@ impl InsertedRow {
     }
 }
 
-/// Counts each token as a level of the syntax tree, except those in earlier items of a list.
+/// A list in parentheses whose end has not been reached.
+struct OpenList {
+    /// The depth at which each of its items starts.
+    start: usize,
+    /// The largest depth of its items so far.
+    deepest: usize,
+}
+
+/// Returns true if a syntax tree might exceed [`MAX_DEPTH`]. Counts each token as a level of the
+/// tree, except those in earlier items of a list.
 fn may_be_too_deep(words: &[Token<'_>]) -> bool {
     let mut depth = 0_usize;
     let mut lists = Vec::new();
-    words.iter().any(|word| {
+    for word in words {
         depth += 1;
         match word.text {
-            "(" => lists.push((depth, depth)),
-            "," if let Some((start, deepest)) = lists.last_mut() => {
-                (*deepest, depth) = (depth.max(*deepest), *start)
+            "(" => lists.push(OpenList {
+                start: depth,
+                deepest: depth,
+            }),
+            "," if let Some(list) = lists.last_mut() => {
+                list.deepest = list.deepest.max(depth);
+                depth = list.start;
             }
-            ")" => depth = lists.pop().map_or(depth, |(_, deepest)| depth.max(deepest)),
+            ")" => {
+                if let Some(list) = lists.pop() {
+                    depth = depth.max(list.deepest);
+                }
+            }
             "," | ";" => depth = 0,
             _ => {}
         }
-        depth > MAX_DEPTH
-    })
+        if depth > MAX_DEPTH {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the column that an expression consists of, if it has one of these qualifiers. The empty
@@ -365,13 +393,14 @@ impl Printer {
                 .filter(|token| token.is("offset"))
                 .count()
         };
-        let restores_commas = offsets(
-            &Printer {
-                restores_commas: false,
-            }
-            .text(statement),
-        ) > offsets(sql);
-        (!restores_commas || !has_keyword(sql, "offset")).then_some(Printer { restores_commas })
+        let plain = Printer {
+            restores_commas: false,
+        };
+        let restores_commas = offsets(&plain.text(statement)) > offsets(sql);
+        if restores_commas && has_keyword(sql, "offset") {
+            return None;
+        }
+        Some(Printer { restores_commas })
     }
 
     fn text(self, node: &impl ToTokens) -> String {

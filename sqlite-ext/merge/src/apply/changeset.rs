@@ -27,6 +27,7 @@ pub fn apply(
     for item in Reader::new(changeset) {
         item?;
     }
+
     let guard = SettingsGuard::new(db)?;
     let mut atomic = Atomic::begin(db, vfs, false)?;
     atomic.hide_temp_triggers()?;
@@ -34,17 +35,22 @@ pub fn apply(
     let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
     let changeset = &translated.changeset;
     let tables = Vec::from_iter(changeset.tables());
-    let dangling = || Violations::find(db, schema, &tables);
+
+    // Note the foreign keys that are already violated, so that only new violations count.
+    let find_violations = || Violations::find(db, schema, &tables);
     let earlier = if guard.foreign_keys() {
-        dangling()?
+        find_violations()?
     } else {
         Default::default()
     };
+
     let mut engine = Engine::new(db, schema, policy);
     engine.run(changeset)?;
     let rows = engine.rows;
     let mut conflicts = std::mem::take(&mut engine.conflicts);
     drop(engine);
+
+    // Bring the indexes of virtual tables in line with the rows that were applied.
     let torn = indexes.torn(&mut conflicts);
     let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
     if !rolled_back {
@@ -53,11 +59,13 @@ pub fn apply(
     let refused = indexes.repair(&torn, rolled_back)?;
     rolled_back |= !refused.is_empty();
     conflicts.extend(refused);
+
     if guard.foreign_keys() && !rolled_back {
-        let broken = dangling()?.since(&earlier);
+        let broken = find_violations()?.since(&earlier);
         rolled_back = !broken.is_empty();
         conflicts.extend(broken);
     }
+
     if !rolled_back {
         atomic.commit()?;
     }

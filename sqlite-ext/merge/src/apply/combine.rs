@@ -12,11 +12,17 @@ use crate::spool::Spool;
 /// Returns a side's changes, with its conflicting ones if it wins. They are applied together,
 /// because a conflicting row may have to be deleted before another is inserted.
 pub(crate) fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Result<Spool> {
-    let sources = &[changes, conflicting][..1 + usize::from(wins)];
+    let sources: &[&Spool] = if wins {
+        &[changes, conflicting]
+    } else {
+        &[changes]
+    };
     let repeated = repeated_rows(sources)?;
     if repeated.is_empty() {
         return sorted(sources);
     }
+
+    // Only the changes of repeated rows pass through a `Group`, which holds them in memory.
     let mut all = changes.sibling();
     let mut group = Group::new();
     for source in sources {
@@ -38,7 +44,7 @@ fn row_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<u8> {
 
 /// Returns the rows that have several changes, with the numbers of those.
 fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
-    // One changeset updates a row at most once.
+    // One changeset updates a row at most once, so if it has only updates, no row is repeated.
     if let [source] = sources
         && source
             .sections()
@@ -47,29 +53,46 @@ fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
     {
         return Ok(HashMap::new());
     }
+
+    // The filter can have false positives, so the first pass only collects candidates.
     let mut seen = KeyFilter::with_capacity(sources.iter().map(|source| source.rows()).sum());
     let mut counts = HashMap::new();
     for source in sources {
         source.for_each(&mut |header, change| {
             let row = row_of(&header, &change);
-            counts.extend(seen.insert(&row).then_some((row, 0)));
+            if seen.insert(&row) {
+                counts.insert(row, 0);
+            }
         })?;
     }
+
+    // The second pass counts the changes of each candidate exactly.
     for source in sources {
         source.for_each(&mut |header, change| {
-            counts
-                .entry(row_of(&header, &change))
-                .and_modify(|count| *count += 1);
+            if let Some(count) = counts.get_mut(&row_of(&header, &change)) {
+                *count += 1;
+            }
         })?;
     }
     counts.retain(|_, count| *count > 1);
     Ok(counts)
 }
 
+/// The sort key of a change. The fields are compared in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ChangeOrder {
+    /// The index of the table's header, in order of first appearance.
+    table: usize,
+    /// The rank of the operation.
+    rank: usize,
+    /// The index of the spool that holds the change.
+    source: usize,
+}
+
 /// Orders the changes as a [`Group`] does: by table, and then deletes, updates and inserts.
 fn sorted(sources: &[&Spool]) -> Result<Spool> {
-    // Adjacent changes with the same table, rank of the operation, and source.
-    let mut runs: Vec<([usize; 3], Range<usize>)> = Vec::new();
+    // Find the runs of adjacent changes that have the same sort key.
+    let mut runs: Vec<(ChangeOrder, Range<usize>)> = Vec::new();
     let mut headers = Vec::new();
     let mut tables = HashMap::new();
     for (source, piece) in sources
@@ -82,12 +105,15 @@ fn sorted(sources: &[&Spool]) -> Result<Spool> {
         let mut table = 0;
         let mut start = 0;
         while let Some(item) = reader.next().transpose()? {
-            let range = std::mem::replace(&mut start, reader.offset())..reader.offset();
+            let range = start..reader.offset();
+            start = range.end;
             let Item::Change(change) = item else {
                 table = *tables
                     .entry(bytes[range.clone()].to_vec())
                     .or_insert(headers.len());
-                headers.extend((table == headers.len()).then(|| bytes[range].to_vec()));
+                if table == headers.len() {
+                    headers.push(bytes[range].to_vec());
+                }
                 continue;
             };
             let rank = match change.op {
@@ -95,20 +121,27 @@ fn sorted(sources: &[&Spool]) -> Result<Spool> {
                 Op::Update => 1,
                 Op::Insert => 2,
             };
-            let order = [table, rank, source];
+            let order = ChangeOrder {
+                table,
+                rank,
+                source,
+            };
             let range = piece.start + range.start..piece.start + range.end;
             match runs.last_mut() {
-                Some((known, run)) if *known == order && run.end == range.start => {
+                Some((run_order, run)) if *run_order == order && run.end == range.start => {
                     run.end = range.end
                 }
                 _ => runs.push((order, range)),
             }
         }
     }
+
+    // Copy the runs in sorted order, each after the header of its table.
     runs.sort_by_key(|(order, _)| *order);
     let mut sorted = sources[0].sibling();
-    for ([table, _, source], range) in runs {
-        sorted.extend(&[&headers[table][..], &sources[source].read(range)?].concat())?;
+    for (order, range) in runs {
+        let changes = sources[order.source].read(range)?;
+        sorted.extend(&[&headers[order.table][..], &changes].concat())?;
     }
     Ok(sorted)
 }

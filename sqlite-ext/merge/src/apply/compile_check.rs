@@ -29,6 +29,7 @@ use crate::virtual_tables::content::content_query;
 pub(crate) struct CompileError {
     /// The object's name in its original case.
     pub name: String,
+    /// The error under the connection's own settings.
     pub plain: Option<String>,
     /// The error when double-quoted string literals are disabled.
     pub strict: Option<String>,
@@ -46,20 +47,21 @@ pub(crate) fn compile_errors(db: &Connection) -> Result<CompileErrors> {
             Vec::new()
         };
         let _settings = Settings::set(db, &quotes)?;
-        for (object, error) in broken(db)? {
+        for (object, error) in broken_objects(db)? {
             let compile_error = compile_errors.entry(object.key()).or_default();
             compile_error.name = object.name;
-            *(if strict {
-                &mut compile_error.strict
+            if strict {
+                compile_error.strict = Some(error);
             } else {
-                &mut compile_error.plain
-            }) = Some(error);
+                compile_error.plain = Some(error);
+            }
         }
     }
     Ok(compile_errors)
 }
 
-fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
+/// Runs all checks once, and returns the objects that fail, each with SQLite's error message.
+fn broken_objects(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
     let mut views = Vec::new();
     let mut triggers = Vec::new();
     let mut tables = Vec::new();
@@ -71,13 +73,16 @@ fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
             _ => {}
         }
     }
+
     let mut broken = Vec::new();
     for view in views {
         let error = compile(
             db,
             &format!("SELECT * FROM main.{}", quote_identifier(&view.name)),
         );
-        broken.extend(error.map(|error| (view, error)));
+        if let Some(error) = error {
+            broken.push((view, error));
+        }
     }
     for table in tables {
         let error = if let Some(query) = content_query(&table.sql) {
@@ -88,16 +93,19 @@ fn broken(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
         } else {
             None
         };
-        broken.extend(error.map(|error| (table, error)));
+        if let Some(error) = error {
+            broken.push((table, error));
+        }
     }
     broken.extend(broken_triggers(db, triggers)?);
-    let known = |object: &SchemaObject| {
-        broken
+
+    if let Some((object, error)) = alter_error(db)? {
+        let is_listed = broken
             .iter()
-            .any(|(other, _)| other.kind == object.kind && other.name == object.name)
-    };
-    if let Some(found) = alter_error(db)?.filter(|(object, _)| !known(object)) {
-        broken.push(found);
+            .any(|(other, _)| other.kind == object.kind && other.name == object.name);
+        if !is_listed {
+            broken.push((object, error));
+        }
     }
     Ok(broken)
 }
@@ -111,8 +119,9 @@ fn alter_error(db: &Connection) -> Result<Option<(SchemaObject, String)>> {
     }
     // ALTER TABLE would resolve a name to the TEMP table that shadows it, so check a copy instead.
     let scratch = Scratch::new(&objects)?;
-    let found = first_alter_error(&scratch.0, objects)?;
-    Ok(found.filter(|(_, why)| {
+    let error = first_alter_error(&scratch.0, objects)?;
+    // The copy omits tables that it cannot create, so ignore the errors that this causes.
+    Ok(error.filter(|(_, why)| {
         !matches!(
             Cause::of(why),
             Some(Cause::MissingTable | Cause::MissingModule)
@@ -120,6 +129,7 @@ fn alter_error(db: &Connection) -> Result<Option<(SchemaObject, String)>> {
     }))
 }
 
+/// Returns true if a TEMP table or view has the name of an object in `main`.
 fn is_shadowed(db: &Connection) -> Result<bool> {
     let sql = "SELECT count(*) FROM temp.sqlite_master WHERE type IN ('table', 'view') \
                AND lower(name) IN (SELECT lower(name) FROM main.sqlite_master)";
@@ -140,7 +150,8 @@ fn first_alter_error(
     let Some(message) = error.map(|error| error.to_string()) else {
         return Ok(None);
     };
-    // Errors in TEMP objects do not match here. They do not affect other connections.
+    // Errors in TEMP objects match none of `objects`. They do not affect other connections, so
+    // they are not reported.
     let blamed = |object: SchemaObject| {
         error_in_object(&message, &object.kind, &object.name).map(|why| (object, why.to_owned()))
     };
@@ -149,7 +160,7 @@ fn first_alter_error(
 
 fn objects(db: &Connection) -> Result<Vec<SchemaObject>> {
     let sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid";
-    let mut found = db.prepare(sql)?;
+    let mut statement = db.prepare(sql)?;
     let object = |row: &rusqlite::Row<'_>| {
         Ok(SchemaObject {
             kind: row.get(0)?,
@@ -158,7 +169,7 @@ fn objects(db: &Connection) -> Result<Vec<SchemaObject>> {
             sql: row.get(3)?,
         })
     };
-    found.query_map((), object)?.collect()
+    statement.query_map((), object)?.collect()
 }
 
 /// Compiles a statement, and returns SQLite's error message if that fails.
@@ -175,9 +186,9 @@ fn has_parents(db: &Connection, table: &str) -> bool {
 /// Returns an INSERT, a DELETE and an UPDATE, which together fire all triggers of a table or view.
 fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
     let columns = || {
-        let mut found =
+        let mut statement =
             db.prepare("SELECT name FROM main.pragma_table_xinfo(?1, 'main') WHERE hidden = 0")?;
-        let names = found.query_map([table], |row| row.get::<_, String>(0))?;
+        let names = statement.query_map([table], |row| row.get::<_, String>(0))?;
         names.collect::<Result<Vec<String>>>()
     };
     let columns = columns().unwrap_or_default();
@@ -186,19 +197,21 @@ fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
         .map(|column| format!("{0} = {0}", quote_identifier(column)))
         .collect();
     let table = quote_identifier(table);
-    let update = (!sets.is_empty()).then(|| format!("UPDATE main.{table} SET {}", sets.join(", ")));
-    [
+    let mut statements = vec![
         format!("INSERT INTO main.{table} DEFAULT VALUES"),
         format!("DELETE FROM main.{table}"),
-    ]
-    .into_iter()
-    .chain(update)
+    ];
+    if !sets.is_empty() {
+        statements.push(format!("UPDATE main.{table} SET {}", sets.join(", ")));
+    }
+    statements.into_iter()
 }
 
 /// Returns the first error in compiling the statements that fire a table's triggers.
 fn trigger_error(db: &Connection, table: &str) -> Option<String> {
     let fails = |statement: String| compile(db, &statement);
-    // A view rejects every operation for which it has no trigger. That is not a trigger's fault.
+    // A view rejects every operation for which it has no trigger. That is not a trigger's fault,
+    // so skip that error.
     statements(db, table)
         .filter_map(fails)
         .find(|error| Cause::of(error) != Some(Cause::ReadOnlyView))
@@ -223,30 +236,35 @@ fn broken_triggers(
     }
     // The error does not name the trigger, so test the triggers one at a time.
     db.execute_batch("SAVEPOINT maniac_check")?;
-    let alone = one_by_one(db, triggers);
+    let broken = one_by_one(db, triggers);
     db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
-    alone
+    broken
 }
 
+/// Drops all triggers, and then creates and tests each alone. The caller must roll this back.
 fn one_by_one(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(SchemaObject, String)>> {
-    let drop = |trigger: &SchemaObject| {
+    let drop_trigger = |trigger: &SchemaObject| {
         db.execute_batch(&format!(
             "DROP TRIGGER main.{}",
             quote_identifier(&trigger.name)
         ))
     };
-    triggers.iter().try_for_each(drop)?;
+    for trigger in &triggers {
+        drop_trigger(trigger)?;
+    }
     let mut broken = Vec::new();
     for trigger in triggers {
         let error = match db.execute_batch(&in_main(&trigger.sql)) {
             Err(error) => Some(error.to_string()),
             Ok(()) => {
                 let error = trigger_error(db, &trigger.table);
-                drop(&trigger)?;
+                drop_trigger(&trigger)?;
                 error
             }
         };
-        broken.extend(error.map(|error| (trigger, error)));
+        if let Some(error) = error {
+            broken.push((trigger, error));
+        }
     }
     Ok(broken)
 }
@@ -261,7 +279,7 @@ impl Scratch {
         let db = Connection::open_in_memory()?;
         for kind in ["table", "view", "trigger"] {
             for object in objects.iter().filter(|object| object.kind == kind) {
-                // An application's own functions and modules may be missing here.
+                // An application's own functions and modules may be missing here, so ignore errors.
                 let _ = db.execute_batch(&object.sql);
             }
         }

@@ -22,14 +22,17 @@ use crate::spool::Spool;
 /// passes, the rows are tried together, and then in alternating directions.
 const SLOW_PASSES: u32 = 4;
 
+/// Applies changesets to one database, and collects the conflicts.
 pub(crate) struct Engine<'c> {
     statements: Statements<'c>,
     schema: &'c str,
     policy: Policy,
+    /// Changes that violated a constraint, and wait to be retried.
     deferred: Vec<Deferred>,
     /// Inserts whose key exists in another spelling. A later change of the table may delete that
-    /// row.
+    /// row, so they wait until the table's other changes are applied.
     respelled: Vec<Deferred>,
+    /// The number of rows that were written.
     pub rows: u64,
     pub conflicts: Vec<Conflict>,
     /// Tables that were rebuilt with other columns. Their old values are not compared, because a
@@ -55,58 +58,56 @@ pub(crate) struct Rejected {
 }
 
 /// A change and its target table.
-struct Step<'c> {
+struct TableChange<'c> {
     table: Rc<TargetTable>,
     header: TableHeader<'c>,
     change: Change<'c>,
     /// True if the change inserts a row of a keyless table under a new rowid.
     appends: bool,
     rowid: Option<PreferredRowid>,
-    /// The row that was removed to replace it, and the index of that conflict in the list.
-    replaced: Option<(RemovedRow, usize)>,
+    replaced: Option<ReplacedRow>,
 }
 
-/// A step that outlives its piece of the changeset.
+/// A row that was removed so that a conflicting insert can replace it.
+#[derive(Clone)]
+struct ReplacedRow {
+    row: RemovedRow,
+    /// The index of the conflict in [`Engine::conflicts`].
+    conflict: usize,
+}
+
+/// A [`TableChange`] that owns its bytes, so that it can outlive its piece of the changeset.
 struct Deferred {
     table: Rc<TargetTable>,
     /// The header and the change.
     changeset: Vec<u8>,
     appends: bool,
     rowid: Option<PreferredRowid>,
-    replaced: Option<(RemovedRow, usize)>,
+    replaced: Option<ReplacedRow>,
 }
 
 impl Deferred {
-    fn new(
-        Step {
-            table,
-            header,
-            change,
-            appends,
-            rowid,
-            replaced,
-        }: Step<'_>,
-    ) -> Deferred {
+    fn new(step: TableChange<'_>) -> Deferred {
         let mut writer = Writer::new();
-        writer.table(&header);
-        writer.change(&change);
+        writer.table(&step.header);
+        writer.change(&step.change);
         Deferred {
-            table,
+            table: step.table,
             changeset: writer.take(),
-            appends,
-            rowid,
-            replaced,
+            appends: step.appends,
+            rowid: step.rowid,
+            replaced: step.replaced,
         }
     }
 
-    fn step(&self) -> Step<'_> {
+    fn step(&self) -> TableChange<'_> {
         let mut items = Reader::new(&self.changeset);
         let (Some(Ok(Item::Table(header))), Some(Ok(Item::Change(change)))) =
             (items.next(), items.next())
         else {
             unreachable!("both items have been parsed before");
         };
-        Step {
+        TableChange {
             table: self.table.clone(),
             header,
             change,
@@ -146,41 +147,45 @@ impl<'c> Engine<'c> {
     }
 
     fn apply(&mut self, changeset: &Spool, appends: bool) -> Result<()> {
-        changeset
-            .pieces()
-            .try_for_each(|piece| self.apply_piece(&changeset.read(piece)?, appends))?;
+        for piece in changeset.pieces() {
+            self.apply_piece(&changeset.read(piece)?, appends)?;
+        }
         self.insert_respelled()?;
         Ok(self.retry_deferred()?)
     }
 
     fn apply_piece(&mut self, changeset: &[u8], appends: bool) -> Result<()> {
-        let mut at = None;
+        let mut current_table = None;
         let mut updates = CheckedUpdates::default();
         for item in Reader::new(changeset) {
             match item? {
                 Item::Table(header) => {
                     self.insert_respelled()?;
                     let table = TargetTable::find(self.statements.db, self.schema, &header)?;
-                    at = Some((Rc::new(table), header));
+                    current_table = Some((Rc::new(table), header));
                     updates = CheckedUpdates::default();
                 }
                 Item::Change(change) => {
-                    let Some((table, header)) = at.clone() else {
+                    let Some((table, header)) = current_table.clone() else {
                         continue;
                     };
-                    let refused =
+                    let with_table_name =
                         |error| HostError::from(error).context(format!("table {}", table.name));
                     if updates
                         .run(self.statements.db, &table, &change)
-                        .map_err(refused)?
+                        .map_err(with_table_name)?
                     {
                         self.rows += 1;
                         continue;
                     }
-                    let rowids = self.rowids.filter(|_| change.op == Op::Insert);
-                    let rowid =
-                        rowids.map_or(Ok(None), |rowids| rowids.of(&header, change.keyed()))?;
-                    let step = Step {
+
+                    let rowid = match self.rowids {
+                        Some(rowids) if change.op == Op::Insert => {
+                            rowids.of(&header, change.keyed())?
+                        }
+                        _ => None,
+                    };
+                    let step = TableChange {
                         table: table.clone(),
                         header,
                         change,
@@ -188,12 +193,12 @@ impl<'c> Engine<'c> {
                         rowid,
                         replaced: None,
                     };
-                    if appends {
+                    let outcome = if appends {
                         self.write_or_defer(step)
                     } else {
-                        self.step(step, true)
-                    }
-                    .map_err(refused)?;
+                        self.apply_change(step, true)
+                    };
+                    outcome.map_err(with_table_name)?;
                 }
             }
         }
@@ -201,27 +206,31 @@ impl<'c> Engine<'c> {
     }
 
     fn insert_respelled(&mut self) -> Result<()> {
-        Ok(std::mem::take(&mut self.respelled)
-            .into_iter()
-            .try_for_each(|insert| self.step(insert.step(), false))?)
+        for insert in std::mem::take(&mut self.respelled) {
+            self.apply_change(insert.step(), false)?;
+        }
+        Ok(())
     }
 
-    fn step(&mut self, mut step: Step<'_>, may_defer: bool) -> rusqlite::Result<()> {
+    /// Compares a change with its current row, resolves a conflict by the policy, and writes the
+    /// change if it is to be applied. If `may_defer`, an insert can wait in `respelled`.
+    fn apply_change(&mut self, mut step: TableChange<'_>, may_defer: bool) -> rusqlite::Result<()> {
         let mut current = step
             .table
             .current(&mut self.statements, step.change.keyed())?;
-        if let (Some(declared), Some(record), false) =
-            (&step.table.null_key, &current, self.by_hidden_rowid)
+        if let Some(declared) = &step.table.null_key
+            && let Some(record) = &current
+            && !self.by_hidden_rowid
         {
             // The change is for a row with NULL in its key, but this rowid may now belong to a row
-            // without.
+            // without. Treat such a row as absent, and move it out of the way of an insert.
             let record =
                 Record::parse(record, step.header.columns()).unwrap_or(step.change.keyed());
-            if !record
+            let has_null_key = record
                 .fields()
                 .enumerate()
-                .any(|(n, field)| declared.contains(&n) && field.is_null())
-            {
+                .any(|(n, field)| declared.contains(&n) && field.is_null());
+            if !has_null_key {
                 if step.change.op == Op::Insert {
                     step.table
                         .reassign_rowid(&mut self.statements, step.change.keyed())?;
@@ -229,6 +238,8 @@ impl<'c> Engine<'c> {
                 current = None;
             }
         }
+
+        // Decide whether the change conflicts with the row.
         let kind = match (step.change.op, &current) {
             (Op::Insert, None) => None,
             (Op::Insert, Some(now)) if may_defer && step.respells(now) => {
@@ -239,11 +250,16 @@ impl<'c> Engine<'c> {
             (_, None) => Some(Kind::NotFound),
             (_, Some(_)) if self.reshaped.contains(&step.table.name) => None,
             (_, Some(now)) if step.expects(now) => None,
-            (_, Some(_)) => (!step
-                .table
-                .holds(&mut self.statements, step.change.keyed())?)
-            .then_some(Kind::Data),
+            (_, Some(_))
+                if step
+                    .table
+                    .holds(&mut self.statements, step.change.keyed())? =>
+            {
+                None
+            }
+            (_, Some(_)) => Some(Kind::Data),
         };
+
         if let Some(kind) = kind {
             let resolution = match self.policy {
                 Policy::Theirs if kind == Kind::NotFound => Resolution::Omitted,
@@ -257,13 +273,16 @@ impl<'c> Engine<'c> {
                 let row = step
                     .table
                     .remove(&mut self.statements, step.change.keyed())?;
-                step.replaced = row.map(|row| (row, self.conflicts.len() - 1));
+                step.replaced = row.map(|row| ReplacedRow {
+                    row,
+                    conflict: self.conflicts.len() - 1,
+                });
             }
         }
         self.write_or_defer(step)
     }
 
-    fn write_or_defer(&mut self, step: Step<'_>) -> rusqlite::Result<()> {
+    fn write_or_defer(&mut self, step: TableChange<'_>) -> rusqlite::Result<()> {
         match self.write(&step, false) {
             Err(error) if is_constraint(&error) => self.deferred.push(Deferred::new(step)),
             other => other?,
@@ -271,7 +290,7 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
-    fn write(&mut self, step: &Step<'_>, or_replace: bool) -> rusqlite::Result<()> {
+    fn write(&mut self, step: &TableChange<'_>, or_replace: bool) -> rusqlite::Result<()> {
         let table = &step.table;
         let statements = &mut self.statements;
         match (step.change.old, step.change.new) {
@@ -293,16 +312,21 @@ impl<'c> Engine<'c> {
                 self.write_or_defer(step)?;
             }
             let is_stuck = self.deferred.len() == waiting.len();
-            if self.deferred.is_empty()
-                || ((is_stuck || pass == SLOW_PASSES) && self.write_together()?)
-            {
+            if self.deferred.is_empty() {
                 return Ok(());
-            } else if is_stuck {
+            }
+            if (is_stuck || pass == SLOW_PASSES) && self.write_together()? {
+                return Ok(());
+            }
+            if is_stuck {
                 break;
-            } else if pass >= SLOW_PASSES {
+            }
+            if pass >= SLOW_PASSES {
                 self.deferred.reverse();
             }
         }
+
+        // One of our unique indexes may be in the way, so drop them all and start again.
         let db = self.statements.db;
         if !self.our_unique_indexes.is_empty() {
             for index in std::mem::take(&mut self.our_unique_indexes) {
@@ -314,45 +338,51 @@ impl<'c> Engine<'c> {
             }
             return self.retry_deferred();
         }
-        for step in std::mem::take(&mut self.deferred)
-            .iter()
-            .map(Deferred::step)
-        {
-            if let Some(rejected) = self.rejected.as_mut().filter(|_| !step.table.is_virtual) {
-                if step.appends {
-                    &mut rejected.appended
-                } else {
-                    &mut rejected.changes
-                }
-                .push(&step.header, &step.change);
-                continue;
-            }
-            let current = step
-                .table
-                .current(&mut self.statements, step.change.keyed())?
-                .filter(|_| !step.appends);
-            let violation = match self.write(&step, false) {
-                Err(error) if is_constraint(&error) => error.to_string(),
-                written => {
-                    written?;
-                    continue;
-                }
-            };
-            let resolution = match self.policy {
-                Policy::Abort => Resolution::Aborted,
-                Policy::Ours => Resolution::Omitted,
-                Policy::Theirs => match self.write(&step, true) {
-                    Ok(()) => Resolution::Replaced,
-                    Err(error) if is_constraint(&error) => {
-                        self.restore_replaced(&step)?;
-                        Resolution::Omitted
-                    }
-                    Err(error) => return Err(error),
-                },
-            };
-            self.report(&step, Kind::Constraint, current.as_deref(), resolution);
-            self.conflicts.last_mut().expect("it was just added").reason = Some(violation);
+
+        for deferred in &std::mem::take(&mut self.deferred) {
+            self.resolve_violation(deferred.step())?;
         }
+        Ok(())
+    }
+
+    /// Handles a change that no retry could apply. It goes to `rejected` if that is present, and
+    /// otherwise the policy decides.
+    fn resolve_violation(&mut self, step: TableChange<'_>) -> rusqlite::Result<()> {
+        if let Some(rejected) = &mut self.rejected
+            && !step.table.is_virtual
+        {
+            let spool = if step.appends {
+                &mut rejected.appended
+            } else {
+                &mut rejected.changes
+            };
+            spool.push(&step.header, &step.change);
+            return Ok(());
+        }
+
+        let current = step
+            .table
+            .current(&mut self.statements, step.change.keyed())?;
+        // An appended row gets a new rowid, so the row at its old rowid is unrelated.
+        let current = if step.appends { None } else { current };
+        let violation = match self.write(&step, false) {
+            Err(error) if is_constraint(&error) => error.to_string(),
+            written => return written,
+        };
+        let resolution = match self.policy {
+            Policy::Abort => Resolution::Aborted,
+            Policy::Ours => Resolution::Omitted,
+            Policy::Theirs => match self.write(&step, true) {
+                Ok(()) => Resolution::Replaced,
+                Err(error) if is_constraint(&error) => {
+                    self.restore_replaced(&step)?;
+                    Resolution::Omitted
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        self.report(&step, Kind::Constraint, current.as_deref(), resolution);
+        self.conflicts.last_mut().expect("it was just added").reason = Some(violation);
         Ok(())
     }
 
@@ -367,19 +397,17 @@ impl<'c> Engine<'c> {
             self.deferred = deferred;
         }
         db.execute_batch("RELEASE maniac_settle")?;
-        together.map(|()| true).or_else(|error| {
-            if is_constraint(&error) {
-                Ok(false)
-            } else {
-                Err(error)
-            }
-        })
+        match together {
+            Ok(()) => Ok(true),
+            Err(error) if is_constraint(&error) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Restores the row that an insert was to replace, unless another row has since taken its
     /// unique values.
-    fn restore_replaced(&mut self, step: &Step<'_>) -> rusqlite::Result<()> {
-        let Some((row, conflict)) = &step.replaced else {
+    fn restore_replaced(&mut self, step: &TableChange<'_>) -> rusqlite::Result<()> {
+        let Some(ReplacedRow { row, conflict }) = &step.replaced else {
             return Ok(());
         };
         match step.table.restore(&mut self.statements, row) {
@@ -391,7 +419,7 @@ impl<'c> Engine<'c> {
     }
 
     /// Removes all rows that the steps update, then inserts the final form of every row.
-    fn together(&mut self, steps: &[Step<'_>]) -> rusqlite::Result<()> {
+    fn together(&mut self, steps: &[TableChange<'_>]) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         for step in steps {
             let (Some(old), Some(new)) = (step.change.old, step.change.new) else {
@@ -405,20 +433,24 @@ impl<'c> Engine<'c> {
         for (table, row) in &rows {
             table.restore(&mut self.statements, row)?;
         }
-        let before = self.rows;
-        let mut inserts = steps.iter().filter(|step| step.change.op == Op::Insert);
-        let inserted = inserts.try_for_each(|step| self.write(step, false));
-        self.rows = if inserted.is_ok() {
-            self.rows + rows.len() as u64
-        } else {
-            before
-        };
-        inserted
+
+        let rows_before = self.rows;
+        for step in steps {
+            if step.change.op == Op::Insert
+                && let Err(error) = self.write(step, false)
+            {
+                // The caller rolls the inserts back, so they must not be counted.
+                self.rows = rows_before;
+                return Err(error);
+            }
+        }
+        self.rows += rows.len() as u64;
+        Ok(())
     }
 
     fn report(
         &mut self,
-        step: &Step<'_>,
+        step: &TableChange<'_>,
         kind: Kind,
         current: Option<&[u8]>,
         resolution: Resolution,
@@ -437,13 +469,13 @@ impl<'c> Engine<'c> {
     }
 }
 
-impl Step<'_> {
+impl TableChange<'_> {
     /// Returns true if the row has exactly the change's old values, compared bytewise.
     fn expects(&self, current: &[u8]) -> bool {
-        let (Some(old), Ok(now)) = (
-            self.change.old,
-            Record::parse(current, self.header.columns()),
-        ) else {
+        let Some(old) = self.change.old else {
+            return false;
+        };
+        let Ok(now) = Record::parse(current, self.header.columns()) else {
             return false;
         };
         old.fields()

@@ -64,68 +64,79 @@ pub(crate) fn invalid_keys(
     touched: &[String],
 ) -> Result<Vec<String>> {
     let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
-    let describe = |ForeignKey {
-                        child,
-                        parent,
-                        columns,
-                        ..
-                    }| {
+    let mut descriptions = Vec::new();
+    for key in ForeignKey::all(db, "main")? {
+        let ForeignKey {
+            child,
+            parent,
+            columns,
+            ..
+        } = key;
         let exists = |(_, to): &(_, Option<String>)| {
             tables
                 .table(&parent)
                 .zip(to.as_ref())
                 .is_some_and(|(table, to)| table.position(to).is_some())
         };
-        let from = Vec::from_iter(columns.iter().map(|(from, _)| &from[..])).join(", ");
-        let is_invalid = (is_touched(&child) || is_touched(&parent)) && !columns.iter().all(exists);
-        is_invalid.then(|| format!("{child}({from}) REFERENCES {parent}"))
-    };
-    Ok(ForeignKey::all(db, "main")?
-        .into_iter()
-        .filter_map(describe)
-        .collect())
+        if (is_touched(&child) || is_touched(&parent)) && !columns.iter().all(exists) {
+            let from = Vec::from_iter(columns.iter().map(|(from, _)| &from[..])).join(", ");
+            descriptions.push(format!("{child}({from}) REFERENCES {parent}"));
+        }
+    }
+    Ok(descriptions)
 }
 
+/// Counts the violations in each table that has a key from or to a touched table.
 fn check(
     db: &Connection,
     schema: &str,
     is_touched: impl Fn(&str) -> bool,
 ) -> Result<BTreeMap<Violation, usize>> {
     let keys = ForeignKey::all(db, schema)?;
-    let mut found = BTreeMap::new();
-    let tables = keys.chunk_by(|one, next| one.child == next.child);
-    for keys in tables.filter(|keys| {
-        keys.iter()
-            .any(|key| is_touched(&key.child) || is_touched(&key.parent))
-    }) {
+    let mut violations = BTreeMap::new();
+    for keys in keys.chunk_by(|one, next| one.child == next.child) {
+        let is_affected = keys
+            .iter()
+            .any(|key| is_touched(&key.child) || is_touched(&key.parent));
+        if !is_affected {
+            continue;
+        }
         let pragma = format!(
             "PRAGMA {}.foreign_key_check({})",
             quote_identifier(schema),
             quote_identifier(&keys[0].child)
         );
-        let mut count = |violation| *found.entry(violation).or_default() += 1;
+        let mut count = |violation| *violations.entry(violation).or_default() += 1;
         match db.prepare(&pragma) {
-            // SQLite checks none of a table's keys if one refers to columns that are not unique.
+            // SQLite checks none of a table's keys if one refers to columns that are not unique,
+            // so check each key with a query of our own.
             Err(error) if Cause::of(&error) == Some(Cause::ForeignKeyMismatch) => {
                 for key in keys {
-                    orphans(db, schema, key)?.into_iter().for_each(&mut count);
+                    for violation in orphans(db, schema, key)? {
+                        count(violation);
+                    }
                 }
             }
-            check => check?
-                .query_map((), |row| row.try_into())?
-                .try_for_each(|row| row.map(&mut count))?,
+            statement => {
+                for violation in statement?.query_map((), |row| row.try_into())? {
+                    count(violation?);
+                }
+            }
         }
     }
-    Ok(found)
+    Ok(violations)
 }
 
 /// Checks one key with a join. Logs a warning if the parent lacks the referenced columns.
 fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<Vec<Violation>> {
     let [child, parent] = [&key.child, &key.parent]
         .map(|table| format!("{}.{}", quote_identifier(schema), quote_identifier(table)));
-    let rowid = db
-        .prepare(&format!("SELECT _rowid_ FROM {child}"))
-        .map_or("NULL", |_| "CAST(c._rowid_ AS INTEGER)");
+    let has_rowid = db.prepare(&format!("SELECT _rowid_ FROM {child}")).is_ok();
+    let rowid = if has_rowid {
+        "CAST(c._rowid_ AS INTEGER)"
+    } else {
+        "NULL"
+    };
     let mut refers = Vec::new();
     let mut matches = Vec::new();
     for (from, to) in &key.columns {
@@ -140,6 +151,7 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
     let mut query = match db.prepare(&format!(
         "{select} LEFT JOIN {parent} p ON {matches} WHERE {refers} AND ({matches}) IS NULL"
     )) {
+        // Without the parent table, every row that refers to it is an orphan.
         Err(error) if Cause::of(&error) == Some(Cause::MissingTable) => {
             db.prepare(&format!("{select} WHERE {refers}"))?
         }

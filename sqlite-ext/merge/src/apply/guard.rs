@@ -80,14 +80,14 @@ impl<'c> SettingsGuard<'c> {
             flags: Vec::new(),
             last_insert_rowid,
         };
-        for (flag, wanted) in FLAGS {
-            // A host that was built without this pragma returns no row.
+        for (flag, required) in FLAGS {
+            // A host that was built without this pragma returns no row, so there is nothing to set.
             let on = db
                 .query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0))
-                .unwrap_or(wanted);
-            if on != wanted {
+                .unwrap_or(required);
+            if on != required {
                 guard.flags.push((flag, on));
-                db.execute_batch(&format!("PRAGMA {flag} = {wanted}"))?;
+                db.execute_batch(&format!("PRAGMA {flag} = {required}"))?;
             }
         }
         Ok(guard)
@@ -106,7 +106,7 @@ impl Drop for SettingsGuard<'_> {
     fn drop(&mut self) {
         for (flag, on) in self.flags.drain(..) {
             // This must also work after an interrupt. The parser itself sets these flags, and it
-            // checks for interrupts only at white space.
+            // checks for interrupts only at white space, so the statement contains none.
             if let Err(error) = self.db.execute_batch(&format!("PRAGMA[{flag}]={on};")) {
                 tracing::warn!(flag, code = ?error.sqlite_error_code(), "cannot restore a pragma");
             }

@@ -14,18 +14,28 @@ use crate::conflict::{Conflict, Kind};
 use crate::planner::{KeyCollision, MergePlan};
 
 /// One branch before the merge.
-pub(crate) struct Side<'s> {
+pub(crate) struct BranchKeys<'s> {
     pub db: &'s Connection,
     pub keys: Vec<ForeignKey>,
     /// Returns the name that the table of a collision has on this branch.
     pub table: fn(&KeyCollision) -> &str,
 }
 
+/// A row that refers to a key that both branches have inserted.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReferringRow {
+    table: String,
+    /// The row's own key, as JSON.
+    key: String,
+    /// The index in [`MergePlan::collisions`].
+    collision: usize,
+}
+
 /// Lists the rows of `loser` that survive the merge and refer to a row that does not.
 pub(crate) fn misplaced_rows(
     plan: &MergePlan,
-    loser: &Side<'_>,
-    winner: &Side<'_>,
+    loser: &BranchKeys<'_>,
+    winner: &BranchKeys<'_>,
 ) -> rusqlite::Result<Vec<Conflict>> {
     let conflicting: BTreeSet<_> = plan
         .conflicts
@@ -33,28 +43,35 @@ pub(crate) fn misplaced_rows(
         .map(|row| (&row.table, &row.key))
         .collect();
     let winning = references(winner, &plan.collisions)?;
-    let losing = references(loser, &plan.collisions)?.into_iter();
-    // An id that SQLite has chosen on each side names two different parents. Their children are
-    // then different rows too, even if they have one key and equal values.
-    let is_one_row = |row: &(String, String, usize)| {
-        winning.contains(row) && !plan.collisions[row.2].is_automatic_id
-    };
-    let misplaced =
-        losing.filter(|row| !is_one_row(row) && !conflicting.contains(&(&row.0, &row.1)));
-    let conflicts = misplaced.map(|(table, key, collision)| {
-        let parent = (loser.table)(&plan.collisions[collision]);
-        let reason = format!("both branches inserted the key that it refers to into \"{parent}\"; give that row another key on one branch");
-        Conflict::new(Kind::ForeignKey, &table, key, Some(reason))
-    });
-    Ok(conflicts.collect())
+    let mut conflicts = Vec::new();
+    for row in references(loser, &plan.collisions)? {
+        let collision = &plan.collisions[row.collision];
+        // An id that SQLite has chosen on each side names two different parents. Their children
+        // are then different rows too, even if they have one key and equal values.
+        let is_on_both_sides = winning.contains(&row) && !collision.is_automatic_id;
+        if is_on_both_sides || conflicting.contains(&(&row.table, &row.key)) {
+            continue;
+        }
+        let parent = (loser.table)(collision);
+        let reason = format!(
+            "both branches inserted the key that it refers to into \"{parent}\"; give that row another key on one branch"
+        );
+        conflicts.push(Conflict::new(
+            Kind::ForeignKey,
+            &row.table,
+            row.key,
+            Some(reason),
+        ));
+    }
+    Ok(conflicts)
 }
 
-/// Returns the table and key of each row that refers to a collision, and the collision's index.
+/// Returns the rows of one branch that refer to one of the collisions.
 fn references(
-    side: &Side<'_>,
+    side: &BranchKeys<'_>,
     collisions: &[KeyCollision],
-) -> rusqlite::Result<BTreeSet<(String, String, usize)>> {
-    let mut found = BTreeSet::new();
+) -> rusqlite::Result<BTreeSet<ReferringRow>> {
+    let mut referring = BTreeSet::new();
     for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
         let parent_key = key_columns(side.db, parent, "pk")?;
         let is_parent: Vec<String> = parent_key
@@ -87,11 +104,11 @@ fn references(
             let mut query = side.db.prepare(&format!(
                 "SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"
             ))?;
-            for (n, collision) in collisions
-                .iter()
-                .enumerate()
-                .filter(|(_, collision)| (side.table)(collision) == parent)
-            {
+
+            for (n, collision) in collisions.iter().enumerate() {
+                if (side.table)(collision) != parent {
+                    continue;
+                }
                 let mut rows =
                     query.query(params_from_iter(collision.key.iter().map(sql_value)))?;
                 while let Some(row) = rows.next()? {
@@ -99,12 +116,16 @@ fn references(
                     for (at, name) in key.iter().enumerate() {
                         json.add(name, &base_value(row.get_ref_unwrap(at)));
                     }
-                    found.insert((child.clone(), json.finish(), n));
+                    referring.insert(ReferringRow {
+                        table: child.clone(),
+                        key: json.finish(),
+                        collision: n,
+                    });
                 }
             }
         }
     }
-    Ok(found)
+    Ok(referring)
 }
 
 /// Returns the columns of a table's primary key, or all columns if it has none.

@@ -37,10 +37,10 @@ impl KeyWatch {
         let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
         let mut watch = KeyWatch::default();
         let mut setup = String::new();
-        for key in ForeignKey::all(db, "main")?
-            .into_iter()
-            .filter(|key| is_touched(&key.child) || is_touched(&key.parent))
-        {
+        for key in ForeignKey::all(db, "main")? {
+            if !is_touched(&key.child) && !is_touched(&key.parent) {
+                continue;
+            }
             let from = plain_columns(
                 &plan.tables,
                 &key.child,
@@ -54,7 +54,7 @@ impl KeyWatch {
             let (Some(from), Some(to)) = (from, to) else {
                 return Ok(None);
             };
-            // IN would not convert a child's number to its parent's text.
+            // IN would not convert a child's number to its parent's text, so use the full check.
             if from
                 .iter()
                 .zip(&to)
@@ -62,14 +62,17 @@ impl KeyWatch {
             {
                 return Ok(None);
             }
+
             let [from, to] = [from, to].map(|columns| {
                 Vec::from_iter(columns.iter().map(|column| quote_identifier(&column.name)))
             });
             let [child, parent] =
                 [&key.child, &key.parent].map(|name| format!("main.{}", quote_identifier(name)));
-            let of = |row: &str, columns: &[String]| {
+            let qualified = |row: &str, columns: &[String]| {
                 format!("{row}.{}", columns.join(&format!(", {row}.")))
             };
+
+            // Create a table for the values, and triggers that fill it.
             // The table has the parent's affinities, as SQLite's own comparison does.
             let values = format!("maniac_keys_{}", watch.keys.len());
             setup += &format!(
@@ -80,20 +83,25 @@ impl KeyWatch {
                 (&key.child, &child, &from, "INSERT", "new"),
                 (&key.parent, &parent, &to, "DELETE", "old"),
             ] {
+                if !is_touched(name) {
+                    continue;
+                }
                 let events = [
                     event.to_owned(),
                     format!("UPDATE OF {}", columns.join(", ")),
                 ];
-                for (n, event) in events.iter().enumerate().filter(|_| is_touched(name)) {
+                for (n, event) in events.iter().enumerate() {
                     setup += &format!(
                         "CREATE TEMP TRIGGER {values}_{row}{n} AFTER {event} ON {table} \
                          BEGIN INSERT INTO {values} VALUES ({}); END;",
-                        of(row, columns)
+                        qualified(row, columns)
                     );
                     watch.cleanup += &format!("DROP TRIGGER temp.{values}_{row}{n};");
                 }
             }
             watch.cleanup += &format!("DROP TABLE temp.{values};");
+
+            // Prepare the queries that `finish` runs.
             let has_rowid = plan
                 .tables
                 .table(&key.child)
@@ -101,8 +109,8 @@ impl KeyWatch {
             let prune = format!(
                 "DELETE FROM temp.{values} WHERE {} ISNULL OR EXISTS (SELECT 1 FROM {parent} p WHERE ({}) = ({}))",
                 to.join(" ISNULL OR "),
-                of("p", &to),
-                of(&values, &to)
+                qualified("p", &to),
+                qualified(&values, &to)
             );
             // A limit of 0 saves the scan of a table that has no index on the key.
             let orphans = format!(
@@ -112,7 +120,7 @@ impl KeyWatch {
                 } else {
                     "NULL"
                 },
-                of("c", &from)
+                qualified("c", &from)
             );
             watch.keys.push(WatchedKey {
                 key,

@@ -15,15 +15,18 @@ use crate::conflict::{Conflict, OURS, Policy, THEIRS};
 use crate::error::Result;
 use crate::planner::{MergePlan, ObjectKey, SchemaObject, in_main};
 
+/// Tracks which definition of each schema object the merge uses.
 pub(crate) struct Objects<'m> {
     db: &'m Connection,
     plan: &'m MergePlan,
     policy: Policy,
     /// The objects that did not compile even before the merge.
     before: CompileErrors,
-    wanted: BTreeMap<ObjectKey, &'m SchemaObject>,
+    /// The definition that each object is to have.
+    chosen: BTreeMap<ObjectKey, &'m SchemaObject>,
     /// The definitions that were tried and do not compile.
-    failed: BTreeSet<(ObjectKey, String)>,
+    rejected: BTreeSet<(ObjectKey, String)>,
+    /// Empty copies of the two sides' schemas, which are created when first needed.
     ours: OnceCell<Scratch>,
     theirs: OnceCell<Scratch>,
 }
@@ -35,10 +38,11 @@ fn find<'m>(objects: &'m [SchemaObject], sought: &ObjectKey) -> Option<&'m Schem
 }
 
 fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<&'s Scratch> {
-    if cell.get().is_none() {
-        let _ = cell.set(Scratch::new(objects)?);
+    if let Some(scratch) = cell.get() {
+        return Ok(scratch);
     }
-    Ok(cell.get().expect("set above"))
+    let scratch = Scratch::new(objects)?;
+    Ok(cell.get_or_init(|| scratch))
 }
 
 impl<'m> Objects<'m> {
@@ -53,7 +57,7 @@ impl<'m> Objects<'m> {
         } else {
             CompileErrors::new()
         };
-        let wanted = plan
+        let chosen = plan
             .objects
             .iter()
             .map(|object| (object.key(), object))
@@ -63,8 +67,8 @@ impl<'m> Objects<'m> {
             plan,
             policy,
             before,
-            wanted,
-            failed: BTreeSet::new(),
+            chosen,
+            rejected: BTreeSet::new(),
             ours: OnceCell::new(),
             theirs: OnceCell::new(),
         })
@@ -101,7 +105,7 @@ impl<'m> Objects<'m> {
 
     /// Returns the side whose definition of an object has given way to the other side's.
     fn side_without_its_definition(&self, object: &ObjectKey) -> usize {
-        let chosen = self.wanted.get(object).copied();
+        let chosen = self.chosen.get(object).copied();
         if chosen == find(&self.plan.ours, object) {
             THEIRS
         } else {
@@ -109,6 +113,7 @@ impl<'m> Objects<'m> {
         }
     }
 
+    /// Adds both sides' definitions of an object to its conflict.
     fn with_texts(&self, sought: &ObjectKey, conflict: Conflict) -> Conflict {
         let text =
             |objects: &[SchemaObject]| find(objects, sought).map(|object| object.sql.clone());
@@ -123,15 +128,15 @@ impl<'m> Objects<'m> {
     fn problems(&self) -> Result<BTreeMap<ObjectKey, (String, String)>> {
         let mut problems = BTreeMap::new();
         for kind in ["index", "view", "trigger"] {
-            for (object, wanted) in self.wanted.iter().filter(|(object, _)| object.0 == kind) {
-                if self.exists(wanted)? {
+            for (object, definition) in self.chosen.iter().filter(|(object, _)| object.0 == kind) {
+                if self.exists(definition)? {
                     continue;
                 }
-                if let Err(error) = self.create(object, wanted)? {
+                if let Err(error) = self.create(object, definition)? {
                     if !is_refusal(&error) {
                         return Err(error.into());
                     }
-                    problems.insert(object.clone(), (wanted.name.clone(), error.to_string()));
+                    problems.insert(object.clone(), (definition.name.clone(), error.to_string()));
                 }
             }
         }
@@ -144,11 +149,11 @@ impl<'m> Objects<'m> {
     }
 
     fn exists(&self, object: &SchemaObject) -> Result<bool> {
-        let sought =
+        let sql =
             "SELECT count(*) FROM main.sqlite_master WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
         let count: u32 = self
             .db
-            .query_row(sought, [&object.kind, &object.name], |row| row.get(0))?;
+            .query_row(sql, [&object.kind, &object.name], |row| row.get(0))?;
         Ok(count > 0)
     }
 
@@ -183,20 +188,19 @@ impl<'m> Objects<'m> {
         compile_error: &CompileError,
     ) -> Result<Option<String>> {
         let before = self.before.get(object).cloned().unwrap_or_default();
-        if let Some(plain) = compile_error
-            .plain
-            .as_ref()
-            .filter(|plain| before.plain.as_ref() != Some(*plain))
+        if let Some(plain) = &compile_error.plain
+            && before.plain.as_ref() != Some(plain)
         {
             // Functions, collations and modules are registered per connection, so another one may
-            // have them.
+            // have them. Their absence here is not an error.
             if matches!(
                 Cause::of(plain),
                 Some(Cause::MissingFunction | Cause::MissingModule)
             ) {
                 return Ok(None);
             }
-            // SQLite allows a foreign key to refer to a table that does not exist yet.
+            // SQLite allows a foreign key to refer to a table that does not exist yet, so tolerate
+            // an error that their side has too.
             let tolerated = object.0 == "table"
                 && self
                     .theirs()?
@@ -205,26 +209,26 @@ impl<'m> Objects<'m> {
                     .is_some_and(|compile_error| compile_error.plain.as_ref() == Some(plain));
             return Ok((!tolerated).then(|| plain.clone()));
         }
-        let Some(strict) = compile_error
-            .strict
-            .as_ref()
-            .filter(|_| compile_error.plain.is_none() && before.strict.is_none())
-        else {
+
+        let Some(strict) = &compile_error.strict else {
             return Ok(None);
         };
+        if compile_error.plain.is_some() || before.strict.is_some() {
+            return Ok(None);
+        }
         // Either the double-quoted name was always a string literal, or the merge removed its
-        // column.
-        let ours = self
-            .wanted
+        // column. Only the latter is an error.
+        let is_ours = self
+            .chosen
             .get(object)
-            .is_none_or(|wanted| self.is_ours(object, &wanted.sql));
-        let always = !ours
+            .is_none_or(|chosen| self.is_ours(object, &chosen.sql));
+        let was_literal = !is_ours
             && self
                 .theirs()?
                 .compile_errors()?
                 .get(object)
                 .is_some_and(|compile_error| compile_error.strict.is_some());
-        Ok((!always).then(|| strict.clone()))
+        Ok((!was_literal).then(|| strict.clone()))
     }
 
     /// Switches to the next untried definition of an object: the preferred side's, then the
@@ -237,26 +241,34 @@ impl<'m> Objects<'m> {
             Policy::Ours => (ours, theirs),
             Policy::Theirs => (theirs, ours),
         };
-        let Some(failed) = self.wanted.get(object).copied() else {
+        let Some(broken) = self.chosen.get(object).copied() else {
             return Ok(false);
         };
-        self.failed.insert((object.clone(), failed.sql.clone()));
-        let untried = |side: &Option<&SchemaObject>| {
-            side.is_none_or(|side| !self.failed.contains(&(object.clone(), side.sql.clone())))
+        self.rejected.insert((object.clone(), broken.sql.clone()));
+
+        // If the preferred side lacks the object, the merge omits it too.
+        let is_untried = |definition: &SchemaObject| {
+            !self
+                .rejected
+                .contains(&(object.clone(), definition.sql.clone()))
         };
-        let mut sides = [Some(preferred), other.map(Some)].into_iter().flatten();
-        let Some(instead) = sides.find(untried) else {
+        let replacement = if preferred.is_none_or(is_untried) {
+            preferred
+        } else if other.is_some_and(is_untried) {
+            other
+        } else {
             return Ok(false);
         };
+
         let drop = format!(
             "DROP {} IF EXISTS main.{}",
             object.0,
-            quote_identifier(&failed.name)
+            quote_identifier(&broken.name)
         );
         self.db.execute_batch(&drop)?;
-        match instead {
-            Some(instead) => self.wanted.insert(object.clone(), instead),
-            None => self.wanted.remove(object),
+        match replacement {
+            Some(replacement) => self.chosen.insert(object.clone(), replacement),
+            None => self.chosen.remove(object),
         };
         Ok(true)
     }

@@ -41,6 +41,9 @@ pub(crate) fn execute_plan(
     )?;
     let mut tables = plan.touched_tables();
     tables.extend(changes.tables());
+
+    // Choose how to check foreign keys: by resolving violations, by watching the changed rows, or
+    // by comparing all violations before and after.
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
     let resolves = checks_keys
@@ -53,45 +56,44 @@ pub(crate) fn execute_plan(
     };
     search::update::begin(db, &plan.searches)?;
     let [create_triggers, drop_triggers] = plan.temp_triggers();
-    for sql in create_triggers.iter() {
-        db.execute_batch(sql)?;
-    }
+    execute_all(db, &create_triggers)?;
     let earlier = if checks_keys && !resolves && watch.is_none() {
         Violations::find(db, "main", &tables)?
     } else {
         Violations::default()
     };
+
+    // Give our rows their new ids, before their rows take the old ones.
     let mut engine = Engine::new(db, "main", Policy::Abort);
     engine.run(&plan.renumbering)?;
     if !engine.conflicts.is_empty() {
         applied.rolled_back = true;
-        let reason = Some(
-            "a row cannot take a new id; merge without the rule or the option 'renumber'"
-                .to_owned(),
-        );
-        applied
-            .conflicts
-            .extend(engine.conflicts.drain(..).map(|conflict| Conflict {
-                reason: reason.clone(),
+        let reason = "a row cannot take a new id; merge without the rule or the option 'renumber'";
+        for conflict in engine.conflicts.drain(..) {
+            applied.conflicts.push(Conflict {
+                reason: Some(reason.to_owned()),
                 ..conflict
-            }));
+            });
+        }
         return Ok(None);
     }
     drop(engine);
+
+    // Change the schema.
     let objects = Objects::new(db, plan, policy)?;
-    for Statement {
-        sql,
-        kind,
-        name,
-        fills,
-        otherwise,
-    } in &plan.statements
-    {
-        let mut done = db.execute_batch(sql);
-        if done.as_ref().is_err_and(is_refusal) && !otherwise.is_empty() {
-            done = otherwise.iter().try_for_each(|sql| db.execute_batch(sql));
+    for statement in &plan.statements {
+        let Statement {
+            sql,
+            kind,
+            name,
+            fills,
+            otherwise,
+        } = statement;
+        let mut outcome = db.execute_batch(sql);
+        if outcome.as_ref().is_err_and(is_refusal) && !otherwise.is_empty() {
+            outcome = execute_all(db, otherwise);
         }
-        match done {
+        match outcome {
             Err(error) if *fills && is_constraint(&error) => return Ok(Some(name.clone())),
             Err(error) if is_refusal(&error) => {
                 applied.rolled_back = true;
@@ -100,9 +102,12 @@ pub(crate) fn execute_plan(
                     .push(Conflict::broken(kind, name, &error.to_string()));
                 return Ok(None);
             }
-            done => done?,
+            outcome => outcome?,
         }
     }
+
+    // Apply their changes, and then those of ours that are replayed, for which the roles of the
+    // sides are reversed.
     let mut rejected = Rejected::default();
     let passes = [
         (&changes, &plan.appended, policy),
@@ -113,7 +118,9 @@ pub(crate) fn execute_plan(
         engine.rowids = rowids.as_ref();
         engine.reshaped = plan.reshaped.clone();
         engine.our_unique_indexes = &plan.our_unique_indexes;
-        engine.rejected = (resolves && policy != Policy::Abort).then_some(&mut rejected);
+        if resolves && policy != Policy::Abort {
+            engine.rejected = Some(&mut rejected);
+        }
         engine.run(changes)?;
         engine.append(appended)?;
         applied.rows += engine.rows;
@@ -127,21 +134,22 @@ pub(crate) fn execute_plan(
     applied.rolled_back |= !engine.conflicts.is_empty();
     applied.conflicts.append(&mut engine.conflicts);
     drop(engine);
+
+    // Resolve the violated constraints, and add the differences of counters.
     if resolves && !applied.rolled_back {
-        Integrity {
+        let integrity = Integrity {
             db,
             plan,
             sides,
             policy,
             is_enforced: guard.foreign_keys(),
-        }
-        .restore(&changes, &rejected, applied)?;
+        };
+        integrity.restore(&changes, &rejected, applied)?;
     }
     increment(db, plan, applied)?;
-    for sql in drop_triggers.iter() {
-        db.execute_batch(sql)?;
-    }
-    // A constraint of the losing side must not remove rows of the preferred side.
+    execute_all(db, &drop_triggers)?;
+    // A constraint of the losing side must not remove rows of the preferred side, so the merge
+    // fails if one has.
     let harms_winner = |conflict: &Conflict| {
         conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table)
     };
@@ -149,22 +157,20 @@ pub(crate) fn execute_plan(
     if applied.rolled_back {
         return Ok(None);
     }
-    for conflict in objects.finish()? {
-        applied.rolled_back |= conflict.is_unresolved();
-        applied.conflicts.push(conflict);
-    }
+
+    // With the rows final, create the other objects and update the indexes of virtual tables.
+    add_conflicts(applied, objects.finish()?);
     if applied.rolled_back {
         return Ok(None);
     }
     virtual_tables::finish(db, "main", &plan.indexes, !applied.conflicts.is_empty())?;
-    for conflict in search::update::finish(db, &plan.searches, policy)? {
-        applied.rolled_back |= conflict.is_unresolved();
-        applied.conflicts.push(conflict);
-    }
+    add_conflicts(applied, search::update::finish(db, &plan.searches, policy)?);
     if applied.rolled_back {
         return Ok(None);
     }
     settings::finish(db, plan, policy)?;
+
+    // Check the foreign keys, unless their violations were resolved above.
     if checks_keys {
         applied.unchecked = invalid_keys(db, &plan.tables, &tables)?;
     }
@@ -178,11 +184,10 @@ pub(crate) fn execute_plan(
         applied.conflicts.extend(broken);
     } else if !resolves && (guard.foreign_keys() || (checks_keys && has_lost_rows)) {
         // Without enforcement, the result may violate as many foreign keys as either side did.
-        let tolerated = || {
-            Result::Ok(
-                Violations::count(&to_snapshot(sides[0])?)?
-                    .max(Violations::count(&to_snapshot(sides[1])?)?),
-            )
+        let tolerated = || -> Result<usize> {
+            let ours = Violations::count(&to_snapshot(sides[0])?)?;
+            let theirs = Violations::count(&to_snapshot(sides[1])?)?;
+            Ok(ours.max(theirs))
         };
         let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
         applied.rolled_back =
@@ -194,14 +199,28 @@ pub(crate) fn execute_plan(
     Ok(None)
 }
 
+/// Runs statements until one fails.
+fn execute_all(db: &Connection, statements: &[String]) -> rusqlite::Result<()> {
+    for sql in statements {
+        db.execute_batch(sql)?;
+    }
+    Ok(())
+}
+
+/// Adds conflicts to the result. An unresolved one makes the merge roll back.
+fn add_conflicts(applied: &mut Applied, conflicts: Vec<Conflict>) {
+    for conflict in conflicts {
+        applied.rolled_back |= conflict.is_unresolved();
+        applied.conflicts.push(conflict);
+    }
+}
+
 /// Changes the counters by their differences. No policy resolves a failure.
 fn increment(db: &Connection, plan: &MergePlan, applied: &mut Applied) -> Result<()> {
     plan.increments.try_for_each(&mut |header, change| {
         let names = columns(&plan.tables, &header);
-        let (kind, reason) = match db.execute(
-            &row_sql(&names, &header, &change, NewValues::Increments),
-            [],
-        ) {
+        let sql = row_sql(&names, &header, &change, NewValues::Increments);
+        let (kind, reason) = match db.execute(&sql, []) {
             Ok(1) => {
                 applied.rows += 1;
                 return Ok(());

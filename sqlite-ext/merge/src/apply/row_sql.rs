@@ -19,6 +19,14 @@ pub(crate) enum NewValues {
     Increments,
 }
 
+/// A defined field of a record, spelled for SQL.
+struct SqlField {
+    is_key: bool,
+    name: String,
+    value: String,
+}
+
+/// Returns the statement for a change. `names` are the columns of its records.
 pub(crate) fn row_sql(
     names: &[String],
     header: &TableHeader<'_>,
@@ -31,28 +39,40 @@ pub(crate) fn row_sql(
             .into_iter()
             .flat_map(defined)
             .skip(usize::from(meaning == NewValues::Appended));
-        Vec::from_iter(values.map(|(n, value)| {
-            (
-                header.is_key(n),
-                quote_identifier(&names[n]),
-                sql_literal(&value),
-            )
+        Vec::from_iter(values.map(|(n, value)| SqlField {
+            is_key: header.is_key(n),
+            name: quote_identifier(&names[n]),
+            value: sql_literal(&value),
         }))
     };
-    let old = fields(change.old)
-        .into_iter()
-        .filter(|(is_key, ..)| *is_key || meaning == NewValues::Exact);
-    let mut tests = Vec::from_iter(old.map(|(is_key, name, value)| match is_key {
-        true => format!("{name} = {value}"),
-        false if value.contains('\'') => format!("{name} IS {value} COLLATE BINARY"),
-        false => format!("{name} IS {value}"),
-    }));
-    let new = fields(change.new)
-        .into_iter()
-        .map(|(_, name, value)| (name, value));
+
+    let mut tests = Vec::new();
+    for SqlField {
+        is_key,
+        name,
+        value,
+    } in fields(change.old)
+    {
+        if is_key {
+            tests.push(format!("{name} = {value}"));
+        } else if meaning == NewValues::Exact {
+            // Text must match exactly, whatever the column's collation is.
+            let collate = if value.contains('\'') {
+                " COLLATE BINARY"
+            } else {
+                ""
+            };
+            tests.push(format!("{name} IS {value}{collate}"));
+        }
+    }
     if change.new.is_none() {
         return format!("DELETE FROM {table} WHERE {}", tests.join(" AND "));
-    } else if change.old.is_none() {
+    }
+
+    let new = fields(change.new)
+        .into_iter()
+        .map(|field| (field.name, field.value));
+    if change.old.is_none() {
         let (mut names, mut values): (Vec<_>, Vec<_>) = new.unzip();
         if let NewValues::Restored(rowid) = meaning {
             names.push(rowid.column.into());
@@ -64,13 +84,16 @@ pub(crate) fn row_sql(
             values.join(", ")
         );
     }
-    let sets = Vec::from_iter(new.map(|(name, value)| {
+
+    let mut sets = Vec::new();
+    for (name, value) in new {
         if meaning == NewValues::Exact {
-            return format!("{name} = {value}");
+            sets.push(format!("{name} = {value}"));
+        } else {
+            tests.push(format!("typeof({name}) IN ('integer', 'real')"));
+            sets.push(format!("{name} = {name} + {value}"));
         }
-        tests.push(format!("typeof({name}) IN ('integer', 'real')"));
-        format!("{name} = {name} + {value}")
-    }));
+    }
     format!(
         "UPDATE OR ABORT {table} SET {} WHERE {}",
         sets.join(", "),

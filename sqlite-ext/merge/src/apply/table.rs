@@ -16,14 +16,14 @@ use crate::spool::defined;
 /// A cache of prepared statements, keyed by their SQL.
 pub(crate) struct Statements<'c> {
     pub db: &'c Connection,
-    known: HashMap<String, Statement<'c>>,
+    prepared: HashMap<String, Statement<'c>>,
 }
 
 impl<'c> Statements<'c> {
     pub(crate) fn new(db: &'c Connection) -> Statements<'c> {
         Statements {
             db,
-            known: HashMap::new(),
+            prepared: HashMap::new(),
         }
     }
 
@@ -33,10 +33,10 @@ impl<'c> Statements<'c> {
         sql: &str,
         values: impl IntoIterator<Item = Value<'v>>,
     ) -> rusqlite::Result<&'s mut Statement<'c>> {
-        if !self.known.contains_key(sql) {
-            self.known.insert(sql.to_owned(), self.db.prepare(sql)?);
+        if !self.prepared.contains_key(sql) {
+            self.prepared.insert(sql.to_owned(), self.db.prepare(sql)?);
         }
-        let statement = self.known.get_mut(sql).expect("inserted above");
+        let statement = self.prepared.get_mut(sql).expect("inserted above");
         for (n, value) in values.into_iter().enumerate() {
             statement.raw_bind_parameter(n + 1, sql_value(&value))?;
         }
@@ -74,12 +74,12 @@ impl<'c> Statements<'c> {
 
 fn is_virtual(db: &Connection, schema: &str, table: &str) -> Result<bool> {
     let sql = "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
-    let found = db.query_row(
+    let count = db.query_row(
         &sql.replace("{}", &quote_identifier(schema)),
         [table],
         |row| row.get::<_, u32>(0),
-    );
-    Ok(found.map(|count| count > 0)?)
+    )?;
+    Ok(count > 0)
 }
 
 /// Returns the primary key's collations by column name. They may differ from those of the columns.
@@ -110,6 +110,14 @@ pub(crate) struct RemovedRow {
     rest: Vec<u8>,
 }
 
+/// A column that is neither generated nor hidden.
+struct DeclaredColumn {
+    name: String,
+    /// The column's position in the primary key, counted from 1, or 0 if it is not part of it.
+    key_position: u8,
+}
+
+/// The table that a section of a changeset applies to.
 pub(crate) struct TargetTable {
     pub name: String,
     /// The quoted, schema-qualified name.
@@ -127,6 +135,7 @@ pub(crate) struct TargetTable {
 }
 
 impl TargetTable {
+    /// Reads the table's definition, and checks that it matches the changeset's header.
     pub(crate) fn find(
         db: &Connection,
         schema: &str,
@@ -142,22 +151,28 @@ impl TargetTable {
         if target.table.to_ascii_lowercase().starts_with("sqlite_") {
             return refuse("changes to SQLite's internal tables cannot be applied");
         }
-        let mut found = db.prepare(
+
+        let mut statement = db.prepare(
             "SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid",
         )?;
-        let rows = found.query_map((target.table, schema), |row| {
-            Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?))
-        });
-        let mut columns: Vec<(String, u8)> = rows.and_then(Iterator::collect)?;
+        let rows = statement.query_map((target.table, schema), |row| {
+            Ok(DeclaredColumn {
+                name: row.get(0)?,
+                key_position: row.get(1)?,
+            })
+        })?;
+        let mut columns = rows.collect::<rusqlite::Result<Vec<_>>>()?;
         if columns.is_empty() {
             return refuse("there is no such table here");
         }
-        let free = |name: &&str| {
+
+        // Find a name for the rowid that no column hides.
+        let is_free = |name: &&str| {
             !columns
                 .iter()
-                .any(|(column, _)| column.eq_ignore_ascii_case(name))
+                .any(|column| column.name.eq_ignore_ascii_case(name))
         };
-        let rowid = ROWID_NAMES.into_iter().find(free).map(str::to_owned);
+        let rowid = ROWID_NAMES.into_iter().find(is_free).map(str::to_owned);
         let quoted = format!(
             "{}.{}",
             quote_identifier(schema),
@@ -165,33 +180,46 @@ impl TargetTable {
         );
         let has_rowid = |name: &String| db.prepare(&format!("SELECT {name} FROM {quoted}")).is_ok();
         let rowid = rowid.filter(has_rowid);
-        let declared: Vec<usize> = (0..columns.len()).filter(|&n| columns[n].1 != 0).collect();
+
+        // Determine the key. Where the rowid identifies the rows, it becomes the first column, and
+        // the declared columns move up by one.
+        let declared: Vec<usize> = (0..columns.len())
+            .filter(|&n| columns[n].key_position != 0)
+            .collect();
         let null_key = target
             .null_key
             .then(|| declared.iter().map(|n| n + 1).collect());
         let is_virtual = is_virtual(db, schema, target.table)?;
         if declared.is_empty() && header.columns() == columns.len() && is_virtual {
             // The first column of an R-Tree is its key, although it is not declared as one.
-            columns[0].1 = 1;
+            columns[0].key_position = 1;
         } else if declared.is_empty() || target.null_key {
             let Some(rowid) = &rowid else {
                 return refuse("its rowid is inaccessible, because columns hide all of its names");
             };
-            for (_, position) in columns.iter_mut() {
-                *position = 0;
+            for column in &mut columns {
+                column.key_position = 0;
             }
-            columns.insert(0, (rowid.clone(), 1));
+            columns.insert(
+                0,
+                DeclaredColumn {
+                    name: rowid.clone(),
+                    key_position: 1,
+                },
+            );
         }
-        // Columns that the changeset lacks take their defaults.
+
+        // The table may have more columns than the changeset. These take their defaults.
         let same_key = header.columns() <= columns.len()
             && columns
                 .iter()
                 .enumerate()
-                .all(|(n, (_, position))| header.key.get(n).unwrap_or(&0) == position);
+                .all(|(n, column)| *header.key.get(n).unwrap_or(&0) == column.key_position);
         if !same_key {
             return refuse("its columns or its key do not match the changeset");
         }
-        let rowid = rowid.filter(|rowid| columns[0].0 != *rowid);
+
+        let rowid = rowid.filter(|rowid| columns[0].name != *rowid);
         let further = columns.split_off(header.columns());
         let collations = key_collations(db, schema, target.table)?;
         let collate = |name: &String| {
@@ -202,21 +230,21 @@ impl TargetTable {
         let key = columns
             .iter()
             .enumerate()
-            .filter(|(_, (_, position))| *position != 0);
+            .filter(|(_, column)| column.key_position != 0);
         Ok(TargetTable {
             name: target.table.to_owned(),
             quoted,
             key: key
-                .map(|(n, (name, _))| (n, collate(name).unwrap_or_default()))
+                .map(|(n, column)| (n, collate(&column.name).unwrap_or_default()))
                 .collect(),
             columns: columns
                 .iter()
-                .map(|(name, _)| quote_identifier(name))
+                .map(|column| quote_identifier(&column.name))
                 .collect(),
-            names: columns.into_iter().map(|(name, _)| name).collect(),
+            names: columns.into_iter().map(|column| column.name).collect(),
             rest: further
                 .iter()
-                .map(|(name, _)| quote_identifier(name))
+                .map(|column| quote_identifier(&column.name))
                 .chain(rowid)
                 .collect(),
             null_key,
@@ -266,16 +294,12 @@ impl TargetTable {
             .map(|(n, _)| format!(" AND {} IS ?", self.columns[n]))
             .collect();
         let sql = format!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
-        Ok(statements
-            .record(
-                &sql,
-                self.key_values(old).chain(others().map(|(_, value)| value)),
-            )?
-            .is_some())
+        let values = self.key_values(old).chain(others().map(|(_, value)| value));
+        Ok(statements.record(&sql, values)?.is_some())
     }
 
-    /// Returns an UPDATE of the row that has exactly the old values, if one statement can check that.
-    /// Its parameters are the defined values of `new` and then of `old`.
+    /// Returns an UPDATE of the row that has exactly the old values, if one statement can check
+    /// that. Its parameters are the defined values of `new` and then of `old`.
     fn checked_update(&self, old: Record<'_>, new: Record<'_>) -> Option<String> {
         let sets = Vec::from_iter(defined(new).map(|(n, _)| format!("{} = ?", self.columns[n])));
         let tests = Vec::from_iter(defined(old).map(|(n, _)| {
@@ -284,18 +308,19 @@ impl TargetTable {
                 None => format!("+{} IS ? COLLATE BINARY", self.columns[n]),
             }
         }));
-        (!self.is_virtual
+        let is_possible = !self.is_virtual
             && self.null_key.is_none()
             && !sets.is_empty()
-            && self.key_values(old).count() == self.key.len())
-        .then(|| {
-            format!(
-                "UPDATE OR ABORT {} SET {} WHERE {}",
-                self.quoted,
-                sets.join(", "),
-                tests.join(" AND ")
-            )
-        })
+            && self.key_values(old).count() == self.key.len();
+        if !is_possible {
+            return None;
+        }
+        Some(format!(
+            "UPDATE OR ABORT {} SET {} WHERE {}",
+            self.quoted,
+            sets.join(", "),
+            tests.join(" AND ")
+        ))
     }
 
     pub(crate) fn delete(
@@ -449,7 +474,9 @@ impl TargetTable {
     pub(crate) fn json(&self, record: &[u8]) -> String {
         let mut object = JsonObject::default();
         if let Ok(record) = Record::parse(record, self.columns.len()) {
-            defined(record).for_each(|(n, value)| object.add(&self.names[n], &value));
+            for (n, value) in defined(record) {
+                object.add(&self.names[n], &value);
+            }
         }
         object.finish()
     }
@@ -464,7 +491,8 @@ pub(crate) struct CheckedUpdates<'c> {
 }
 
 impl<'c> CheckedUpdates<'c> {
-    /// Returns false if nothing has changed, and the change needs a closer look.
+    /// Tries to apply a change. Returns false if nothing was written, and the change needs a closer
+    /// look.
     pub(crate) fn run(
         &mut self,
         db: &'c Connection,
@@ -481,14 +509,13 @@ impl<'c> CheckedUpdates<'c> {
                 .map(|field| u8::from(field.is_defined())),
         );
         if !self.statements.contains_key(&self.mask) {
-            // With very many columns, the statement exceeds SQLite's limits.
-            let statement = match table
-                .checked_update(old, new)
-                .map(|sql| db.prepare(&sql))
-                .transpose()
-            {
-                Err(error) if is_refusal(&error) => None,
-                statement => statement?,
+            let statement = match table.checked_update(old, new).map(|sql| db.prepare(&sql)) {
+                Some(Ok(statement)) => Some(statement),
+                // With very many columns, the statement exceeds SQLite's limits. The caller then
+                // compares the row itself.
+                Some(Err(error)) if is_refusal(&error) => None,
+                Some(Err(error)) => return Err(error),
+                None => None,
             };
             self.statements.insert(self.mask.clone(), statement);
         }

@@ -47,14 +47,14 @@ pub(crate) fn finish(
     indexes: &[Index],
     has_conflicts: bool,
 ) -> Result<()> {
-    for wanted in [
+    for step in [
         IndexStep::Configure,
         IndexStep::Rebuild,
         IndexStep::Reread,
         IndexStep::RebuildAfterConflicts,
     ] {
-        for index in indexes.iter().filter(|index| index.step == wanted) {
-            let done = match wanted {
+        for index in indexes.iter().filter(|index| index.step == step) {
+            let outcome = match step {
                 IndexStep::Configure => configure(db, schema, &index.table),
                 IndexStep::Rebuild => rebuild(db, schema, &index.table),
                 IndexStep::Reread => reread(db, schema, &index.table),
@@ -63,7 +63,9 @@ pub(crate) fn finish(
                 }
                 IndexStep::Write | IndexStep::RebuildAfterConflicts => Ok(()),
             };
-            done.map_err(|error| HostError::from(error).context(format!("table {}", index.table)))?;
+            outcome.map_err(|error| {
+                HostError::from(error).context(format!("table {}", index.table))
+            })?;
         }
     }
     Ok(())
@@ -79,18 +81,16 @@ fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()>
     ))?;
     let settings = settings.query_map((), |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;
     for setting in settings.collect::<rusqlite::Result<Vec<(String, rusqlite::types::Value)>>>()? {
-        let set = db.execute(
-            &format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)"),
-            setting,
-        );
-        // A setting that this version of FTS5 does not know stays stored for later versions.
-        let unknown = |error: &rusqlite::Error| {
-            error
+        let sql = format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)");
+        if let Err(error) = db.execute(&sql, setting) {
+            // A setting that this version of FTS5 does not know stays stored for later versions.
+            let is_unknown = error
                 .sqlite_error()
-                .is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_ERROR)
-        };
-        set.map(drop)
-            .or_else(|error| if unknown(&error) { Ok(()) } else { Err(error) })?;
+                .is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_ERROR);
+            if !is_unknown {
+                return Err(error);
+            }
+        }
     }
     Ok(())
 }
@@ -106,17 +106,17 @@ fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
 /// Makes a module discard its cached index, by rolling back a savepoint with an empty write to the
 /// table. If the module is not loaded, there is no cache.
 fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let nothing = format!(
+    let sql = format!(
         "DELETE FROM {}.{} WHERE 0",
         quote_identifier(schema),
         quote_identifier(table)
     );
-    let Ok(mut nothing) = db.prepare(&nothing) else {
+    let Ok(mut empty_write) = db.prepare(&sql) else {
         return Ok(());
     };
     db.execute_batch("SAVEPOINT maniac_reread")?;
     // A table that rejects DELETE cannot be reset this way, and is skipped.
-    let _ = nothing.raw_execute();
+    let _ = empty_write.raw_execute();
     db.execute_batch("ROLLBACK TO maniac_reread; RELEASE maniac_reread")?;
     Ok(())
 }
@@ -133,13 +133,10 @@ fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>
     let sql = "SELECT rowid, type, name, tbl_name, ifnull(rootpage, 0), sql FROM {}.sqlite_master WHERE type = 'table'";
     let mut rows = db.prepare(&sql.replace("{}", &quote_identifier(schema)))?;
     let rows = rows.query_map((), |row| {
-        let rowid = row.get(0)?;
-        let kind = row.get(1)?;
-        let name = row.get(2)?;
         Ok(SchemaRow {
-            rowid,
-            kind,
-            name,
+            rowid: row.get(0)?,
+            kind: row.get(1)?,
+            name: row.get(2)?,
             table_name: row.get(3)?,
             root: row.get(4)?,
             sql: row.get(5)?,
@@ -207,29 +204,23 @@ impl<'c> RawIndexes<'c> {
     /// the changes are rolled back anyway, only collects the conflicts.
     pub(crate) fn repair(&self, torn: &BTreeSet<&str>, rolled_back: bool) -> Result<Vec<Conflict>> {
         let mut refused = Vec::new();
-        for RawIndex {
-            raw,
-            complete,
-            checked,
-        } in &self.indexes
-        {
-            let is_torn = torn.contains(raw.table.as_str()) || raw.is_renumbered;
-            if !is_torn
-                && (rolled_back || !checked || passes_integrity_check(self.db, self.schema, raw))
-            {
+        for index in &self.indexes {
+            let raw = index.raw;
+            let needs_rebuild = torn.contains(raw.table.as_str())
+                || raw.is_renumbered
+                || (!rolled_back
+                    && index.checked
+                    && !passes_integrity_check(self.db, self.schema, raw));
+            if !needs_rebuild {
                 continue;
             }
-            if !complete {
-                let reason = match raw.is_renumbered {
-                    true if raw.content.is_none() => {
-                        "its module relies on rowids that are not in a changeset; merge the branch instead"
-                    }
-                    true => {
-                        "it indexes some of the rows of a table whose rowids are not in a changeset"
-                    }
-                    false => {
-                        "its content was changed here too, and can't be merged with that of a changeset"
-                    }
+            if !index.complete {
+                let reason = if !raw.is_renumbered {
+                    "its content was changed here too, and can't be merged with that of a changeset"
+                } else if raw.content.is_none() {
+                    "its module relies on rowids that are not in a changeset; merge the branch instead"
+                } else {
+                    "it indexes some of the rows of a table whose rowids are not in a changeset"
                 };
                 refused.push(Conflict::of_virtual_table(&raw.table, reason));
             } else if !rolled_back {
@@ -257,7 +248,8 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
         "SELECT (SELECT count(*) FROM {sizes}) = (SELECT count(*) FROM {content}) AND NOT EXISTS \
          (SELECT 1 FROM {sizes} WHERE {id} NOT IN (SELECT {rowid} FROM {content}))"
     );
-    // The query fails for a view without a rowid, or an index without a docsize table.
+    // The query fails for a view without a rowid, or an index without a docsize table. No
+    // difference is known then, so the index counts as complete.
     db.query_row(&sql, (), |row| row.get(0)).unwrap_or(true)
 }
 
@@ -276,7 +268,7 @@ fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) ->
             let checked = db.query_row("SELECT rtreecheck(?1, ?2)", [schema, &raw.table], |row| {
                 row.get::<_, String>(0)
             });
-            checked.is_ok_and(|found| found == "ok")
+            checked.is_ok_and(|report| report == "ok")
         }
         _ => db
             .execute_batch(&format!(

@@ -1,4 +1,4 @@
-//! Fetches the origin's commits, and merges them into `main`, and pushes `main`.
+//! Fetches the origin's commits, merges them into `main`, and pushes `main`.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub fn pull(
     let may_repeat = origin.has_commits_of_copy().map_err(MergeError::Sync)?;
     let renumbers = match options.renumbers {
         Renumbers::Declared if may_repeat => Renumbers::Nothing,
-        asked => asked,
+        requested => requested,
     };
     let options = Options {
         renumbers,
@@ -66,11 +66,14 @@ fn merge_fetched(
             ..Merged::default()
         });
     }
+
+    // A clone without changes of its own takes the origin's pages, with its local rows added.
     if !divergence.has_outgoing
         && !options.is_dry_run
         && let Some(content) = LocalRows::of(&head)?.add_to(main, &tracking.snapshot)?
     {
         let writer = main.lock(db, should_continue)?;
+        // If `main` has got a commit in the meantime, merge by rows after all.
         if writer.head().version() == head.version() {
             let ancestor = head.merge_bases(&tracking.snapshot)?.newest.version();
             writer.fast_forward(&content)?;
@@ -96,18 +99,22 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
     let sides = divergence(&tracking, &head)?;
     if !sides.has_outgoing {
         return Ok(false);
-    } else if sides.has_incoming {
+    }
+    if sides.has_incoming {
         return Err(MergeError::Sync(origin.pull_first()));
     }
+
     while record_reused_ids(main, &tracking, &head)? {
         head = main.head()?;
     }
-    // A local table that was renamed would be published.
+    // A local table that was renamed would be published, so refuse if a rule no longer fits.
     if let Some(((table, column, _), reason)) =
         Rules::read(&head)?.mismatches(&*schema_of(&head)?).next()
     {
         return Err(bad_rule(table, column, reason));
     }
+
+    // Push the states around each upgrade first, so that the upgrade is a commit of its own.
     let earlier = if tracking.commits() > 0 {
         milestones(&tracking.snapshot, &head)?
     } else {
@@ -120,16 +127,19 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
                 .map_err(MergeError::Sync)?;
             tracking = origin.fetch().map_err(MergeError::Sync)?;
         }
-        match divergence(&tracking, &head)? {
-            sides if !sides.has_outgoing => return Ok(true),
-            sides if sides.has_incoming => return Err(MergeError::Sync(origin.pull_first())),
-            _ => {}
+        let sides = divergence(&tracking, &head)?;
+        if !sides.has_outgoing {
+            return Ok(true);
+        }
+        if sides.has_incoming {
+            return Err(MergeError::Sync(origin.pull_first()));
         }
     }
+
     origin
         .push(&tracking, &LocalRows::of(&head)?.remove(main)?, false)
-        .map(|()| true)
-        .map_err(MergeError::Sync)
+        .map_err(MergeError::Sync)?;
+    Ok(true)
 }
 
 /// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.
@@ -144,7 +154,8 @@ pub fn sync(
 ) -> Result<()> {
     let db = private_connection::to_branch(&main.store, main.id)?;
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, foreign_keys)?;
-    // The connection that has started the sync may be closing while it holds the write lock.
+    // The connection that has started the sync may be closing while it holds the write lock, so
+    // wait briefly for that lock.
     db.busy_timeout(Duration::from_secs(1))?;
     let open = |location| {
         Origin::open(
@@ -164,7 +175,8 @@ pub fn sync(
         attempts += 1;
         match push(main, &origin) {
             Err(MergeError::Sync(SyncError::PullFirst { .. })) if attempts < MAX_ATTEMPTS => {}
-            pushed => return pushed.map(drop),
+            Err(error) => return Err(error),
+            Ok(_) => return Ok(()),
         }
     }
 }

@@ -32,23 +32,26 @@ pub(crate) fn keep_for_review(
     let needs_tag = conflicts.iter().any(|conflict| {
         rules.is_local(&conflict.table) || !matches!(conflict.kind, Kind::Both | Kind::ForeignKey)
     });
-    let tag = needs_tag
-        .then(|| tag_before_pull(ours.store(), ours.version()))
-        .transpose()?;
+    let tag = if needs_tag {
+        Some(tag_before_pull(ours.store(), ours.version())?)
+    } else {
+        None
+    };
+
     db.execute_batch(CREATE_LOG)?;
     let mut insert = db.prepare(INSERT_LOG)?;
-    for Conflict {
-        table,
-        kind,
-        key,
-        old,
-        new,
-        current,
-        resolution,
-        reason,
-        ..
-    } in conflicts
-    {
+    for conflict in conflicts {
+        let Conflict {
+            table,
+            kind,
+            key,
+            old,
+            new,
+            current,
+            resolution,
+            reason,
+            ..
+        } = conflict;
         let values = [Some(key), old.as_ref(), new.as_ref(), current.as_ref()];
         let [key, old, new, current] = if rules.is_local(table) {
             [None; 4]

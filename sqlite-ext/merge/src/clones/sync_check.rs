@@ -58,7 +58,7 @@ pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
     let schema = schema_of(snapshot)?;
     let rules = Rules::read(snapshot)?;
 
-    let mut check = Check {
+    let mut check = SyncCheck {
         constraints: constraints::read(&to_snapshot(snapshot)?, snapshot, &rules)?,
         counters: Counters::of(&schema),
         rules: &rules,
@@ -99,14 +99,15 @@ fn declaration(target: &str, rule: &Rule) -> String {
     )
 }
 
-struct Check<'c> {
+/// Collects the warnings. Each method below checks one cause of conflicts.
+struct SyncCheck<'c> {
     constraints: Constraints,
     counters: Counters,
     rules: &'c Rules,
     warnings: Vec<SyncWarning>,
 }
 
-impl Check<'_> {
+impl SyncCheck<'_> {
     fn warn(&mut self, target: &str, problem: &str, remedy: &str) {
         self.warnings.push(SyncWarning {
             target: target.into(),
@@ -126,6 +127,7 @@ impl Check<'_> {
             .any(|key| key.child == name)
     }
 
+    /// Warns of columns that seem to hold the ids of another table, but have no foreign key.
     fn references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
             if let Some((n, column)) = table.changeset_columns().nth(field)
@@ -149,6 +151,7 @@ impl Check<'_> {
         }
     }
 
+    /// Warns of an integer key that two clones can assign to different rows.
     fn primary_key(&mut self, table: &Table) {
         if self.rules.renumbers(&table.name) {
             return;
@@ -178,6 +181,7 @@ impl Check<'_> {
         }
     }
 
+    /// Warns of unique keys that no rule 'identified by' covers.
     fn unique_keys(&mut self, table: &Table) {
         let primary = Vec::from_iter(
             table
@@ -195,6 +199,7 @@ impl Check<'_> {
             .map(|(_, key)| key.clone())
             .filter(|key| *key != primary && !key.iter().all(|name| identity.contains(name)));
         for mut key in Vec::from_iter(keys) {
+            // An indexed expression has no name, so the suggested rule shows a placeholder.
             for name in key.iter_mut().filter(|name| name.is_empty()) {
                 *name = "COLUMN".into();
             }
@@ -210,6 +215,7 @@ impl Check<'_> {
         }
     }
 
+    /// Warns of counters and times of change that have no rule.
     fn columns(&mut self, table: &Table) {
         for name in table.columns.iter().map(|column| &column.name) {
             let (problem, rule) = if self.counters.has(&table.name, name)
@@ -232,6 +238,7 @@ impl Check<'_> {
         }
     }
 
+    /// Warns of virtual tables that do not follow a merge.
     fn virtual_tables(&mut self, schema: &Schema) {
         for name in unmaintained_indexes(schema) {
             let problem =

@@ -44,7 +44,7 @@ pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) ->
             .filter(|name| counts(name, &query))
             .collect();
     }
-    // The value of an upsert may come from its query.
+    // The value of an upsert may come from its query, so an aggregate there counts too.
     let is_counted = |column: &str, value: &str| {
         is_aggregate(&query) || counts(column, &tokens(value).unwrap_or_default())
     };
@@ -58,14 +58,16 @@ pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) ->
 
 /// Returns true if a statement only changes the row of `fired_by` that has fired its trigger.
 pub(crate) fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
-    let same = &write.matched_columns;
+    let matched = &write.matched_columns;
     let mut key = table
         .key
         .iter()
         .map(|part| table.columns[part.column].name.to_ascii_lowercase());
     table.name.eq_ignore_ascii_case(fired_by)
-        && (same.iter().any(|name| ROWID_NAMES.contains(&name.as_str()))
-            || (!same.is_empty() && key.all(|name| same.contains(&name))))
+        && (matched
+            .iter()
+            .any(|name| ROWID_NAMES.contains(&name.as_str()))
+            || (!matched.is_empty() && key.all(|name| matched.contains(&name))))
 }
 
 /// Returns true if an expression mentions the column, other than as that of another table's row.

@@ -16,7 +16,7 @@ use crate::rules::{Rule, Rules};
 use crate::trigger::Trigger;
 
 /// The lower-case names of a table and a column.
-type Name = (String, String);
+type ColumnName = (String, String);
 
 /// The inputs of the triggers that count in one column. All names are in lower case.
 #[derive(Default, PartialEq)]
@@ -30,8 +30,8 @@ struct Counter {
 }
 
 impl Counter {
-    fn all(schema: &Schema) -> BTreeMap<Name, Counter> {
-        let mut counters = BTreeMap::<Name, Counter>::new();
+    fn all(schema: &Schema) -> BTreeMap<ColumnName, Counter> {
+        let mut counters = BTreeMap::<ColumnName, Counter>::new();
         for (row, trigger) in Trigger::all(schema) {
             let fired_by = row.table_name.to_ascii_lowercase();
             for write in &trigger.writes {
@@ -44,13 +44,12 @@ impl Counter {
                 let is_own_row = writes_own_row(write, table, &fired_by);
                 for column in counted_columns(write, table, is_own_row) {
                     let counter = counters.entry((write.table.clone(), column)).or_default();
-                    // A row's own revision number counts events, which no rows record.
-                    for part in trigger
-                        .when
-                        .iter()
-                        .chain([&write.sql])
-                        .filter(|_| !is_own_row)
-                    {
+                    // A row's own revision number counts events, which no rows record, so it has no
+                    // inputs.
+                    if is_own_row {
+                        continue;
+                    }
+                    for part in trigger.when.iter().chain([&write.sql]) {
                         let read = names(part)
                             .skip_while(|name| name != "from")
                             .filter(|name| schema.table(name).is_some());
@@ -71,7 +70,7 @@ impl Counter {
 
 /// The counters of both sides, each with true if the sides' changes of its inputs overlap.
 #[derive(Default)]
-pub(crate) struct Counters(BTreeMap<Name, (Counter, bool)>);
+pub(crate) struct Counters(BTreeMap<ColumnName, (Counter, bool)>);
 
 impl Counters {
     /// Returns the counters of one schema.
@@ -84,11 +83,11 @@ impl Counters {
         )
     }
 
-    /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the tables
-    /// that we and that they have changed.
+    /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the
+    /// tables that we and that they have changed.
     pub(crate) fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
         let [base, mut ours, mut theirs] = schemas.map(Counter::all);
-        let mut found = BTreeMap::new();
+        let mut counters = BTreeMap::new();
         for name in BTreeSet::from_iter(ours.keys().chain(theirs.keys()).cloned()) {
             let ours = ours.remove(&name);
             let theirs = theirs.remove(&name);
@@ -96,6 +95,9 @@ impl Counters {
                 [&ours, &theirs].map(|side| side.as_ref() != base.get(&name));
             // The merge drops the triggers that one side has dropped.
             let counter = if is_new_there { theirs } else { ours }.unwrap_or_default();
+
+            // The counter may be wrong if one side has changed its inputs and the other its
+            // triggers, or if both have changed inputs and one of those is a joined table.
             let changes = |inputs: &BTreeSet<String>| {
                 edited.map(|side| inputs.iter().any(|table| side.contains(table)))
             };
@@ -103,9 +105,9 @@ impl Counters {
             let overlaps = (here && is_new_there)
                 || (there && is_new_here)
                 || (here && there && changes(&counter.joined).contains(&true));
-            found.insert(name, (counter, overlaps));
+            counters.insert(name, (counter, overlaps));
         }
-        Counters(found)
+        Counters(counters)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -118,22 +120,25 @@ impl Counters {
             .contains_key(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
     }
 
-    /// Notes a row that both sides have changed. For each side, `updated` has the lower-case columns
-    /// of its update, or `None` if it has inserted or deleted the row.
+    /// Notes a row that both sides have changed. For each side, `updated` has the lower-case
+    /// columns of its update, or `None` if it has inserted or deleted the row.
     pub(crate) fn note_shared_row(&mut self, table: &str, updated: &[Option<Vec<String>>; 2]) {
         let table = table.to_ascii_lowercase();
         // A row may survive its deletion, whichever column the other side has updated.
         let may_survive = updated.iter().flatten().count() == 1;
-        for ((own, column), (counter, overlaps)) in &mut self.0 {
-            let is_read =
-                |name: &String| counter.names.contains(name) && (own, column) != (&table, name);
-            *overlaps |= (counter.sources.contains(&table)
+        for ((counter_table, column), (counter, overlaps)) in &mut self.0 {
+            let is_read = |name: &String| {
+                counter.names.contains(name) && (counter_table, column) != (&table, name)
+            };
+            let affects_input = counter.sources.contains(&table)
                 && (may_survive
                     || updated
                         .iter()
                         .flatten()
-                        .all(|names| names.iter().any(is_read))))
-                || (*own == table && !counter.sources.is_empty() && may_survive);
+                        .all(|names| names.iter().any(is_read)));
+            let affects_counter_row =
+                *counter_table == table && !counter.sources.is_empty() && may_survive;
+            *overlaps |= affects_input || affects_counter_row;
         }
     }
 
@@ -144,28 +149,36 @@ impl Counters {
         rules: &Rules,
         policy: Policy,
     ) -> Vec<Conflict> {
-        // `note_shared_row` has seen the conflicts between two changes, but not those of an upgrade.
+        // `note_shared_row` has seen the conflicts between two changes, but not those of an
+        // upgrade. Collect the tables of all conflicts that it has not seen.
         let others = resolved
             .iter()
             .filter(|conflict| conflict.kind != Kind::Both || conflict.op.is_none());
         let affected =
             BTreeSet::from_iter(others.map(|conflict| conflict.table.to_ascii_lowercase()));
-        let mut doubtful = BTreeSet::<&Name>::new();
+        let mut doubtful = BTreeSet::<&ColumnName>::new();
+
         // A counter may add up another one, so each pass can find further ones.
-        for (name @ (table, column), (Counter { sources, names, .. }, overlaps)) in
-            self.0.iter().flat_map(|_| &self.0)
-        {
-            let tables = || sources.iter().chain([table]);
-            let is_affected = (!sources.is_empty() && tables().any(|name| affected.contains(name)))
-                || doubtful
-                    .iter()
-                    .any(|(table, column)| sources.contains(table) && names.contains(column));
-            let is_summed = || {
-                matches!(rules.own(table, column), None | Some(Rule::Sum))
-                    && !tables().any(|name| rules.is_local(name))
-            };
-            doubtful.extend(((*overlaps || is_affected) && is_summed()).then_some(name));
+        for _pass in 0..self.0.len() {
+            for (name, (counter, overlaps)) in &self.0 {
+                let (table, column) = name;
+                let Counter { sources, names, .. } = counter;
+                let tables = || sources.iter().chain([table]);
+                let is_affected = (!sources.is_empty()
+                    && tables().any(|name| affected.contains(name)))
+                    || doubtful
+                        .iter()
+                        .any(|(table, column)| sources.contains(table) && names.contains(column));
+                let is_summed = || {
+                    matches!(rules.own(table, column), None | Some(Rule::Sum))
+                        && !tables().any(|name| rules.is_local(name))
+                };
+                if (*overlaps || is_affected) && is_summed() {
+                    doubtful.insert(name);
+                }
+            }
         }
+
         Vec::from_iter(doubtful.into_iter().map(|(table, column)| {
             let reason = format!(
                 "the counter {table}.{column} may be wrong, because both sides' changes of the counted rows overlap; \

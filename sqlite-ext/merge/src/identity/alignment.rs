@@ -1,4 +1,5 @@
-//! Chooses ids so that a row has the same one in the base and on both sides, and no other row has it.
+//! Chooses ids so that a row has the same one in the base and on both sides, and no other row has
+//! it.
 //!
 //! ```text
 //!            base     keeper       other side
@@ -14,11 +15,10 @@ use maniac_sqlite_format::quote_identifier;
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 
+use super::history::is_origin;
 use super::ids::{Ids, NewIds, RowsById, changed_ids, tables_with_ids};
 use super::ledger::{self, Ledger, RecordKey, keep_event, merge_event};
 use super::pruned::doubtful_ids;
-
-use super::history::is_origin;
 use super::trace::{Node, Tracer};
 use crate::conflict::{OURS, THEIRS};
 use crate::error::{MergeError, Result};
@@ -40,7 +40,8 @@ pub(crate) struct Alignment {
     /// The keeper's rows that both sides have restored, by the keeper's index. They are recorded
     /// as staying, so that a later merge does not take a row whose values have lost for replaced.
     pub restored: [Vec<(String, i64)>; 2],
-    /// The ids that a clone may have reused. Its push starts from a later base, and would miss them.
+    /// The ids that a clone may have reused. They are recorded now, because its push starts from a
+    /// later base, and would miss them.
     doubtful: BTreeSet<RecordKey>,
 }
 
@@ -77,12 +78,12 @@ impl Aligner<'_> {
             .map(|side| changes(&self.base.snapshot, &side.snapshot));
         let changes = [ours?.0, theirs?.0];
         let schema = schema_of(&self.base.snapshot)?;
-        for table in tables_with_ids(&schema)
-            .filter(|table| tables.contains(&table.name.to_ascii_lowercase()))
-        {
-            if changes
-                .iter()
-                .any(|changes| changes.tables().contains(&table.name.to_ascii_lowercase()))
+        for table in tables_with_ids(&schema) {
+            let name = table.name.to_ascii_lowercase();
+            if tables.contains(&name)
+                && changes
+                    .iter()
+                    .any(|changes| changes.tables().contains(&name))
             {
                 self.align(&table.name, &changes, &mut alignment)?;
             }
@@ -111,15 +112,14 @@ impl Aligner<'_> {
                     .flat_map(|side| [(&old.name, side), (&new.name, side)])
                 {
                     let ids = Tracer::new(self.ledger, name).changed_ids(self.base, side)?;
-                    if ids
-                        .into_iter()
-                        .try_fold(false, |found, id| Result::Ok(found || rows.has(id)?))?
-                    {
-                        let reason = format!(
-                            "it was renamed to {} beside a renumbering; rename it back for this merge",
-                            new.name
-                        );
-                        return Err(unmatched(&old.name, reason));
+                    for id in ids {
+                        if rows.has(id)? {
+                            let reason = format!(
+                                "it was renamed to {} beside a renumbering; rename it back for this merge",
+                                new.name
+                            );
+                            return Err(unmatched(&old.name, reason));
+                        }
                     }
                 }
             }
@@ -127,6 +127,7 @@ impl Aligner<'_> {
         Ok(())
     }
 
+    /// Aligns one table. `changes` are those of each side since the base.
     fn align(&self, table: &str, changes: &[Spool; 2], out: &mut Alignment) -> Result<()> {
         let [base, ours, theirs] = [self.base, self.sides[OURS], self.sides[THEIRS]]
             .map(|node| RowsById::open(&node.snapshot, table));
@@ -135,18 +136,19 @@ impl Aligner<'_> {
         };
         let rows = [ours, theirs];
         let tracer = Tracer::new(self.ledger, table);
+
+        // Collect the ids whose rows may have moved.
         let mut suspects = BTreeSet::new();
         for side in [OURS, THEIRS] {
+            let other = 1 - side;
             // A row that has taken the id of another one looks like an update.
             let updated = changed_ids(&changes[side], table, Op::Update)?;
-            if let Some(counter) = rows[1 - side].counter()? {
-                for &id in changed_ids(&changes[side], table, Op::Insert)?
-                    .iter()
-                    .chain(&updated)
-                    .filter(|id| **id <= counter)
-                {
-                    out.freed[1 - side]
-                        .extend((!rows[1 - side].has(id)?).then(|| (table.to_owned(), id)));
+            if let Some(counter) = rows[other].counter()? {
+                let inserted = changed_ids(&changes[side], table, Op::Insert)?;
+                for &id in inserted.iter().chain(&updated) {
+                    if id <= counter && !rows[other].has(id)? {
+                        out.freed[other].push((table.to_owned(), id));
+                    }
                 }
             }
             suspects.extend(updated);
@@ -159,6 +161,7 @@ impl Aligner<'_> {
                 suspects.extend(deleted.into_iter().filter(|id| moved_ids.contains(id)));
             }
         }
+
         let source = &rows[THEIRS].snapshot;
         if is_origin(source, source.branch()) && base.counter()?.is_some() {
             let deleted = BTreeSet::from_iter(changed_ids(&changes[THEIRS], table, Op::Delete)?);
@@ -169,22 +172,27 @@ impl Aligner<'_> {
                 ));
             }
         }
+
+        // Follow the suspected rows of the base to their ids on each side.
         let mut suspects = Vec::from_iter(suspects.into_iter().map(Some));
         base.retain_present(&mut suspects)?;
         suspects.retain(Option::is_some);
         let follow = |side: usize| {
-            let found = tracer.follow(self.base, self.sides[side], suspects.clone())?;
-            distinct(table, [&base, &rows[side]], &suspects, found)
+            let ids = tracer.follow(self.base, self.sides[side], suspects.clone())?;
+            distinct(table, [&base, &rows[side]], &suspects, ids)
         };
         let keeper = self.keeper;
         let mover = 1 - self.keeper;
         let kept = follow(keeper)?;
         let moving = follow(mover)?;
+
+        // Give each row one id, which is the keeper's if it has the row. A row of the mover that is
+        // in the way gets an unused id.
         let mut last_id = base
             .last_id()?
             .max(rows[OURS].last_id()?)
             .max(rows[THEIRS].last_id()?);
-        let mut unused = || {
+        let mut unused_id = || {
             last_id = last_id
                 .checked_add(1)
                 .ok_or_else(|| unmatched(table, "it has no unused id above its largest".into()))?;
@@ -196,12 +204,12 @@ impl Aligner<'_> {
                 (Some(id), _) => id,
                 (None, Some(id)) if !rows[keeper].has(id)? => id,
                 (None, None) if !rows[keeper].has(old)? && !rows[mover].has(old)? => old,
-                (None, _) => unused()?,
+                (None, _) => unused_id()?,
             };
             out.base.insert(table, old, id);
             out.sides[mover].insert(table, moving.unwrap_or(id), id);
             if !inherited.contains(&id) && rows[mover].has(id)? {
-                out.sides[mover].insert(table, id, unused()?);
+                out.sides[mover].insert(table, id, unused_id()?);
             }
         }
         Ok(())
@@ -212,21 +220,22 @@ impl Aligner<'_> {
 /// lost a conflict, or the log of their deletion is pruned.
 fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) -> Result<Ids> {
     let mut claims = BTreeMap::<i64, Vec<(usize, i64)>>::new();
-    for (n, (old, new)) in old
-        .iter()
-        .zip(&new)
-        .enumerate()
-        .filter_map(|(n, (old, new))| Some((n, old.zip(*new)?)))
-    {
-        claims.entry(new).or_default().push((n, old));
+    for (n, ids) in old.iter().zip(&new).enumerate() {
+        if let (Some(old), Some(new)) = ids {
+            claims.entry(*new).or_default().push((n, *old));
+        }
     }
     for (id, claims) in claims.into_iter().filter(|(_, claims)| claims.len() > 1) {
         let mut record = side.record(id)?;
         for (n, old) in claims {
             let before = base.record(old)?;
-            new[n] = record
-                .take_if(|record| before.as_ref() == Some(record))
-                .map(|_| id);
+            let is_unchanged = record.is_some() && record == before;
+            if is_unchanged {
+                new[n] = Some(id);
+                record = None;
+            } else {
+                new[n] = None;
+            }
         }
         if record.is_some() {
             let branch = side
@@ -272,34 +281,34 @@ impl Alignment {
                 .filter(|id| !self.base.of(table).contains_key(id))
             {
                 if lookup.exists([id])? {
-                    ledger::record(db, &(event.clone(), table.clone(), id), Some(id))?;
+                    ledger::record(db, &RecordKey::new(&event, table, id), Some(id))?;
                 }
             }
         }
-        for key in self.doubtful.iter() {
+        for key in &self.doubtful {
             ledger::record(db, key, None)?;
         }
+
         let mut moved = [Vec::new(), Vec::new()];
-        for (side, ids) in [
+        let new_ids = [
             self.sides[OURS].clone().with(&plan.renumbered),
             self.sides[THEIRS].clone(),
-        ]
-        .iter()
-        .enumerate()
-        {
+        ];
+        for (side, ids) in new_ids.iter().enumerate() {
             let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);
             for (table, id) in &self.freed[side] {
-                ledger::record(db, &(event.clone(), table.clone(), *id), None)?;
+                ledger::record(db, &RecordKey::new(&event, table, *id), None)?;
             }
             for (table, id) in &self.restored[side] {
-                ledger::record(db, &(event.clone(), table.clone(), *id), Some(*id))?;
+                ledger::record(db, &RecordKey::new(&event, table, *id), Some(*id))?;
             }
             for row in ids.rows() {
-                let new = lookup(side, &row.table)?
-                    .exists([row.new])?
-                    .then_some(row.new);
-                ledger::record(db, &(event.clone(), row.table.clone(), row.old), new)?;
-                moved[side].extend(new.map(|_| row));
+                let exists = lookup(side, &row.table)?.exists([row.new])?;
+                let new = exists.then_some(row.new);
+                ledger::record(db, &RecordKey::new(&event, &row.table, row.old), new)?;
+                if exists {
+                    moved[side].push(row);
+                }
             }
         }
         Ok(moved)

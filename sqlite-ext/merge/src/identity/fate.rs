@@ -64,14 +64,15 @@ pub(crate) fn add_deletions(
     for (fate, &earlier) in fates.iter_mut().zip(earlier) {
         *fate = match (*fate, earlier) {
             (Fate::Gone, Fate::At(id)) => Fate::deleted(before, id)?,
-            // The undo of a followed file arrives as an insert of the same values.
+            // The undo of a followed file arrives as an insert of the same values, so such an
+            // insert brings the row back.
             (Fate::Gone, Fate::Deleted { id, .. })
                 if !taken.contains(&id) && Fate::deleted(merged, id)? == earlier =>
             {
                 Fate::At(id)
             }
             (Fate::Gone, _) => earlier,
-            (known, _) => known,
+            (settled, _) => settled,
         };
     }
     Ok(())

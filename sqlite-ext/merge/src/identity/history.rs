@@ -1,4 +1,6 @@
 //! Reads the commits, merges, undos and resets between two versions.
+//!
+//! A parameter named `any_snapshot` only gives access to the store and its history.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +13,9 @@ use crate::error::Result;
 pub(crate) type Point = (Version, BranchId);
 
 /// Returns true for the branch that has the commits of the origin.
-pub(crate) fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
-    any.store()
+pub(crate) fn is_origin(any_snapshot: &Snapshot, branch: BranchId) -> bool {
+    any_snapshot
+        .store()
         .refs()
         .branch(maniac_sync::TRACKING_BRANCH)
         .is_ok_and(|origin| origin.id == branch)
@@ -21,26 +24,22 @@ pub(crate) fn is_origin(any: &Snapshot, branch: BranchId) -> bool {
 /// Passes `visit` the transactions of a branch after one version up to another. Stops without an
 /// error where the log is pruned, or the branch dropped.
 pub(crate) fn read_log(
-    any: &Snapshot,
+    any_snapshot: &Snapshot,
     after: Version,
     (until, branch): Point,
     visit: &mut dyn FnMut(Entry) -> Result<()>,
 ) -> Result<()> {
-    let entries = match any.store().entries(branch, after) {
+    let entries = match any_snapshot.store().entries(branch, after) {
         Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. }) => return Ok(()),
         entries => entries?,
     };
-    let mut entries = entries
-        .local()
-        .up_to(until)
-        .transactions()
-        .take_while(|entry| {
-            !matches!(
-                entry,
-                Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. })
-            )
-        });
-    entries.try_for_each(|entry| visit(entry?))
+    for entry in entries.local().up_to(until).transactions() {
+        match entry {
+            Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. }) => break,
+            entry => visit(entry?)?,
+        }
+    }
+    Ok(())
 }
 
 /// The way in which a merge has taken its source.
@@ -51,9 +50,10 @@ pub(crate) enum MergeKind {
 }
 
 /// Returns `None` if the merge is no longer in the log.
-pub(crate) fn merge_kind(any: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
+pub(crate) fn merge_kind(any_snapshot: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
     let mut kind = None;
-    read_log(any, Version(merge.0.0 - 1), merge, &mut |entry| {
+    let (version, _) = merge;
+    read_log(any_snapshot, Version(version.0 - 1), merge, &mut |entry| {
         kind = Some(if entry.fast_forward {
             MergeKind::FastForward
         } else {
@@ -83,7 +83,9 @@ pub(crate) fn restored_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<
     for (at, parents) in side.paths_from(base) {
         if let Parents::Commits((after, _)) = parents {
             read_log(side, after, at, &mut |entry| {
-                points.extend(entry.restored.map(|version| (version, entry.branch)));
+                if let Some(version) = entry.restored {
+                    points.insert((version, entry.branch));
+                }
                 Ok(())
             })?;
         }
@@ -114,7 +116,8 @@ pub(crate) fn merged_versions(base: &Snapshot, side: &Snapshot) -> Result<Vec<Sn
     let mut versions = Vec::new();
     for parent in graph.values().flat_map(Parents::nodes) {
         if !graph.contains_key(parent) {
-            versions.extend(side.ancestor((parent.1, parent.0))?);
+            let &(version, branch) = parent;
+            versions.extend(side.ancestor((branch, version))?);
         }
     }
     Ok(versions)
@@ -133,7 +136,8 @@ pub(crate) fn sources_of_rows(
         sources.extend(restored_versions(base, side)?.into_iter().flatten());
     }
 
-    // The branch may also have had undos and resets before it merged a base.
+    // The branch may also have had undos and resets before it merged a base, so add the versions
+    // that those restored.
     let shared = if side.branch() == BranchId::MAIN {
         other.newest_of_main()
     } else {

@@ -28,6 +28,7 @@ impl NewIds {
         }
     }
 
+    /// Returns the new ids of a table's rows by their old ones.
     pub(crate) fn of(&self, table: &str) -> &BTreeMap<i64, i64> {
         static NONE: BTreeMap<i64, i64> = BTreeMap::new();
         self.0.get(table).unwrap_or(&NONE)
@@ -54,7 +55,7 @@ impl NewIds {
     /// Adds the rows that the planner has renumbered. Those have not moved before: a moved row is
     /// in the merge base, or has an unused id.
     pub(crate) fn with(mut self, rows: &[Renumbered]) -> NewIds {
-        for row in rows.iter() {
+        for row in rows {
             self.insert(&row.table, row.old, row.new);
         }
         self
@@ -184,9 +185,10 @@ impl RowsById {
 
     /// Returns the largest id that is known to have been used.
     pub(crate) fn last_id(&self) -> Result<i64> {
-        let last = Database::open(&self.snapshot)?
-            .map(|database| database.last_rowid(self.table.root))
-            .transpose()?;
-        Ok(last.flatten().max(self.counter()?).unwrap_or(0))
+        let last_rowid = match Database::open(&self.snapshot)? {
+            Some(database) => database.last_rowid(self.table.root)?,
+            None => None,
+        };
+        Ok(last_rowid.max(self.counter()?).unwrap_or(0))
     }
 }

@@ -24,7 +24,8 @@ pub(crate) const KEEP: &str = "keep/";
 pub(crate) const PRUNED: &str = "pruned/";
 pub(crate) const RETURN: &str = "return/";
 
-/// Versions are those of one store, but the records also reach its clones.
+/// Names the store in an event. Versions are those of one store, but the records also reach its
+/// clones, so every event says whose versions it means.
 fn name_of(store: &Store) -> String {
     format!("{:016x}", store.id().halves()[1])
 }
@@ -70,29 +71,41 @@ pub(crate) fn pruned_event(store: &Store, base: Version) -> String {
     format!("{PRUNED}{}/{base}", name_of(store))
 }
 
-/// The event, the table and the old id of a record.
-pub(crate) type RecordKey = (String, String, i64);
+/// The primary key of a record.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RecordKey {
+    /// The name of the operation that changed the id, such as a [`merge_event`].
+    pub event: String,
+    pub table: String,
+    pub old_id: i64,
+}
+
+impl RecordKey {
+    pub(crate) fn new(event: &str, table: &str, old_id: i64) -> RecordKey {
+        RecordKey {
+            event: event.to_owned(),
+            table: table.to_owned(),
+            old_id,
+        }
+    }
+}
 
 /// Records that a row has moved to `new`, or is gone.
-pub(crate) fn record(
-    db: &Connection,
-    (event, table, old): &RecordKey,
-    new: Option<i64>,
-) -> Result<()> {
+pub(crate) fn record(db: &Connection, key: &RecordKey, new: Option<i64>) -> Result<()> {
     db.execute_batch(&format!(
         "CREATE TABLE IF NOT EXISTS main.{TABLE}({COLUMNS}, PRIMARY KEY (table_name, event, old_id)) WITHOUT ROWID"
     ))?;
     db.execute(
         &format!("INSERT OR REPLACE INTO main.{TABLE} VALUES (?, ?, ?, ?)"),
-        (event, table, old, new),
+        (&key.event, &key.table, key.old_id, new),
     )?;
     Ok(())
 }
 
-pub(crate) fn remove(db: &Connection, (event, table, old): &RecordKey) -> Result<()> {
+pub(crate) fn remove(db: &Connection, key: &RecordKey) -> Result<()> {
     db.execute(
         &format!("DELETE FROM main.{TABLE} WHERE (event, table_name, old_id) = (?, ?, ?)"),
-        (event, table, old),
+        (&key.event, &key.table, key.old_id),
     )?;
     Ok(())
 }
@@ -122,26 +135,21 @@ impl Ledger {
     pub(crate) fn open(snapshots: &[&Snapshot]) -> Result<Ledger> {
         let mut connections = Vec::new();
         for snapshot in snapshots {
-            connections.extend(
-                schema_of(snapshot)?
-                    .table(TABLE)
-                    .map(|_| to_snapshot(snapshot))
-                    .transpose()?,
-            );
+            if exists(snapshot)? {
+                connections.push(to_snapshot(snapshot)?);
+            }
         }
         Ok(Ledger(connections))
     }
 
     /// Returns the number of records.
     pub(crate) fn count(&self) -> Result<i64> {
-        let count = |db: &Connection| {
-            Ok(
-                db.query_row(&format!("SELECT count(*) FROM {TABLE}"), [], |row| {
-                    row.get::<_, i64>(0)
-                })?,
-            )
-        };
-        self.0.iter().map(count).sum()
+        let sql = format!("SELECT count(*) FROM {TABLE}");
+        let mut count = 0;
+        for db in &self.0 {
+            count += db.query_row(&sql, [], |row| row.get::<_, i64>(0))?;
+        }
+        Ok(count)
     }
 
     /// Returns true if a merge or an undo in this store has changed an id of the table.
@@ -219,7 +227,11 @@ impl Ledger {
                 let mut query = db.prepare(&format!("SELECT * FROM {TABLE}"))?;
                 let mut rows = query.query([])?;
                 while let Some(row) = rows.next()? {
-                    let key = (row.get(0)?, row.get(1)?, row.get(2)?);
+                    let key = RecordKey {
+                        event: row.get(0)?,
+                        table: row.get(1)?,
+                        old_id: row.get(2)?,
+                    };
                     record(target, &key, row.get(3)?)?;
                 }
             }
@@ -257,7 +269,11 @@ impl Ledger {
         for db in &self.0 {
             let mut query = db.prepare(&sql)?;
             keys.extend(query.query_map([table, prefix], |row| {
-                Ok((row.get(0)?, table.to_owned(), row.get(1)?))
+                Ok(RecordKey {
+                    event: row.get(0)?,
+                    table: table.to_owned(),
+                    old_id: row.get(1)?,
+                })
             })?);
         }
         keys.into_iter().collect()

@@ -11,7 +11,6 @@ use maniac_sqlite_host::base_value;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Parents, Snapshot, StoreError};
 use rusqlite::{Connection, OptionalExtension};
-
 use serde_json::Map;
 
 use super::history::restored_versions;
@@ -27,23 +26,19 @@ use crate::schema_cache::schema_of;
 
 /// Returns true if the log lacks a transaction between two stored versions.
 fn has_gap(base: &Snapshot, side: &Snapshot) -> bool {
-    side.paths_from(base)
-        .into_iter()
-        .any(|((until, branch), parents)| {
-            let Parents::Commits((after, _)) = parents else {
-                return false;
-            };
-            let entries = side.store().entries(branch, after);
-            let first = entries.and_then(|entries| {
-                entries
-                    .local()
-                    .up_to(until)
-                    .transactions()
-                    .next()
-                    .transpose()
-            });
-            matches!(first, Err(StoreError::HistoryPruned { .. }))
-        })
+    for ((until, branch), parents) in side.paths_from(base) {
+        let Parents::Commits((after, _)) = parents else {
+            continue;
+        };
+        let first = match side.store().entries(branch, after) {
+            Ok(entries) => entries.local().up_to(until).transactions().next(),
+            Err(error) => Some(Err(error)),
+        };
+        if matches!(first, Some(Err(StoreError::HistoryPruned { .. }))) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns true if the history lacks a transaction since the base, or a version that one of them
@@ -59,10 +54,11 @@ fn is_history_incomplete(base: &Node, side: &Snapshot) -> Result<bool> {
 
 /// Returns a record for each table with the lowest id that `side` may have reused unnoticed.
 pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<RecordKey>> {
-    let mut found = BTreeSet::new();
+    let mut doubtful = BTreeSet::new();
     if !is_history_incomplete(base, side)? {
-        return Ok(found);
+        return Ok(doubtful);
     }
+
     let base = &base.snapshot;
     let rules = Rules::read(side)?;
     let schema = schema_of(base)?;
@@ -79,6 +75,8 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
             continue;
         }
         let deleted = BTreeSet::from_iter(changed_ids(&changes, table, Op::Delete)?);
+
+        // Walk down from the largest id, until the first row that is unchanged.
         let mut lowest = None;
         let mut ids = db.prepare(&format!(
             "SELECT _rowid_ FROM {} ORDER BY 1 DESC",
@@ -91,15 +89,12 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
                 _ => break,
             }
         }
-        found.extend(lowest.map(|id| {
-            (
-                pruned_event(base.store(), base.version()),
-                table.clone(),
-                id,
-            )
-        }));
+        if let Some(id) = lowest {
+            let event = pruned_event(base.store(), base.version());
+            doubtful.insert(RecordKey::new(&event, table, id));
+        }
     }
-    Ok(found)
+    Ok(doubtful)
 }
 
 /// Lists the rows with such ids that the other side uses. `aligned` are the planner's two sides.
@@ -109,7 +104,8 @@ pub(crate) fn add_conflicts(
     aligned: [&Snapshot; 2],
     plan: &mut MergePlan,
 ) -> Result<()> {
-    for (n, (side, updates)) in sides.iter().zip(&plan.shared_updates.clone()).enumerate() {
+    for (side_index, (side, updates)) in sides.iter().zip(&plan.shared_updates.clone()).enumerate()
+    {
         if updates.is_empty() || !side.sides.is_empty() {
             continue;
         }
@@ -120,13 +116,13 @@ pub(crate) fn add_conflicts(
             doubtful.extend(newer.since(&older, PRUNED, table)?);
             let lowest = doubtful
                 .iter()
-                .filter(|(_, of, _)| of == table)
-                .map(|(.., id)| *id)
+                .filter(|key| key.table == *table)
+                .map(|key| key.old_id)
                 .min();
             if let Some(lowest) = lowest
                 && plan.rules.may_reuse_ids(table)
             {
-                list(table, ids.range(lowest..), aligned, n, plan)?;
+                refuse_doubtful_rows(table, ids.range(lowest..), aligned, side_index, plan)?;
             }
         }
     }
@@ -135,7 +131,7 @@ pub(crate) fn add_conflicts(
 
 /// Refuses the merge for each of these ids that both sides have with different values. A policy
 /// cannot decide, because it would either mix two rows or tear one apart.
-fn list<'i>(
+fn refuse_doubtful_rows<'i>(
     table: &str,
     ids: impl Iterator<Item = &'i i64>,
     sides: [&Snapshot; 2],
@@ -153,7 +149,8 @@ fn list<'i>(
     };
     let dbs = [to_snapshot(sides[0])?, to_snapshot(sides[1])?];
     for &id in ids {
-        // The planner lists an update against a deletion, which mixes no values.
+        // The planner lists an update against a deletion, which mixes no values, so skip a row that
+        // one side lacks.
         let (Some(current), Some(new)) =
             (row_json(&dbs[0], table, id)?, row_json(&dbs[1], table, id)?)
         else {
@@ -201,19 +198,16 @@ fn has_equal_values(columns: &[String], rows: [&str; 2]) -> bool {
 }
 
 fn row_json(db: &Connection, table: &str, id: i64) -> Result<Option<String>> {
-    let json = db.query_row(
-        &format!(
-            "SELECT * FROM {} WHERE _rowid_ = ?",
-            quote_identifier(table)
-        ),
-        [id],
-        |row| {
-            let mut object = JsonObject::default();
-            for (n, name) in row.as_ref().column_names().into_iter().enumerate() {
-                object.add(name, &base_value(row.get_ref(n)?));
-            }
-            Ok(object.finish())
-        },
+    let sql = format!(
+        "SELECT * FROM {} WHERE _rowid_ = ?",
+        quote_identifier(table)
     );
+    let json = db.query_row(&sql, [id], |row| {
+        let mut object = JsonObject::default();
+        for (n, name) in row.as_ref().column_names().into_iter().enumerate() {
+            object.add(name, &base_value(row.get_ref(n)?));
+        }
+        Ok(object.finish())
+    });
     Ok(json.optional()?)
 }

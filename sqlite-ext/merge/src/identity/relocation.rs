@@ -47,15 +47,15 @@ pub(crate) fn relocate(
     )?;
     search::update::begin(db, &plan.searches)?;
     for (table, ids) in ids.tables() {
-        let failed = |error| {
+        let with_context = |error| {
             HostError::from(error).context(format!("cannot give rows of {table} their new ids"))
         };
         let away = Vec::from_iter(ids.keys().copied().zip(TEMPORARY_IDS..));
         let back = Vec::from_iter((TEMPORARY_IDS..).zip(ids.values().copied()));
-        [away, back]
-            .iter()
-            .try_for_each(|ids| update(db, &columns[table], ids))
-            .map_err(failed)?;
+        update(db, &columns[table], &away).map_err(with_context)?;
+        update(db, &columns[table], &back).map_err(with_context)?;
+
+        // AUTOINCREMENT must not assign the new ids again.
         if db
             .prepare("SELECT 1 FROM main.sqlite_schema WHERE name = 'sqlite_sequence'")?
             .exists([])?
@@ -66,18 +66,21 @@ pub(crate) fn relocate(
             )?;
         }
     }
+
     virtual_tables::finish(db, "main", &plan.indexes, false)?;
     plan.refusals
         .extend(search::update::finish(db, &plan.searches, Policy::Abort)?);
-    plan.refusals.pop().map_or(Ok(()), |conflict| {
-        Err(MergeError::UnmatchedRows {
+    if let Some(conflict) = plan.refusals.pop() {
+        return Err(MergeError::UnmatchedRows {
             table: conflict.table,
             reason: conflict.reason.unwrap_or_default(),
-        })
-    })
+        });
+    }
+    Ok(())
 }
 
-/// Replaces ids in columns. One without affinity may hold them as text.
+/// Replaces ids in columns. A column without affinity may hold an id as text, so both forms are
+/// replaced.
 fn update(
     db: &Connection,
     columns: &[(String, String)],
@@ -88,8 +91,8 @@ fn update(
     )?;
     let mut insert =
         db.prepare("INSERT INTO temp.maniac_ids VALUES (?1, ?2), (?1 || '', ?2 || '')")?;
-    for pair in ids.iter() {
-        insert.execute(*pair).map(drop)?;
+    for &pair in ids {
+        insert.execute(pair)?;
     }
     for (table, column) in columns {
         let table = quote_identifier(table);

@@ -91,31 +91,29 @@ impl Push<'_> {
                 if ids.is_empty() {
                     continue;
                 }
-                let own_ids = tracer.follow(
+                let head_ids = tracer.follow(
                     &Node::stored(&shared),
                     &Node::stored(self.head),
                     ids.clone(),
                 )?;
-                for (fate, own_id) in tracer
-                    .fates(&shared, self.origin, ids)?
-                    .into_iter()
-                    .zip(own_ids)
-                {
-                    // To other clones, a row that a reset has moved looks deleted by this push.
+                let origin_fates = tracer.fates(&shared, self.origin, ids)?;
+                for (fate, head_id) in origin_fates.into_iter().zip(head_ids) {
+                    // To other clones, a row that a reset has moved looks deleted by this push, so
+                    // treat it as deleted.
                     let fate = match fate {
-                        Fate::At(id) if own_id != Some(id) => {
+                        Fate::At(id) if head_id != Some(id) => {
                             Fate::deleted(Some(&pushed_rows), id)?
                         }
                         other => other,
                     };
-                    if let (Fate::Deleted { id, checksum }, Some(own_id)) = (fate, own_id)
-                        && new_rows.contains(&own_id)
-                        && (own_id != id
+                    if let (Fate::Deleted { id, checksum }, Some(head_id)) = (fate, head_id)
+                        && new_rows.contains(&head_id)
+                        && (head_id != id
                             || rows.checksum(id)? != Some(checksum)
                             || pushed_rows.has(id)?)
                     {
                         let event = return_event(store, self.commit, checksum);
-                        records.insert((event, table.to_owned(), id), own_id);
+                        records.insert(RecordKey::new(&event, table, id), head_id);
                     }
                 }
             }

@@ -1,4 +1,5 @@
-//! Finds ids that have passed from a deleted row to a new one, which a difference shows as an update.
+//! Finds ids that have passed from a deleted row to a new one, which a difference shows as an
+//! update.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use maniac_sync::Tracking;
 
 use super::history::read_log;
 use super::ids::{RowsById, changed_ids, tables_with_ids};
-use super::ledger::{self, Ledger, PRUNED, PUSH, RETURN, push_event};
+use super::ledger::{self, Ledger, PRUNED, PUSH, RETURN, RecordKey, push_event};
 use super::pruned::doubtful_ids;
 use super::returns::{Push, unpushed_sources};
 use super::trace::{Node, Tracer};
@@ -35,34 +36,34 @@ pub(crate) fn replaced(
         return Ok(Vec::new());
     }
     let tracer = Tracer::new(ledger, table);
-    let found = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
+    let current_ids = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
     Ok(updated
         .iter()
-        .zip(found)
+        .zip(current_ids)
         .filter(|(id, now)| Some(**id) != *now)
         .map(|(id, _)| *id)
         .collect())
 }
 
-/// Adds to `found` the rows of a side that refer to one of `parents`, and differ from the base's
+/// Adds to `children` the rows of a side that refer to one of `parents`, and differ from the base's
 /// rows with their ids. Such a reference is in no difference if the base's row has it too.
 pub(crate) fn add_children(
     [base, side]: [&Snapshot; 2],
     rules: &Rules,
     parents: &BTreeSet<(String, i64)>,
-    found: &mut BTreeMap<String, BTreeSet<i64>>,
+    children: &mut BTreeMap<String, BTreeSet<i64>>,
 ) -> Result<()> {
     if parents.is_empty() {
         return Ok(());
     }
     let db = to_snapshot(side)?;
-    for ForeignKey {
-        child,
-        parent,
-        columns,
-        ..
-    } in rules.foreign_keys(&db, &*schema_of(side)?)?
-    {
+    for key in rules.foreign_keys(&db, &*schema_of(side)?)? {
+        let ForeignKey {
+            child,
+            parent,
+            columns,
+            ..
+        } = key;
         let (Some(old), Some(new), [(from, _)]) = (
             RowsById::open(base, &child)?,
             RowsById::open(side, &child)?,
@@ -83,7 +84,7 @@ pub(crate) fn add_children(
         for id in query.query_map([], |row| row.get(0))? {
             let id = id?;
             if old.has(id)? && old.record(id)? != new.record(id)? {
-                found.entry(child.clone()).or_default().insert(id);
+                children.entry(child.clone()).or_default().insert(id);
             }
         }
     }
@@ -109,18 +110,18 @@ pub(crate) fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result
 
 /// Gives the conflicts of these rows their true cause.
 pub(crate) fn explain(conflicts: &mut [Conflict], rows: &BTreeSet<(String, i64)>) {
-    for Conflict {
-        table, key, reason, ..
-    } in conflicts
-        .iter_mut()
-        .filter(|conflict| conflict.kind == Kind::Both)
-    {
-        let id = key
-            .trim_end_matches('}')
-            .rsplit(':')
-            .next()
-            .and_then(|id| id.parse().ok());
-        if let Some(id) = id.filter(|id| rows.contains(&(table.clone(), *id))) {
+    for conflict in conflicts {
+        if conflict.kind != Kind::Both {
+            continue;
+        }
+        let Conflict {
+            table, key, reason, ..
+        } = conflict;
+        // The key is a JSON object, whose last value is the id.
+        let last_value = key.trim_end_matches('}').rsplit(':').next();
+        if let Some(Ok(id)) = last_value.map(str::parse::<i64>)
+            && rows.contains(&(table.clone(), id))
+        {
             *reason = Some(format!(
                 "one side deleted row {id} of \"{table}\" and reused its id, which the other side uses too (give the \
                  new row another id; AUTOINCREMENT prevents reuse)"
@@ -161,6 +162,7 @@ pub(crate) fn record_reused_ids(
     let nodes = [&base, head].map(Node::stored);
     let rules = Rules::read(head)?;
 
+    // Compare the records that this push needs with those that `head` has and has not pushed.
     let mut needed = BTreeMap::new();
     let mut recorded = BTreeMap::new();
     for table in tables_with_ids(&schema).map(|table| &table.name) {
@@ -172,21 +174,21 @@ pub(crate) fn record_reused_ids(
         let mut new_rows = BTreeSet::from_iter(changed_ids(&changes, table, Op::Insert)?);
         new_rows.extend(&reused);
         for id in reused {
-            needed.insert((event.clone(), table.clone(), id), None);
+            needed.insert(RecordKey::new(&event, table, id), None);
         }
         for (key, id) in push.returned_rows(table, &new_rows)? {
             needed.insert(key, Some(id));
         }
-        for key in doubtful.iter().filter(|(_, of, _)| of == table) {
+        for key in doubtful.iter().filter(|key| key.table == *table) {
             needed.insert(key.clone(), None);
         }
 
         let mut unpushed = &ledger.since(&pushed, PRUNED, table)? & &doubtful;
-        // The records of a push that has failed may be wrong after a pull.
+        // The records of a push that has failed may be wrong after a pull, so check them too.
         unpushed.extend(ledger.since(&pushed, PUSH, table)?);
         recorded.extend(unpushed.into_iter().map(|key| (key, None)));
         for key in ledger.since(&pushed, RETURN, table)? {
-            let new_id = ledger.of_event(&key.0, table)?[&key.2];
+            let new_id = ledger.of_event(&key.event, table)?[&key.old_id];
             recorded.insert(key, new_id);
         }
     }
@@ -195,7 +197,8 @@ pub(crate) fn record_reused_ids(
     }
 
     let db = &to_branch(&main.store, main.id)?;
-    // The connection that has started a sync may be closing while it holds the write lock.
+    // The connection that has started a sync may be closing while it holds the write lock, so wait
+    // briefly for that lock.
     db.busy_timeout(Duration::from_secs(1))?;
     let atomic = Atomic::begin(db, main.vfs, true)?;
     for key in recorded.keys() {
@@ -211,21 +214,18 @@ pub(crate) fn record_reused_ids(
 /// Returns false if the log shows that a comparison would find no reused id and no returned row.
 fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
     let merge = head.merge_of(base);
-    let mut found = false;
-    read_log(
-        head,
-        base.version(),
-        (head.version(), head.branch()),
-        &mut |entry| {
-            found |= !entry.fast_forward
-                && (entry.derived
-                    || entry.restored.is_some()
-                    || entry.references.is_some()
-                    || Some(entry.version) == merge);
-            each(&entry.changeset, |_, change| {
-                found |= change.op == Op::Delete
-            })
-        },
-    )?;
-    Ok(found)
+    let mut may_have_deleted = false;
+    let end = (head.version(), head.branch());
+    read_log(head, base.version(), end, &mut |entry| {
+        // The changeset of such a commit may not show every deletion.
+        may_have_deleted |= !entry.fast_forward
+            && (entry.derived
+                || entry.restored.is_some()
+                || entry.references.is_some()
+                || Some(entry.version) == merge);
+        each(&entry.changeset, |_, change| {
+            may_have_deleted |= change.op == Op::Delete
+        })
+    })?;
+    Ok(may_have_deleted)
 }

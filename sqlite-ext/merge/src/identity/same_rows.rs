@@ -72,10 +72,12 @@ impl Uniter<'_> {
 
             let mut pairs = Vec::new();
             for (mover_id, keeper_id) in inserted.into_iter().zip(keeper_ids.unwrap_or_default()) {
-                pairs.extend(keeper_id.map(|keeper_id| Pair {
-                    mover_id,
-                    keeper_id,
-                }));
+                if let Some(keeper_id) = keeper_id {
+                    pairs.push(Pair {
+                        mover_id,
+                        keeper_id,
+                    });
+                }
             }
             self.unite(name, pairs, Sameness::Restored)?;
         }
@@ -91,14 +93,15 @@ impl Uniter<'_> {
             return Ok(());
         }
         let constraints = constraints::read(&to_snapshot(&self.mover)?, &self.mover, self.rules)?;
-        // A key may refer to a row that is united only in a later round.
+        // A key may refer to a row that is united only in a later round, so repeat until a round
+        // unites nothing.
         loop {
-            let known = self.same_rows.len();
+            let united_before = self.same_rows.len();
             for table in &tables {
                 let pairs = self.identical_rows(table, &constraints)?;
                 self.unite(&table.name, pairs, Sameness::Identified)?;
             }
-            if self.same_rows.len() == known {
+            if self.same_rows.len() == united_before {
                 return Ok(());
             }
         }
@@ -115,9 +118,12 @@ impl Uniter<'_> {
         let unique_key = constraints.unique_keys.iter().find(|(of, columns)| {
             *of == name && columns.iter().all(|column| identity.contains(column))
         });
-        let (true, Some((_, columns))) = (has_own_ids, unique_key) else {
+        let Some((_, columns)) = unique_key else {
             return Ok(Vec::new());
         };
+        if !has_own_ids {
+            return Ok(Vec::new());
+        }
 
         let from = quote_identifier(&table.name);
         let tests = columns
@@ -182,7 +188,10 @@ impl Uniter<'_> {
     }
 
     fn base_has(&self, table: &str, id: i64) -> Result<bool> {
-        RowsById::open(self.base, table)?.map_or(Ok(false), |rows| rows.has(id))
+        match RowsById::open(self.base, table)? {
+            Some(rows) => rows.has(id),
+            None => Ok(false),
+        }
     }
 
     /// Gives the mover's row of each pair the keeper's id, if the base has neither.
@@ -212,22 +221,25 @@ impl Uniter<'_> {
             }
         }
         if !in_the_way.is_empty() && !self.renumbered.contains(&table.to_ascii_lowercase()) {
-            // The planner reports that both sides have inserted a row under one id.
+            // The row in the way cannot move. The planner will report that both sides have inserted
+            // a row under one id.
             return Ok(());
         }
 
         let mut moves = NewIds::default();
-        let last_of_base =
-            RowsById::open(self.base, table)?.map_or(Ok(0), |rows| rows.last_id())?;
+        let last_of_base = match RowsById::open(self.base, table)? {
+            Some(rows) => rows.last_id()?,
+            None => 0,
+        };
         let last_id = last_of_base.max(mover.last_id()?).max(keeper.last_id()?);
         for (old, new) in in_the_way.into_iter().zip((last_id..=i64::MAX).skip(1)) {
             moves.insert(table, old, new);
         }
-        for Pair {
-            mover_id,
-            keeper_id,
-        } in new_pairs
-        {
+        for pair in new_pairs {
+            let Pair {
+                mover_id,
+                keeper_id,
+            } = pair;
             moves.insert(table, mover_id, keeper_id);
             self.same_rows.insert(table, keeper_id, sameness);
             if sameness == Sameness::Restored {

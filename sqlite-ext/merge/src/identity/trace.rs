@@ -1,4 +1,6 @@
 //! Follows rows from a merge base to a descendant, through all commits and merges between them.
+//!
+//! A parameter named `any_snapshot` only gives access to the store and its history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -76,7 +78,7 @@ pub(crate) struct Tracer<'t> {
 type Detour = (Version, Version, Ids);
 
 /// The start of a trace between two stored versions.
-struct Start<'s> {
+struct TraceStart<'s> {
     base: &'s Snapshot,
     /// The ids of the followed rows in `base`.
     ids: &'s Ids,
@@ -84,7 +86,8 @@ struct Start<'s> {
     ledger: Ledger,
 }
 
-/// A row exists if any path has kept it, as when a policy has undone its deletion.
+/// Adds the ids that another path has found. A row exists if any path has kept it, as when a policy
+/// has undone its deletion.
 fn fill(ids: &mut Ids, other: Ids) {
     for (id, other) in ids.iter_mut().zip(other) {
         *id = id.or(other);
@@ -94,14 +97,12 @@ fn fill(ids: &mut Ids, other: Ids) {
 /// Applies the changes of one merge. A row is also gone if another one has moved to its id.
 fn moved(ids: &Ids, changes: &BTreeMap<i64, Option<i64>>) -> Ids {
     let taken = BTreeSet::from_iter(changes.values().flatten());
-    ids.iter()
-        .map(|id| {
-            changes
-                .get(&(*id)?)
-                .copied()
-                .unwrap_or(id.filter(|id| !taken.contains(id)))
-        })
-        .collect()
+    let id_after = |id: i64| match changes.get(&id) {
+        Some(&new_id) => new_id,
+        None if taken.contains(&id) => None,
+        None => Some(id),
+    };
+    ids.iter().map(|id| id.and_then(id_after)).collect()
 }
 
 /// Returns the seemingly updated ids to which one transaction has moved other rows, as an
@@ -113,21 +114,25 @@ fn overwritten(
     updated: &[i64],
 ) -> Result<Vec<i64>> {
     let mut by_content = HashMap::new();
-    let mut found = Vec::new();
+    let mut overwritten = Vec::new();
     if !has_unique_key(&*schema_of(&before.snapshot)?, &before.table.name) {
-        return Ok(found);
+        return Ok(overwritten);
     }
     for &id in updated {
-        by_content.extend(after.record(id)?.map(|record| (checksum(&record), id)));
+        if let Some(record) = after.record(id)? {
+            by_content.insert(checksum(&record), id);
+        }
     }
     while let Some(old) = vacated.pop() {
-        let new = before
-            .record(old)?
-            .and_then(|record| by_content.remove(&checksum(&record)));
-        vacated.extend(new);
-        found.extend(new);
+        if let Some(record) = before.record(old)?
+            && let Some(new) = by_content.remove(&checksum(&record))
+        {
+            // The row that had this id may have moved too.
+            vacated.push(new);
+            overwritten.push(new);
+        }
     }
-    Ok(found)
+    Ok(overwritten)
 }
 
 impl<'t> Tracer<'t> {
@@ -144,7 +149,8 @@ impl<'t> Tracer<'t> {
     pub(crate) fn changed_ids(&self, base: &Node, side: &Node) -> Result<BTreeSet<i64>> {
         let bases = base.all();
         let sides = side.all();
-        let mut events = BTreeSet::new();
+
+        // A virtual merge holds its new ids itself.
         let virtual_merges = bases
             .iter()
             .chain(&sides)
@@ -154,6 +160,9 @@ impl<'t> Tracer<'t> {
                 .flat_map(|(_, ids)| ids.of(self.table))
                 .flat_map(|(old, new)| [*old, *new]),
         );
+
+        // Those of a stored merge are in the ledger.
+        let mut events = BTreeSet::new();
         for side in sides.iter().filter(|node| node.sides.is_empty()) {
             let stored = bases.iter().filter(|node| node.sides.is_empty());
             for ((_, branch), parents) in
@@ -161,40 +170,44 @@ impl<'t> Tracer<'t> {
             {
                 if let Parents::Merge([_, (source, _)]) = parents {
                     events.extend(
-                        [0, 1].map(|n| merge_event(side.snapshot.store(), branch, source, n)),
+                        [OURS, THEIRS]
+                            .map(|n| merge_event(side.snapshot.store(), branch, source, n)),
                     );
                 }
             }
         }
         for event in events {
-            ids.extend(
-                self.ledger
-                    .of_event(&event, self.table)?
-                    .into_iter()
-                    .flat_map(|(old, new)| [Some(old), new])
-                    .flatten(),
-            );
+            for (old, new) in self.ledger.of_event(&event, self.table)? {
+                ids.insert(old);
+                ids.extend(new);
+            }
         }
         Ok(ids)
     }
 
     /// Returns the ids that rows of `base` have in `side`.
     pub(crate) fn follow(&self, base: &Node, side: &Node, mut ids: Ids) -> Result<Ids> {
-        let mut found = vec![None; ids.len()];
+        let mut side_ids = vec![None; ids.len()];
         let Some(rows) = RowsById::open(&base.snapshot, self.table)? else {
-            return Ok(found);
+            return Ok(side_ids);
         };
         rows.retain_present(&mut ids)?;
-        if ids == found {
-            return Ok(found);
-        } else if !base.sides.is_empty() {
+        if ids.iter().all(Option::is_none) {
+            return Ok(side_ids);
+        }
+
+        // Where a node is a virtual merge, follow the rows through each of its two sides.
+        if !base.sides.is_empty() {
             for (part, new_ids) in base.sides.iter() {
                 let inverse = new_ids
                     .of(self.table)
                     .iter()
                     .map(|(old, new)| (*new, Some(*old)))
                     .collect();
-                fill(&mut found, self.follow(part, side, moved(&ids, &inverse))?);
+                fill(
+                    &mut side_ids,
+                    self.follow(part, side, moved(&ids, &inverse))?,
+                );
             }
         } else if !side.sides.is_empty() {
             for (part, new_ids) in side.sides.iter() {
@@ -204,19 +217,21 @@ impl<'t> Tracer<'t> {
                     .map(|(old, new)| (*old, Some(*new)))
                     .collect();
                 fill(
-                    &mut found,
+                    &mut side_ids,
                     moved(&self.follow(base, part, ids.clone())?, &changes),
                 );
             }
         } else {
             fill(
-                &mut found,
+                &mut side_ids,
                 ids_of(&self.fates(&base.snapshot, &side.snapshot, ids)?),
             );
         }
-        RowsById::open(&side.snapshot, self.table)?
-            .map_or(Ok(()), |rows| rows.retain_present(&mut found))?;
-        Ok(found)
+
+        if let Some(rows) = RowsById::open(&side.snapshot, self.table)? {
+            rows.retain_present(&mut side_ids)?;
+        }
+        Ok(side_ids)
     }
 
     /// Returns the ids that rows of `base` have in `other`, which need not be its descendant.
@@ -249,22 +264,26 @@ impl<'t> Tracer<'t> {
         }
 
         let detour = (base.version(), other.version(), ids.clone());
-        if let Some(known) = self.detours.borrow().get(&detour) {
-            return Ok(known.clone());
+        if let Some(cached) = self.detours.borrow().get(&detour) {
+            return Ok(cached.clone());
         }
         if self.detours.borrow().len() >= MAX_DETOURS {
             return Ok(None);
         }
+        // Enter the search before it starts, so that a nested one does not repeat it endlessly.
         self.detours.borrow_mut().insert(detour.clone(), None);
         let Some(bases) = stored_bases(base, other)? else {
             return Ok(None);
         };
+
         // These are the rows that no common ancestor has.
         let mut newer_ids = ids.clone();
         for common in &bases {
             let common_ids = self.trace_back(common, base, &ids)?;
             for (newer_id, common_id) in newer_ids.iter_mut().zip(&common_ids) {
-                newer_id.take_if(|_| common_id.is_some());
+                if common_id.is_some() {
+                    *newer_id = None;
+                }
             }
             if common_ids.iter().any(Option::is_some) {
                 combine(&mut fates, self.fates(common, other, common_ids)?);
@@ -276,8 +295,8 @@ impl<'t> Tracer<'t> {
             self.depth.update(|depth| depth + 1);
             for source in sources_of_rows(&bases, base, other)? {
                 let source_ids = self.trace_back(&source, base, &newer_ids)?;
-                if let Some(found) = self.fates_elsewhere(&source, other, &source_ids)? {
-                    combine(&mut fates, found);
+                if let Some(source_fates) = self.fates_elsewhere(&source, other, &source_ids)? {
+                    combine(&mut fates, source_fates);
                 }
             }
             self.depth.update(|depth| depth - 1);
@@ -309,7 +328,7 @@ impl<'t> Tracer<'t> {
 
     /// Returns what has become of rows of `base` in its stored descendant `side`.
     pub(crate) fn fates(&self, base: &Snapshot, side: &Snapshot, ids: Ids) -> Result<Vec<Fate>> {
-        let start = Start {
+        let start = TraceStart {
             base,
             ids: &ids,
             ledger: Ledger::open(&[side])?,
@@ -329,6 +348,7 @@ impl<'t> Tracer<'t> {
                 }
                 Parents::Merge(both) => self.through_merge(&start, both, at, &states)?,
             };
+            // Forget the states that no later point has as a parent.
             states.retain(|point, _| last_uses.get(point) > Some(&&at));
             states.insert(at, fates);
         }
@@ -338,47 +358,64 @@ impl<'t> Tracer<'t> {
             .unwrap_or_default())
     }
 
-    fn rows_at(&self, any: &Snapshot, (version, branch): Point) -> Result<Option<RowsById>> {
-        any.ancestor((branch, version))?
-            .map_or(Ok(None), |snapshot| RowsById::open(&snapshot, self.table))
+    fn rows_at(
+        &self,
+        any_snapshot: &Snapshot,
+        (version, branch): Point,
+    ) -> Result<Option<RowsById>> {
+        match any_snapshot.ancestor((branch, version))? {
+            Some(snapshot) => RowsById::open(&snapshot, self.table),
+            None => Ok(None),
+        }
     }
 
     /// Follows rows through commits that are no merges.
     fn through_commits(
         &self,
-        start: &Start<'_>,
+        start: &TraceStart<'_>,
         from: Point,
         to: Point,
         mut fates: Vec<Fate>,
     ) -> Result<Vec<Fate>> {
-        let any = start.base;
+        let any_snapshot = start.base;
         let mut indexes = by_last_id(&fates);
-        let mut wanted = BTreeSet::from_iter(indexes.keys().copied());
+        let mut followed_ids = BTreeSet::from_iter(indexes.keys().copied());
         let mut reused = BTreeSet::new();
-        let mut pushed = self.pushed_records(any, from, to)?;
-        read_log(any, from.0, to, &mut |entry| {
+        let mut pushed = self.pushed_records(any_snapshot, from, to)?;
+        read_log(any_snapshot, from.0, to, &mut |entry| {
             let has_moved = if let Some(version) = entry.restored {
                 self.through_restore(start, &entry, version, &mut fates)?;
                 true
             } else {
-                let changes = self.inserts_and_deletes(any, &entry, &wanted)?;
-                self.through_changes(any, &entry, &changes, &indexes, &mut fates, &mut reused)?;
-                self.through_pushed_records(any, &entry, &mut pushed, &mut fates)?
+                let changes = self.inserts_and_deletes(any_snapshot, &entry, &followed_ids)?;
+                self.through_changes(
+                    any_snapshot,
+                    &entry,
+                    &changes,
+                    &indexes,
+                    &mut fates,
+                    &mut reused,
+                )?;
+                self.through_pushed_records(any_snapshot, &entry, &mut pushed, &mut fates)?
             };
             if has_moved {
                 indexes = by_last_id(&fates);
-                wanted = indexes.keys().copied().collect();
+                followed_ids = indexes.keys().copied().collect();
             }
             Ok(())
         })?;
 
-        // A pruned part of the log may have deleted or replaced further rows.
-        let replaced = pushed.iter().filter(|(event, ..)| event.starts_with(PUSH));
-        let replaced = BTreeSet::from_iter(replaced.map(|(.., id)| *id));
-        let last_rows = self.rows_at(any, to)?;
+        // A pruned part of the log may have deleted or replaced further rows, so check the result
+        // against the last version, and against the records that no commit has accounted for.
+        let replaced = pushed.iter().filter(|key| key.event.starts_with(PUSH));
+        let replaced = BTreeSet::from_iter(replaced.map(|key| key.old_id));
+        let last_rows = self.rows_at(any_snapshot, to)?;
         for fate in &mut fates {
             if let Fate::At(id) = *fate {
-                let is_present = last_rows.as_ref().map_or(Ok(true), |rows| rows.has(id))?;
+                let is_present = match &last_rows {
+                    Some(rows) => rows.has(id)?,
+                    None => true,
+                };
                 if !is_present || replaced.contains(&id) {
                     *fate = Fate::Gone;
                 }
@@ -393,7 +430,7 @@ impl<'t> Tracer<'t> {
     /// among the `reused` ones.
     fn through_changes(
         &self,
-        any: &Snapshot,
+        any_snapshot: &Snapshot,
         entry: &Entry,
         changes: &[(Op, i64)],
         indexes: &BTreeMap<i64, Vec<usize>>,
@@ -403,10 +440,10 @@ impl<'t> Tracer<'t> {
         if changes.is_empty() {
             return Ok(());
         }
-        let before = self.rows_at(any, (entry.base, entry.branch))?;
-        let after = self.rows_at(any, (entry.version, entry.branch))?;
-        let kept = if is_origin(any, entry.branch) {
-            self.kept_by(any, entry)?
+        let before = self.rows_at(any_snapshot, (entry.base, entry.branch))?;
+        let after = self.rows_at(any_snapshot, (entry.version, entry.branch))?;
+        let kept = if is_origin(any_snapshot, entry.branch) {
+            self.kept_by(any_snapshot, entry)?
         } else {
             BTreeSet::new()
         };
@@ -433,25 +470,25 @@ impl<'t> Tracer<'t> {
     /// in the version `restored`, whatever the id has meant in between.
     fn through_restore(
         &self,
-        start: &Start<'_>,
+        start: &TraceStart<'_>,
         entry: &Entry,
         restored: Version,
         fates: &mut [Fate],
     ) -> Result<()> {
-        let any = start.base;
-        let before = self.rows_at(any, (entry.base, entry.branch))?;
-        let Some(after) = self.rows_at(any, (entry.version, entry.branch))? else {
+        let any_snapshot = start.base;
+        let before = self.rows_at(any_snapshot, (entry.base, entry.branch))?;
+        let Some(after) = self.rows_at(any_snapshot, (entry.version, entry.branch))? else {
             return Ok(());
         };
         let is_written = |id: i64| {
             let written = Fate::deleted(Some(&after), id)?;
             Result::Ok(written != Fate::Gone && written != Fate::deleted(before.as_ref(), id)?)
         };
-        let event = undo_event(any.store(), entry.branch, entry.base);
+        let event = undo_event(any_snapshot.store(), entry.branch, entry.base);
         let moves = Ledger::open(&[&after.snapshot])?.of_event(&event, self.table)?;
         let new_ids = BTreeSet::from_iter(moves.values().flatten());
 
-        let source = self.rows_at(any, (restored, entry.branch))?;
+        let source = self.rows_at(any_snapshot, (restored, entry.branch))?;
         let source_ids = match &source {
             Some(source) => self.correspond(start.base, &source.snapshot, start.ids)?,
             None => None,
@@ -459,7 +496,8 @@ impl<'t> Tracer<'t> {
         for (index, fate) in fates.iter_mut().enumerate() {
             let source_id = match (&source_ids, *fate) {
                 (Some(ids), _) => ids[index],
-                // The version is pruned. `pruned` reports the rows for which this may be wrong.
+                // The version is pruned, so assume that the row had the same id there. The module
+                // `pruned` reports the rows for which this may be wrong.
                 (None, Fate::At(id) | Fate::Deleted { id, .. }) => Some(id),
                 (None, Fate::Gone) => None,
             };
@@ -469,7 +507,10 @@ impl<'t> Tracer<'t> {
             {
                 *fate = Fate::At(id);
             } else if let Fate::At(id) = *fate {
-                let source_has_id = source.as_ref().map_or(Ok(false), |rows| rows.has(id))?;
+                let source_has_id = match &source {
+                    Some(rows) => rows.has(id)?,
+                    None => false,
+                };
                 let is_target =
                     new_ids.contains(&id) || (source_has_id && !moves.contains_key(&id));
                 if !after.has(id)? || (is_target && is_written(id)?) {
@@ -484,28 +525,30 @@ impl<'t> Tracer<'t> {
     /// commits of the origin. A push has only the net changes, which show neither.
     fn pushed_records(
         &self,
-        any: &Snapshot,
+        any_snapshot: &Snapshot,
         from: Point,
         to: Point,
     ) -> Result<BTreeSet<RecordKey>> {
-        if !is_origin(any, to.1) {
+        if !is_origin(any_snapshot, to.1) {
             return Ok(BTreeSet::new());
         }
-        let older = any.ancestor((from.1, from.0))?;
-        let newer = any.ancestor((to.1, to.0))?;
+        let older = any_snapshot.ancestor((from.1, from.0))?;
+        let newer = any_snapshot.ancestor((to.1, to.0))?;
         let Some((older, newer)) = older.zip(newer) else {
             return Ok(BTreeSet::new());
         };
         let older = Ledger::open(&[&older])?;
         let newer = Ledger::open(&[&newer])?;
-        Ok(&newer.since(&older, PUSH, self.table)? | &newer.since(&older, RETURN, self.table)?)
+        let replaced = newer.since(&older, PUSH, self.table)?;
+        let returned = newer.since(&older, RETURN, self.table)?;
+        Ok(&replaced | &returned)
     }
 
     /// Applies and removes those `pending` records that a commit of the origin has. Returns true if
     /// there were any.
     fn through_pushed_records(
         &self,
-        any: &Snapshot,
+        any_snapshot: &Snapshot,
         entry: &Entry,
         pending: &mut BTreeSet<RecordKey>,
         fates: &mut [Fate],
@@ -513,15 +556,15 @@ impl<'t> Tracer<'t> {
         if pending.is_empty() {
             return Ok(false);
         }
-        let Some(commit) = any.ancestor((entry.branch, entry.version))? else {
+        let Some(commit) = any_snapshot.ancestor((entry.branch, entry.version))? else {
             return Ok(false);
         };
         let ledger = Ledger::open(&[&commit])?;
         let mut replaced = BTreeSet::new();
         let mut returned = HashMap::new();
-        for event in BTreeSet::from_iter(pending.iter().map(|(event, ..)| event.clone())) {
+        for event in BTreeSet::from_iter(pending.iter().map(|key| key.event.clone())) {
             for (id, new_id) in ledger.of_event(&event, self.table)? {
-                if !pending.remove(&(event.clone(), self.table.to_owned(), id)) {
+                if !pending.remove(&RecordKey::new(&event, self.table, id)) {
                     continue;
                 }
                 if let Some((checksum, new_id)) = returned_checksum(&event).zip(new_id) {
@@ -532,7 +575,7 @@ impl<'t> Tracer<'t> {
             }
         }
 
-        let before = self.rows_at(any, (entry.base, entry.branch))?;
+        let before = self.rows_at(any_snapshot, (entry.base, entry.branch))?;
         for fate in fates {
             if let Fate::At(id) = *fate
                 && replaced.contains(&id)
@@ -547,14 +590,14 @@ impl<'t> Tracer<'t> {
     }
 
     /// Returns the deleted rows that a commit of the origin has brought back.
-    fn kept_by(&self, any: &Snapshot, entry: &Entry) -> Result<BTreeSet<i64>> {
-        let [older, newer] =
-            [entry.base, entry.version].map(|version| any.ancestor((entry.branch, version)));
+    fn kept_by(&self, any_snapshot: &Snapshot, entry: &Entry) -> Result<BTreeSet<i64>> {
+        let [older, newer] = [entry.base, entry.version]
+            .map(|version| any_snapshot.ancestor((entry.branch, version)));
         let Some((older, newer)) = older?.zip(newer?) else {
             return Ok(BTreeSet::new());
         };
         let kept = Ledger::open(&[&newer])?.since(&Ledger::open(&[&older])?, KEEP, self.table)?;
-        Ok(kept.into_iter().map(|(.., id)| id).collect())
+        Ok(kept.into_iter().map(|key| key.old_id).collect())
     }
 
     /// Returns those of the deleted rows whose ids no other row of `side` has had since `base`.
@@ -564,29 +607,26 @@ impl<'t> Tracer<'t> {
         side: &Snapshot,
         deleted: &BTreeSet<i64>,
     ) -> Result<Vec<i64>> {
+        // Count the deletions of each id, apart from those that a pull has taken back.
         let mut deletions = BTreeMap::<i64, usize>::new();
-        read_log(
-            side,
-            base.version(),
-            (side.version(), side.branch()),
-            &mut |entry| {
-                let changes = self.inserts_and_deletes(side, &entry, deleted)?;
-                let kept = if changes.is_empty() {
-                    BTreeSet::new()
-                } else {
-                    self.kept_by(side, &entry)?
-                };
-                for (op, id) in changes {
-                    let count = deletions.entry(id).or_default();
-                    *count = if op == Op::Delete {
-                        *count + 1
-                    } else {
-                        count.saturating_sub(kept.contains(&id).into())
-                    };
+        let end = (side.version(), side.branch());
+        read_log(side, base.version(), end, &mut |entry| {
+            let changes = self.inserts_and_deletes(side, &entry, deleted)?;
+            let kept = if changes.is_empty() {
+                BTreeSet::new()
+            } else {
+                self.kept_by(side, &entry)?
+            };
+            for (op, id) in changes {
+                let count = deletions.entry(id).or_default();
+                if op == Op::Delete {
+                    *count += 1;
+                } else if kept.contains(&id) {
+                    *count = count.saturating_sub(1);
                 }
-                Ok(())
-            },
-        )?;
+            }
+            Ok(())
+        })?;
         Ok(deletions
             .into_iter()
             .filter(|(_, count)| *count == 1)
@@ -594,77 +634,81 @@ impl<'t> Tracer<'t> {
             .collect())
     }
 
+    /// Returns the inserts and deletes of these ids in one commit. They come from its changeset if
+    /// that is complete, and otherwise from a comparison of its two versions.
     fn inserts_and_deletes(
         &self,
-        any: &Snapshot,
+        any_snapshot: &Snapshot,
         entry: &Entry,
-        wanted: &BTreeSet<i64>,
+        followed_ids: &BTreeSet<i64>,
     ) -> Result<Vec<(Op, i64)>> {
-        let mut found = Vec::new();
-        let rows = |version| self.rows_at(any, (version, entry.branch));
+        let mut changes = Vec::new();
+        let rows = |version| self.rows_at(any_snapshot, (version, entry.branch));
         if !entry.derived && entry.references.is_none() && entry.schema.is_empty() {
             each(&entry.changeset, |header, change| {
                 if header.name == self.table {
-                    found.extend(integer_key(&header, &change).map(|id| (change.op, id)));
+                    changes.extend(integer_key(&header, &change).map(|id| (change.op, id)));
                 }
             })?;
             let [deleted, updated] = [Op::Delete, Op::Update].map(|kind| {
                 Vec::from_iter(
-                    found
+                    changes
                         .iter()
                         .filter(|(op, _)| *op == kind)
                         .map(|(_, id)| *id),
                 )
             });
             if !deleted.is_empty()
-                && updated.iter().any(|id| wanted.contains(id))
+                && updated.iter().any(|id| followed_ids.contains(id))
                 && let (Some(before), Some(after)) = (rows(entry.base)?, rows(entry.version)?)
             {
-                found.extend(
-                    overwritten([&before, &after], deleted, &updated)?
-                        .into_iter()
-                        .map(|id| (Op::Delete, id)),
-                );
+                for id in overwritten([&before, &after], deleted, &updated)? {
+                    changes.push((Op::Delete, id));
+                }
             }
-            found.retain(|(op, id)| *op != Op::Update && wanted.contains(id));
+            changes.retain(|(op, id)| *op != Op::Update && followed_ids.contains(id));
         } else if let (Some(before), Some(after)) = (rows(entry.base)?, rows(entry.version)?) {
-            for &id in wanted {
+            for &id in followed_ids {
                 let exists = after.has(id)?;
-                found.extend(
-                    (exists != before.has(id)?)
-                        .then_some((if exists { Op::Insert } else { Op::Delete }, id)),
-                );
+                if exists != before.has(id)? {
+                    let op = if exists { Op::Insert } else { Op::Delete };
+                    changes.push((op, id));
+                }
             }
         }
-        Ok(found)
+        Ok(changes)
     }
 
     /// Follows rows through a merge, of whose parents one or both are in `states`.
     fn through_merge(
         &self,
-        start: &Start<'_>,
+        start: &TraceStart<'_>,
         parents: [Point; 2],
         at: Point,
         states: &BTreeMap<Point, Vec<Fate>>,
     ) -> Result<Vec<Fate>> {
-        let any = start.base;
-        let known = parents.map(|parent| states.get(&parent));
-        let parent_fates = |side: usize| match known[side] {
+        let any_snapshot = start.base;
+        let traced = parents.map(|parent| states.get(&parent));
+        let parent_fates = |side: usize| match traced[side] {
             Some(fates) => Ok(Some(fates.clone())),
-            None => match any.ancestor((parents[side].1, parents[side].0))? {
+            None => match any_snapshot.ancestor((parents[side].1, parents[side].0))? {
                 Some(parent) => self.fates_elsewhere(start.base, &parent, start.ids),
                 None => Ok(None),
             },
         };
         let parent_ids = |side: usize| Ok(parent_fates(side)?.as_deref().map(ids_of));
-        let merged = self.rows_at(any, at)?;
-        let kind = merge_kind(any, at)?;
+        let merged = self.rows_at(any_snapshot, at)?;
+        let kind = merge_kind(any_snapshot, at)?;
+
+        // Read the ids that the merge has changed on each side.
         let mut moves = [BTreeMap::new(), BTreeMap::new()];
         for side in [OURS, THEIRS] {
-            let event = merge_event(any.store(), at.1, parents[THEIRS].0, side);
+            let event = merge_event(any_snapshot.store(), at.1, parents[THEIRS].0, side);
             moves[side].extend(self.ledger.of_event(&event, self.table)?);
             moves[side].extend(start.ledger.of_event(&event, self.table)?);
         }
+
+        // Returns the ids of the rows that have come through one parent, if they are known.
         let through = |side: usize| {
             let Some(before) = parent_ids(side)? else {
                 return Ok(None);
@@ -675,9 +719,10 @@ impl<'t> Tracer<'t> {
             }
             let mut ids = moved(&before, &moves[side]);
             // A merge that has renumbered the table has also recorded the rows that it replaced.
+            // For any other, compare the rows.
             if moves.iter().all(BTreeMap::is_empty) {
                 let points = [parents[side], parents[1 - side], at];
-                self.clear_replaced(any, points, &|| parent_ids(1 - side), &mut ids)?;
+                self.clear_replaced(any_snapshot, points, &|| parent_ids(1 - side), &mut ids)?;
             }
             if let Some(rows) = &merged {
                 rows.retain_present(&mut ids)?;
@@ -685,7 +730,7 @@ impl<'t> Tracer<'t> {
             Result::Ok(Some(ids))
         };
 
-        let first = if known[THEIRS].is_some() {
+        let first = if traced[THEIRS].is_some() {
             THEIRS
         } else {
             OURS
@@ -696,7 +741,7 @@ impl<'t> Tracer<'t> {
             pairs.any(|(followed, now)| followed.is_some() && now.is_none())
         };
         match kind {
-            // A fast-forward keeps none of our rows.
+            // A fast-forward keeps none of our rows, so only their parent counts.
             Some(MergeKind::FastForward) if first == OURS => ids = through(THEIRS)?.unwrap_or(ids),
             Some(MergeKind::ByRows) if has_lost_rows(&ids) => {
                 fill(&mut ids, through(1 - first)?.unwrap_or_default());
@@ -706,19 +751,20 @@ impl<'t> Tracer<'t> {
         if !has_lost_rows(&ids) {
             return Ok(ids.into_iter().map(Fate::of).collect());
         }
+
         // Other clones know a deleted row as the origin last had it, so that parent comes first.
-        let preferred = if is_origin(any, parents[THEIRS].1) {
+        let preferred = if is_origin(any_snapshot, parents[THEIRS].1) {
             THEIRS
         } else {
             OURS
         };
         let mut fates = Vec::from_iter(ids.iter().copied().map(Fate::of));
         for side in [preferred, 1 - preferred] {
-            if known[side].is_none() && !is_origin(any, parents[side].1) {
+            if traced[side].is_none() && !is_origin(any_snapshot, parents[side].1) {
                 continue;
             }
             let earlier = parent_fates(side)?.unwrap_or_default();
-            let before = self.rows_at(any, parents[side])?;
+            let before = self.rows_at(any_snapshot, parents[side])?;
             add_deletions(&mut fates, &earlier, [before.as_ref(), merged.as_ref()])?;
         }
         Ok(fates)
@@ -728,20 +774,20 @@ impl<'t> Tracer<'t> {
     /// `points` are that parent, the other one and the merge.
     fn clear_replaced(
         &self,
-        any: &Snapshot,
+        any_snapshot: &Snapshot,
         points: [Point; 3],
         other_ids: &dyn Fn() -> Result<Option<Ids>>,
         ids: &mut Ids,
     ) -> Result<()> {
-        let [own, other, merged] = points.map(|point| self.rows_at(any, point));
-        let (Some(own), Some(other), Some(merged)) = (own?, other?, merged?) else {
+        let [parent, other, merged] = points.map(|point| self.rows_at(any_snapshot, point));
+        let (Some(parent), Some(other), Some(merged)) = (parent?, other?, merged?) else {
             return Ok(());
         };
         let mut taken = Vec::new();
         for (index, id) in ids.iter().enumerate() {
             let Some(id) = *id else { continue };
             let record = merged.record(id)?;
-            if record.is_some() && record != own.record(id)? && record == other.record(id)? {
+            if record.is_some() && record != parent.record(id)? && record == other.record(id)? {
                 taken.push(index);
             }
         }

@@ -32,10 +32,10 @@ pub(crate) fn plan(
             format!("the merge bases {ancestor} and {version} give different results ({remedy})");
         for (kind, name, _) in effects(&plan)?.symmetric_difference(&effects(&other)?) {
             let conflict = Conflict::of_object(kind, name, &reason, policy);
-            if !conflicts
+            let is_listed = conflicts
                 .iter()
-                .any(|known: &Conflict| known.key == conflict.key)
-            {
+                .any(|listed: &Conflict| listed.key == conflict.key);
+            if !is_listed {
                 conflicts.push(conflict);
             }
         }
@@ -78,19 +78,20 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Merg
         &plan.appended_replayed,
         &plan.by_hidden_rowid,
     ];
-    // The sum of the hashes does not depend on the order of a table's changes.
+
+    // Represent the changes of a table by the sum of their hashes, which does not depend on their
+    // order.
     let mut digests = BTreeMap::<String, u128>::new();
     for (role, changeset) in changesets.into_iter().enumerate() {
         changeset.for_each(&mut |header, change| {
             let mut hasher = DefaultHasher::new();
-            (
-                role,
-                [change.old, change.new].map(|record| record.map(|record| record.bytes())),
-            )
-                .hash(&mut hasher);
-            *digests
+            let records =
+                [change.old, change.new].map(|record| record.map(|record| record.bytes()));
+            (role, records).hash(&mut hasher);
+            let digest = digests
                 .entry(Target::of(&header).table.to_owned())
-                .or_default() += u128::from(hasher.finish());
+                .or_default();
+            *digest += u128::from(hasher.finish());
         })?;
     }
     for (table, digest) in digests {

@@ -39,7 +39,8 @@ fn collation_of(table: &Table, position: u8) -> &Collation {
     let Some(part) = table.key.get(usize::from(position).wrapping_sub(1)) else {
         return &Collation::Binary;
     };
-    // If a key names a column twice, values must be equal under both collations.
+    // If a key names a column twice, values must be equal under both collations, so compare them
+    // bytewise.
     let twice = table
         .key
         .iter()

@@ -34,9 +34,9 @@ mod undo;
 use maniac_store::{MergeBases, Snapshot};
 
 pub(crate) use self::diff::scan::{changes, count_rows};
-use self::diff::{Diff, Schemas, scan};
+use self::diff::{Diff, scan};
 pub(crate) use self::key::integer_key;
-pub(crate) use self::matching::descent::{descent, snapshot_at};
+pub(crate) use self::matching::descent::{SchemaAt, descent, snapshot_at};
 use self::matching::lineages::Lineage;
 pub(crate) use self::matching::renames::Rename;
 pub(crate) use self::options::MergeOptions;
@@ -78,7 +78,7 @@ pub(crate) fn merge_plan(
     };
     bases::plan(bases, options.policy, |base| {
         match plan_from(base, options) {
-            // Another base may already include the rename.
+            // Another base may already include the rename, so plan from it without renames.
             Err(MergeError::BadRename { .. }) if base.version() != bases.newest.version() => {
                 plan_from(
                     base,
@@ -104,6 +104,9 @@ pub(crate) fn renumbered_rows(
     Ok(plan_stages(snapshots, options)?.renumbered)
 }
 
+/// The first version of SQLite that runs TEMP triggers while other triggers are disabled.
+const TEMP_TRIGGERS_VERSION: i32 = 3_035_000;
+
 /// Plans a merge or a pull from one ancestor.
 fn plan_merge(
     snapshots @ [_, ours, _]: [&Snapshot; 3],
@@ -114,6 +117,7 @@ fn plan_merge(
     Ok(plan)
 }
 
+/// Runs the first four stages for a merge or a pull.
 fn plan_stages(
     snapshots @ [_, ours, theirs]: [&Snapshot; 3],
     options: MergeOptions<'_>,
@@ -125,33 +129,28 @@ fn plan_stages(
     let mut plan = diff.empty_plan(options.rules, false);
 
     let mut matched = Matched::new(diff, options.renames)?;
-    let Matched {
-        diff:
-            Diff {
-                schemas,
-                ours: here,
-                theirs: there,
-                ..
-            },
+    let Matched { diff, lineages } = &mut matched;
+    let local = LocalTables::separate(
+        rules,
         lineages,
-    } = &mut matched;
-    let local = LocalTables::separate(rules, lineages, snapshots, [here, there])?;
+        snapshots,
+        [&mut diff.ours, &mut diff.theirs],
+    )?;
     plan.shared_updates = shared_updates::find(
         rules,
         [
-            (here, ours, &schemas.ours),
-            (there, theirs, &schemas.theirs),
+            (&diff.ours, ours, &diff.schemas.ours),
+            (&diff.theirs, theirs, &diff.schemas.theirs),
         ],
     )?;
 
     let mut decided = Decided::new(matched, &local, options, &mut plan)?;
-    let Schemas {
-        base,
-        ours: here,
-        theirs: there,
-    } = &decided.diff.schemas;
+    let schemas = &decided.diff.schemas;
     let edited = &decided.edited;
-    plan.counted = Counters::find([base, here, there], [&edited.here, &edited.there]);
+    plan.counted = Counters::find(
+        [&schemas.base, &schemas.ours, &schemas.theirs],
+        [&edited.here, &edited.there],
+    );
 
     decided.merge_rows(&Omitted::default(), options, &mut plan)?;
     renumbering::explain_collisions(&decided.lineages, options.renumber, &mut plan);
@@ -175,6 +174,8 @@ fn plan_undo(
     };
     let MergeOptions { policy, rules, .. } = options;
     let mut plan = diff.empty_plan(options.rules, true);
+
+    // Leave out the changes outside the selected table or row.
     let mut omitted = Omitted::default();
     if let Some(table) = &scope.table {
         let all = diff.theirs.tables();
@@ -182,10 +183,11 @@ fn plan_undo(
         omitted.is_selection = true;
         omitted.unselected = &all - &diff.theirs.tables();
     }
-    // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too.
+    // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too. In
+    // both cases they would miss changes, so the plan must not rely on them.
     plan.allows_temp_triggers = !diff.has_schema_changes
         && policy != Policy::Theirs
-        && rusqlite::version_number() >= 3_035_000;
+        && rusqlite::version_number() >= TEMP_TRIGGERS_VERSION;
 
     let mut matched = Matched::new(diff, options.renames)?;
     let diff = &mut matched.diff;
@@ -197,15 +199,15 @@ fn plan_undo(
         ];
         plan.shared_updates = shared_updates::find(rules, sides)?;
         plan.refusals = shared_updates::exchanged_ids(snapshots, &plan.shared_updates)?;
-        for reason in plan
-            .refusals
-            .iter_mut()
-            .flat_map(|conflict| &mut conflict.reason)
-        {
-            *reason += ". To match rows by their ids, add --force or 'force'";
+        for conflict in &mut plan.refusals {
+            if let Some(reason) = &mut conflict.reason {
+                *reason += ". To match rows by their ids, add --force or 'force'";
+            }
         }
     }
     plan.increments = scope::take_increments(diff, rules)?;
+
+    // Decide the rows that later versions have written too.
     if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
         let schemas = &diff.schemas;
         let counters = Counters::of(&diff.schemas.ours);
@@ -214,7 +216,7 @@ fn plan_undo(
             .sections()
             .iter()
             .any(|section| section.updates < section.rows);
-        Overlap {
+        let overlap = Overlap {
             later,
             has_inserts,
             schemas,
@@ -222,8 +224,8 @@ fn plan_undo(
             counters,
             omitted: &mut omitted,
             plan: &mut plan,
-        }
-        .resolve(&mut diff.theirs)?;
+        };
+        overlap.resolve(&mut diff.theirs)?;
     }
     let overlapping = std::mem::take(&mut plan.conflicts);
 
@@ -248,7 +250,8 @@ fn plan_undo(
         && !scope.ignores_foreign_keys
         && (scope.table.is_none() || schema_of(base)? == schema_of(theirs)?);
     if scope.is_revert {
-        // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
+        // The ids of reverted rows must not be assigned again, so counters are not reverted. Only a
+        // rebuilt table needs its counter written.
         plan.counters.retain(|(table, _)| {
             plan.statements
                 .iter()

@@ -216,17 +216,13 @@ impl MergePlan {
 
     /// Returns the statements that create and that drop TEMP copies of `index_triggers`.
     pub(crate) fn temp_triggers(&self) -> [Vec<String>; 2] {
-        let statements = |SchemaObject { name, sql, .. }: &SchemaObject| {
-            (
-                sql.replacen("CREATE", "CREATE TEMP", 1),
-                format!("DROP TRIGGER temp.{}", quote_identifier(name)),
-            )
-        };
-        self.index_triggers
-            .iter()
-            .map(statements)
-            .unzip::<_, _, Vec<_>, Vec<_>>()
-            .into()
+        let mut creates = Vec::new();
+        let mut drops = Vec::new();
+        for SchemaObject { name, sql, .. } in &self.index_triggers {
+            creates.push(sql.replacen("CREATE", "CREATE TEMP", 1));
+            drops.push(format!("DROP TRIGGER temp.{}", quote_identifier(name)));
+        }
+        [creates, drops]
     }
 
     /// Returns true if the plan is safe on a newer state with the same schema, because applying it

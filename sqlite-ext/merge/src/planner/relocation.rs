@@ -17,6 +17,7 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 use crate::virtual_tables::content::{Content, virtual_tables};
 use crate::virtual_tables::index_step::{Index, IndexStep};
+use crate::virtual_tables::search::index::OUR_VERSION;
 use crate::virtual_tables::triggers::feeds;
 
 /// For each table with moved rows, the tables and columns that hold its ids.
@@ -30,6 +31,8 @@ pub(crate) fn plan_relocation(
     rows: Vec<Renumbered>,
 ) -> Result<(MergePlan, IdColumns)> {
     let schema = schema_of(snapshot)?;
+
+    // Find the full-text indexes as for a merge in which neither side has changed anything.
     let unchanged = Spool::default();
     let lineages = lineages(
         &schema,
@@ -50,8 +53,9 @@ pub(crate) fn plan_relocation(
         decisions: &Vec::from_iter(lineages.iter().map(Decision::ours)),
     }
     .find()?;
+
     let mut plan = MergePlan::default();
-    let mut all = IdColumns::new();
+    let mut id_columns = IdColumns::new();
     let mut indexes = virtual_tables(&schema);
     indexes.retain(|name, _| !searches.contains(name));
     for name in HashSet::<&String>::from_iter(rows.iter().map(|row| &row.table)) {
@@ -64,11 +68,16 @@ pub(crate) fn plan_relocation(
                 continue;
             };
             let is_id = id_column(table) == Some(column);
-            let moved = rows.iter().filter(|row| is_id && row.table == *name);
-            plan.renumbered.extend(moved.map(|row| Renumbered {
-                table: table.name.clone(),
-                ..*row
-            }));
+            if is_id {
+                let moved = rows.iter().filter(|row| row.table == *name);
+                plan.renumbered.extend(moved.map(|row| Renumbered {
+                    table: table.name.clone(),
+                    ..*row
+                }));
+            }
+
+            // An index with external content is rebuilt. Any other that has the table's ids gets
+            // the new ones like a referring column.
             for (name, index) in &indexes {
                 match &index.content {
                     Content::External { table: content, .. }
@@ -88,12 +97,13 @@ pub(crate) fn plan_relocation(
                 }
             }
         }
-        all.insert(name.clone(), columns);
+        id_columns.insert(name.clone(), columns);
     }
+
     searches.add_to(&mut plan);
     for index in &mut plan.searches {
         // Each document comes from the one version, as that of a row which only we have inserted.
-        index.versions = [None, index.versions[1].take(), None];
+        index.versions = [None, index.versions[OUR_VERSION].take(), None];
     }
-    Ok((plan, all))
+    Ok((plan, id_columns))
 }

@@ -28,20 +28,53 @@ pub(crate) fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Opt
         .into_iter()
         .flat_map(|table| &table.columns)
         .collect();
-    let free = |name: &&str| {
+    let is_free = |name: &&str| {
         !columns
             .iter()
             .any(|column| column.name.eq_ignore_ascii_case(name))
     };
-    ROWID_NAMES.into_iter().find(free)
+    ROWID_NAMES.into_iter().find(is_free)
 }
 
 /// The rowids of one side of a merge.
 pub(crate) struct Rowids {
     snapshot: Snapshot,
     db: OnceCell<Connection>,
-    /// For each merged table: the name of its rowid, and the query for the rowid of a key.
-    queries: HashMap<String, (&'static str, String)>,
+    /// The query for each merged table, by its name.
+    queries: HashMap<String, RowidQuery>,
+}
+
+/// Finds the rowid of the row with a given key.
+struct RowidQuery {
+    /// A name for the rowid that no column shadows.
+    column: &'static str,
+    /// Its parameters are numbered by the positions in the primary key.
+    sql: String,
+}
+
+impl RowidQuery {
+    /// Returns `None` unless both forms of the table have a hidden rowid that can be named.
+    fn new(stored: &Table, merged: &Table) -> Option<RowidQuery> {
+        if !has_hidden_rowid(stored) || !has_hidden_rowid(merged) {
+            return None;
+        }
+        let rowid = rowid_name([stored, merged])?;
+        let tests = stored.key.iter().map(|part| {
+            let collation = match part.collation {
+                Collation::Unset | Collation::Other(_) => String::new(),
+                _ => format!(" COLLATE {}", part.collation.name()),
+            };
+            let name = quote_identifier(&stored.columns[part.column].name);
+            let position = stored.key_position(part.column);
+            format!("{name} = ?{position}{collation}")
+        });
+        let tests = Vec::from_iter(tests).join(" AND ");
+        let sql = format!(
+            "SELECT {rowid} FROM {} WHERE {tests}",
+            quote_identifier(&stored.name)
+        );
+        Some(RowidQuery { column: rowid, sql })
+    }
 }
 
 /// The rowid that an inserted row gets if no other row has it.
@@ -67,35 +100,16 @@ impl Rowids {
         snapshot: &Snapshot,
         tables: impl Iterator<Item = [&'t Table; 2]>,
     ) -> Rowids {
-        let queries = tables
-            .filter(|pair| pair.iter().all(|table| has_hidden_rowid(table)))
-            .filter_map(|[own, merged]| {
-                let tests = own.key.iter().map(|part| {
-                    let collation = match part.collation {
-                        Collation::Unset | Collation::Other(_) => String::new(),
-                        _ => format!(" COLLATE {}", part.collation.name()),
-                    };
-                    let name = quote_identifier(&own.columns[part.column].name);
-                    let position = own.key_position(part.column);
-                    format!("{name} = ?{position}{collation}")
-                });
-                let rowid = rowid_name([own, merged])?;
-                let tests = Vec::from_iter(tests).join(" AND ");
-                Some((
-                    merged.name.clone(),
-                    (
-                        rowid,
-                        format!(
-                            "SELECT {rowid} FROM {} WHERE {tests}",
-                            quote_identifier(&own.name)
-                        ),
-                    ),
-                ))
-            });
+        let mut queries = HashMap::new();
+        for [stored, merged] in tables {
+            if let Some(query) = RowidQuery::new(stored, merged) {
+                queries.insert(merged.name.clone(), query);
+            }
+        }
         Rowids {
             snapshot: snapshot.clone(),
             db: OnceCell::new(),
-            queries: queries.collect(),
+            queries,
         }
     }
 
@@ -105,12 +119,12 @@ impl Rowids {
         header: &TableHeader<'_>,
         row: Record<'_>,
     ) -> Result<Option<PreferredRowid>, StoreError> {
-        let failed = |error: MergeError| {
+        let to_store_error = |error: MergeError| {
             StoreError::io(self.snapshot.store().path(), "read a rowid in")(std::io::Error::other(
                 error.to_string(),
             ))
         };
-        self.query(header, row).map_err(failed)
+        self.query(header, row).map_err(to_store_error)
     }
 
     fn query(
@@ -118,17 +132,22 @@ impl Rowids {
         header: &TableHeader<'_>,
         row: Record<'_>,
     ) -> Result<Option<PreferredRowid>, MergeError> {
-        let Some((column, sql)) = self.queries.get(header.name) else {
+        let Some(RowidQuery { column, sql }) = self.queries.get(header.name) else {
             return Ok(None);
         };
         let db = match self.db.get() {
             Some(db) => db,
-            None => to_snapshot(&self.snapshot).map(|db| self.db.get_or_init(|| db))?,
+            None => {
+                let db = to_snapshot(&self.snapshot)?;
+                self.db.get_or_init(|| db)
+            }
         };
         let mut query = match db.prepare(sql) {
             Err(error) if is_refusal(&error) => return Ok(None),
             query => query?,
         };
+
+        // Order the key's values by their positions, which count from 1. Other columns have 0.
         let mut key = vec![Default::default(); query.parameter_count()];
         for (position, value) in header.key.iter().zip(row.values()) {
             if let Some(slot) = key.get_mut(usize::from(*position).wrapping_sub(1)) {

@@ -1,13 +1,13 @@
 //! Runs the stages 2 to 4 of a merge. Each takes the result of the one before.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use maniac_sqlite_format::{Database, has_keyword};
 use maniac_store::Snapshot;
 
 use super::diff::Diff;
 use super::diff::scan;
-use super::matching::descent::descent;
+use super::matching::descent::{SchemaAt, descent};
 use super::matching::lineages::{self, Lineage, SideTable};
 use super::matching::renames::Rename;
 use super::options::MergeOptions;
@@ -21,7 +21,7 @@ use super::rows::searches::SearchInputs;
 use super::rows::virtual_tables;
 use super::schema::columns::MergedTable;
 use super::schema::equal_constraints::has_equal_constraints;
-use super::schema::migrations::{Ancestor, Side};
+use super::schema::migrations::{Ancestor, TableOnSide};
 use super::schema::required_columns::incomplete_rows;
 use super::schema::statements as schema;
 use super::schema::tables::{self, Decision, Edited, edited};
@@ -46,18 +46,12 @@ impl<'s> Matched<'s> {
     pub(crate) fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
         let [base, ours, theirs] = diff.snapshots;
         let schemas = &diff.schemas;
-        let here = descent(
-            (base, &schemas.base),
-            (ours, &schemas.ours),
-            renames,
-            &mut diff.ours,
-        )?;
-        let there = descent(
-            (base, &schemas.base),
-            (theirs, &schemas.theirs),
-            renames,
-            &mut diff.theirs,
-        )?;
+        let base = SchemaAt::new(base, &schemas.base);
+        let ours = SchemaAt::new(ours, &schemas.ours);
+        let theirs = SchemaAt::new(theirs, &schemas.theirs);
+        let here = descent(base, ours, renames, &mut diff.ours)?;
+        let there = descent(base, theirs, renames, &mut diff.theirs)?;
+
         let is_used = |rename: &&Rename| {
             here.iter().chain(&there).any(|pair| {
                 rename.is_of_table(pair)
@@ -102,10 +96,13 @@ impl<'s> Decided<'s> {
             is_undo: plan.is_undo,
             has_equal_migrations: options.is_upgraded && !options.has_their_order,
         };
-        // Our new rows get the rule 'default' only if they are inserted again.
-        let is_theirs_first = |MergedTable {
-                                   table, from_ours, ..
-                               }: &MergedTable| {
+
+        // Our new rows get the rule 'default' only if they are inserted again, so a table with such
+        // a new column starts from their rows.
+        let is_theirs_first = |merged: &MergedTable| {
+            let MergedTable {
+                table, from_ours, ..
+            } = merged;
             let mut added = table
                 .columns
                 .iter()
@@ -114,14 +111,15 @@ impl<'s> Decided<'s> {
             options.theirs_first.contains(&table.name)
                 || added.any(|(column, _)| rules.default_of(&table.name, &column.name).is_some())
         };
-        let encoding = Database::open(diff.snapshots[1])?
+        let [_, ours, _] = diff.snapshots;
+        let encoding = Database::open(ours)?
             .map(|database| database.header().encoding)
             .unwrap_or_default();
-        let choices = (policy, options.has_their_order);
         let mut decisions = tables::decide(
             &lineages,
             &edited,
-            choices,
+            policy,
+            options.has_their_order,
             &is_theirs_first,
             encoding,
             &mut plan.schema_conflicts,
@@ -131,6 +129,7 @@ impl<'s> Decided<'s> {
         if !edited.there.is_empty() {
             plan.our_unique_indexes = schema::unique_only_in_ours(schemas);
         }
+
         let decided = Decided {
             diff,
             lineages,
@@ -140,20 +139,22 @@ impl<'s> Decided<'s> {
         if !options.is_upgraded {
             decided.find_incomplete_migrations(options, plan)?;
         }
-        let Decided {
-            diff,
-            lineages,
-            decisions,
-            ..
-        } = &decided;
-        if diff.has_schema_changes
-            || decisions
-                .iter()
-                .any(|decision| decision.drop || decision.make)
+        let changes_tables = decided
+            .decisions
+            .iter()
+            .any(|decision| decision.drop || decision.make);
+        if decided.diff.has_schema_changes
+            || changes_tables
             || !plan.schema_conflicts.is_empty()
             || !plan.our_unique_indexes.is_empty()
         {
-            schema::plan(&diff.schemas, lineages, decisions, policy, plan);
+            schema::plan(
+                &decided.diff.schemas,
+                &decided.lineages,
+                &decided.decisions,
+                policy,
+                plan,
+            );
         }
         decided.find_unknown_triggers(policy, plan);
         plan.has_rows_of = [OURS, THEIRS].map(|side| decided.has_rows_of(side, rules));
@@ -197,7 +198,7 @@ impl<'s> Decided<'s> {
                 if plan
                     .schema_conflicts
                     .iter()
-                    .all(|known| known.key != conflict.key)
+                    .all(|listed| listed.key != conflict.key)
                 {
                     plan.schema_conflicts.push(conflict);
                 }
@@ -205,34 +206,31 @@ impl<'s> Decided<'s> {
         }
     }
 
+    /// Adds a conflict for each table in which one side's migration has missed the other's rows.
     fn find_incomplete_migrations(
         &self,
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
     ) -> Result<()> {
-        let Decided {
-            diff:
-                Diff {
-                    snapshots: [base, ours, theirs],
-                    schemas,
-                    ..
-                },
-            edited,
-            ..
-        } = self;
+        let [base, ours, theirs] = self.diff.snapshots;
+        let schemas = &self.diff.schemas;
+        let edited = &self.edited;
         for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
             let (Some(table), Some(here), Some(there)) =
                 (&lineage.base, &lineage.ours, &lineage.theirs)
             else {
                 continue;
             };
-            let here = Side {
+            if decision.resolved || lineage.is_shadow() || lineage.is_virtual() {
+                continue;
+            }
+            let here = TableOnSide {
                 snapshot: ours,
                 schema: &schemas.ours,
                 table: here,
                 written: &edited.columns_here,
             };
-            let there = Side {
+            let there = TableOnSide {
                 snapshot: theirs,
                 schema: &schemas.theirs,
                 table: there,
@@ -245,17 +243,19 @@ impl<'s> Decided<'s> {
                 rules: options.rules,
             };
             let reason = match options.scope {
-                _ if decision.resolved || lineage.is_shadow() || lineage.is_virtual() => None,
                 Some(scope) if scope.is_revert => ancestor.later_migration(here, there)?,
                 _ => ancestor.incomplete_migration(here, there)?,
             };
-            plan.schema_conflicts
-                .extend(reason.map(|reason| tables::conflict(lineage, reason, options.policy)));
+            if let Some(reason) = reason {
+                plan.schema_conflicts
+                    .push(tables::conflict(lineage, reason, options.policy));
+            }
         }
         Ok(())
     }
 
-    /// Stage 4: takes the changes of the diff, and adds the merged rows and their conflicts to the plan.
+    /// Stage 4: takes the changes of the diff, and adds the merged rows and their conflicts to the
+    /// plan.
     pub(crate) fn merge_rows(
         &mut self,
         omitted: &Omitted,
@@ -271,13 +271,15 @@ impl<'s> Decided<'s> {
             scope,
             ..
         } = options;
-        let (is_revert, is_script) =
-            scope.map_or((false, false), |scope| (scope.is_revert, scope.is_script));
+        let is_revert = scope.is_some_and(|scope| scope.is_revert);
+        let is_script = scope.is_some_and(|scope| scope.is_script);
         let snapshots @ [base, ours, theirs] = self.diff.snapshots;
         let changes = [&self.diff.ours, &self.diff.theirs];
         let schemas = &mut self.diff.schemas;
         let lineages = &mut self.lineages;
         let decisions = &mut self.decisions;
+
+        // Decide on the virtual tables first, because their rows replace those of shadow tables.
         let searches = SearchInputs {
             is_upgraded,
             schemas,
@@ -292,7 +294,7 @@ impl<'s> Decided<'s> {
         } else {
             searches.find()?
         };
-        let replaced = &virtual_tables::Merge {
+        let virtual_tables = virtual_tables::Merge {
             schemas,
             base,
             ours,
@@ -308,20 +310,18 @@ impl<'s> Decided<'s> {
             is_pull: options.has_their_order,
             is_script,
             is_revert,
-        }
-        .run()?;
+        };
+        let replaced = &virtual_tables.run()?;
+
         let whole = &replaced.rewritten(self.refilled_rows()?, &replaced.whole)?;
         let moves = &self.match_rows(replaced, options, plan)?;
         searches.add_to(plan);
 
-        let Decided {
-            diff: Diff {
-                schemas, settings, ..
-            },
-            lineages,
-            decisions,
-            ..
-        } = &*self;
+        let Diff {
+            schemas, settings, ..
+        } = &self.diff;
+        let lineages = &self.lineages;
+        let decisions = &self.decisions;
         let sides = rows::Sides {
             schemas,
             lineages,
@@ -336,23 +336,8 @@ impl<'s> Decided<'s> {
             may_repeat,
         };
         rows::Rows::new(&sides).plan(plan)?;
-        for (lineage, decision) in lineages.iter().zip(decisions) {
-            plan.tables
-                .tables
-                .extend(decision.merged.iter().map(|merged| merged.table.clone()));
-            let overwritten = lineage
-                .ours
-                .iter()
-                .filter(|ours| decision.overwrites(&ours.table));
-            plan.overwritten
-                .extend(overwritten.map(|ours| ours.table.name.clone()));
-            if let (Some(theirs), Some(merged)) = (&lineage.theirs, &decision.merged)
-                && theirs.table.name != merged.table.name
-            {
-                plan.renamed_source
-                    .push((theirs.table.name.clone(), merged.table.name.clone()));
-            }
-        }
+
+        self.describe_tables(plan);
         plan.resolves_constraints = has_equal_constraints(schemas, lineages, plan);
         plan.refusals.extend(incomplete_rows(decisions, plan)?);
         if !omitted.is_selection {
@@ -360,6 +345,26 @@ impl<'s> Decided<'s> {
         }
         settings.counters(lineages, decisions, plan);
         Ok(())
+    }
+
+    /// Adds the merged tables to the plan, and lists those that are overwritten or renamed.
+    fn describe_tables(&self, plan: &mut MergePlan) {
+        for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
+            if let Some(merged) = &decision.merged {
+                plan.tables.tables.push(merged.table.clone());
+            }
+            if let Some(ours) = &lineage.ours
+                && decision.overwrites(&ours.table)
+            {
+                plan.overwritten.push(ours.table.name.clone());
+            }
+            if let (Some(theirs), Some(merged)) = (&lineage.theirs, &decision.merged)
+                && theirs.table.name != merged.table.name
+            {
+                plan.renamed_source
+                    .push((theirs.table.name.clone(), merged.table.name.clone()));
+            }
+        }
     }
 
     /// Returns inserts of all their rows, for the tables that are refilled from their side.
@@ -372,7 +377,7 @@ impl<'s> Decided<'s> {
         let names = Vec::from_iter(
             refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)),
         );
-        let theirs = self.diff.snapshots[2];
+        let [_, _, theirs] = self.diff.snapshots;
         let mut rows = self.diff.theirs.sibling();
         for table in schema_of(theirs)?
             .tables
@@ -397,46 +402,40 @@ impl<'s> Decided<'s> {
             std::mem::take(&mut self.diff.theirs),
             &replaced.base_to_theirs,
         )?;
-        let Decided {
-            diff: Diff {
-                schemas, settings, ..
-            },
-            lineages,
-            ..
-        } = &*self;
+        let Diff {
+            schemas, settings, ..
+        } = &self.diff;
+        let lineages = &self.lineages;
         let snapshots @ [base, ours, theirs] = self.diff.snapshots;
+
+        // Choose new ids for our rows that collide with theirs.
         let mut renumbering = Renumbering::default();
         if let Some(constraints) = options.renumber {
-            let schema = &schemas.ours;
-            let base_to_ours = &here;
-            let base_to_theirs = &there;
-            renumbering = renumbering::Inputs {
+            let inputs = renumbering::Inputs {
                 constraints,
                 same_rows: options.same_rows,
                 lineages,
-                schema,
+                schema: &schemas.ours,
                 snapshots,
                 settings,
-                base_to_ours,
-                base_to_theirs,
-            }
-            .plan(plan)?;
-        }
-        let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
-            let content = |n: usize| {
-                Some((
-                    n,
-                    schema
-                        .table(&format!(
-                            "{}_content",
-                            lineages[n].ours.as_ref()?.table.name
-                        ))?
-                        .clone(),
-                ))
+                base_to_ours: &here,
+                base_to_theirs: &there,
             };
-            let unkeyed = (0..lineages.len())
-                .filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
-            let content: HashMap<_, _> = unkeyed.filter_map(content).collect();
+            renumbering = inputs.plan(plan)?;
+        }
+
+        // Take the moves out of the changes of keyless tables and of full-text documents.
+        let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
+            let mut content = HashMap::new();
+            for (n, lineage) in lineages.iter().enumerate() {
+                if replaced.is_document(n)
+                    && !replaced.keyed.contains(&n)
+                    && let Some(index) = &lineage.ours
+                    && let Some(table) = schema.table(&format!("{}_content", index.table.name))
+                {
+                    content.insert(n, table.clone());
+                }
+            }
             let may_have_moved =
                 !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
             moves::Documents {
@@ -444,13 +443,13 @@ impl<'s> Decided<'s> {
                 content,
             }
         });
-        let here = moves::Side {
+        let here = moves::MergeSide {
             snapshot: ours,
             changeset: here,
             present: Lineage::ours,
             documents: &documents[0],
         };
-        let there = moves::Side {
+        let there = moves::MergeSide {
             snapshot: theirs,
             changeset: there,
             present: Lineage::theirs,
@@ -460,15 +459,21 @@ impl<'s> Decided<'s> {
         if !plan.renumbered.is_empty() {
             moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
         }
-        for (n, lineage) in lineages.iter().enumerate().filter(|(n, _)| moves.has(*n)) {
+
+        for (n, lineage) in lineages.iter().enumerate() {
+            if !moves.has(n) {
+                continue;
+            }
             plan.with_moved_rows.push(lineage.name().to_owned());
-            let reason = replaced
-                .is_document(n)
-                .then_some(MOVED_DOCUMENT)
-                .or(moves.unmatched.contains(&n).then_some(MOVED_ROW));
-            plan.schema_conflicts.extend(
-                reason.map(|reason| tables::conflict(lineage, reason.into(), options.policy)),
-            );
+            let reason = if replaced.is_document(n) {
+                MOVED_DOCUMENT
+            } else if moves.unmatched.contains(&n) {
+                MOVED_ROW
+            } else {
+                continue;
+            };
+            plan.schema_conflicts
+                .push(tables::conflict(lineage, reason.into(), options.policy));
         }
         Ok(moves)
     }
@@ -476,12 +481,15 @@ impl<'s> Decided<'s> {
     /// Adds a conflict for each index without triggers or a rule that may no longer fit its rows.
     pub(crate) fn find_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) {
         let schema = &self.diff.schemas.ours;
-        let changes = |table: &str| {
-            [&self.edited.here, &self.edited.there]
-                .map(|side| side.contains(&table.to_ascii_lowercase()))
+        let is_edited =
+            |side: &HashSet<String>, table: &str| side.contains(&table.to_ascii_lowercase());
+        let is_edited_by_both = |table: &str| {
+            is_edited(&self.edited.here, table) && is_edited(&self.edited.there, table)
         };
-        for found @ (index, table) in &undeclared_indexes(schema, &plan.rules) {
-            // Entries whose rowids are the ids of their rows merge as those rows do.
+        for undeclared in &undeclared_indexes(schema, &plan.rules) {
+            let (index, table) = undeclared;
+            // Entries whose rowids are the ids of their rows merge as those rows do, so only an
+            // index with another key is at risk.
             let has_key_column = schema
                 .table(index)
                 .is_some_and(|index| has_keyword(&index.sql, "unindexed"));
@@ -489,12 +497,13 @@ impl<'s> Decided<'s> {
                 .as_ref()
                 .and_then(|table| schema.table(table))
                 .filter(|table| has_key_column || table.rowid_alias.is_none());
-            let is_merged = table.is_some_and(|table| {
-                changes(&table.name) == [true; 2] && changes(index) == [true; 2]
-            });
-            let has_moved = !plan.renumbered.is_empty() && changes(index)[0];
-            plan.schema_conflicts
-                .extend((has_moved || is_merged).then(|| undeclared_index(found, policy)));
+            let is_merged = table
+                .is_some_and(|table| is_edited_by_both(&table.name) && is_edited_by_both(index));
+            let has_moved = !plan.renumbered.is_empty() && is_edited(&self.edited.here, index);
+            if has_moved || is_merged {
+                plan.schema_conflicts
+                    .push(undeclared_index(undeclared, policy));
+            }
         }
     }
 

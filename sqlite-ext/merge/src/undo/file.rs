@@ -23,7 +23,7 @@ use crate::schema_cache::schema_of;
 use crate::sides::Sides;
 
 /// The offset in the database header of the number of reserved bytes in each page.
-const RESERVED_BYTES: usize = 20;
+const RESERVED_BYTES_OFFSET: usize = 20;
 
 fn refuse<T>(file: &Path, reason: &str) -> Result<T> {
     Err(MergeError::UnsafeFile {
@@ -44,24 +44,18 @@ pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
             store.path().display()
         )));
     };
-    // A copy of a store still has the path of the original's file.
-    let beside = store.path().with_extension("");
-    let resolved = |path: &Path| store.disk().resolve(path).ok();
-    let other_store = resolved(&file.with_added_extension("maniac"))
-        .filter(|own| Some(own) != resolved(store.path()).as_ref());
-    let other_file = resolved(&beside).filter(|own| {
-        *own != file && beside != store.path() && beside.file_name() == file.file_name()
-    });
-    if other_store.or(other_file).is_some() {
+    // A copy of a store still has the path of the original's file, and must not change that file.
+    if may_be_copy(store, &file) {
         return Err(MergeError::BadArgument(format!(
             "nothing changed, because {} is not the store beside {}, and may be a copy. Name the file to change",
             store.path().display(),
             file.display()
         )));
     }
-    let head = store.newest_snapshot(BranchId::MAIN)?.1;
+
+    let (_, head) = store.newest_snapshot(BranchId::MAIN)?;
     if head.page_count() > 0
-        && head.page(PageNo(1)).map_err(ConnectionError::from)?[RESERVED_BYTES] > 0
+        && head.page(PageNo(1)).map_err(ConnectionError::from)?[RESERVED_BYTES_OFFSET] > 0
     {
         return refuse(
             &file,
@@ -79,6 +73,20 @@ pub fn writable_file(store: &Arc<Store>) -> Result<PathBuf> {
     Ok(file)
 }
 
+/// Returns true if the followed file has another store beside it, or this store lies beside
+/// another file of the same name.
+fn may_be_copy(store: &Store, file: &Path) -> bool {
+    let resolved = |path: &Path| store.disk().resolve(path).ok();
+    let has_other_store = resolved(&file.with_added_extension("maniac"))
+        .is_some_and(|store_of_file| Some(store_of_file) != resolved(store.path()));
+    let beside = store.path().with_extension("");
+    let has_other_file = resolved(&beside).is_some_and(|file_of_store| {
+        file_of_store != file && beside != store.path() && beside.file_name() == file.file_name()
+    });
+    has_other_store || has_other_file
+}
+
+/// Fails if the file's application uses locks that this SQLite would not see.
 fn check_locking(store: &Store, file: &Path) -> Result<()> {
     for (suffix, is_directory) in [(".lock", true), ("-tshm", false)] {
         let mut beside = file.to_owned();
@@ -111,16 +119,29 @@ fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
                     &format!("its index {name} needs an extension that is not loaded ({error})"),
                 );
             }
-            statement => drop(statement?),
+            Err(error) => return Err(error.into()),
+            Ok(_) => {}
         }
     }
     Ok(())
 }
 
-/// Returns the numbers that change with another connection's commits, and with the schema.
-fn cookies(db: &Connection) -> rusqlite::Result<(i64, i64)> {
-    let read = |name| db.pragma_query_value(Some("main"), name, |row| row.get(0));
-    Ok((read("data_version")?, read("schema_version")?))
+/// The numbers that show whether a file has changed.
+#[derive(Clone, Copy, PartialEq)]
+struct Cookies {
+    /// Changes with each commit of another connection.
+    data_version: i64,
+    schema_version: i64,
+}
+
+impl Cookies {
+    fn read(db: &Connection) -> rusqlite::Result<Cookies> {
+        let read = |name| db.pragma_query_value(Some("main"), name, |row| row.get(0));
+        Ok(Cookies {
+            data_version: read("data_version")?,
+            schema_version: read("schema_version")?,
+        })
+    }
 }
 
 impl Undo {
@@ -139,16 +160,18 @@ impl Undo {
         let policy = self.options.policy;
         let _foreign_keys = self.enforce_foreign_keys(db)?;
         let guard = &SettingsGuard::new(db)?;
-        let current = || {
+        let plan_current_state = || {
             check_indexes(db, &file)?;
             catch_up()?;
             Sides::of_undo(self.source(), &main.head()?, &self.options)
         };
+
         let mut is_optimistic = policy == Policy::Abort;
         let mut locked = Duration::ZERO;
         loop {
-            let before = cookies(db)?;
-            let mut sides = current()?;
+            // Plan without the write lock, so that the application need not wait.
+            let before = Cookies::read(db)?;
+            let mut sides = plan_current_state()?;
             let plan = sides.prepared.as_ref().expect("an undo has a plan");
             if planned(plan, policy).rolled_back || !plan.source_changed {
                 // The check ends before it writes, so it needs no write lock.
@@ -158,16 +181,22 @@ impl Undo {
                     atomic: Atomic::begin(db, main.vfs, false)?,
                     sides,
                 };
-                return Ok((check.run(policy)?.0, locked));
+                let (merged, _) = check.run(policy)?;
+                return Ok((merged, locked));
             }
+
+            // Take the lock. If the file has changed since, plan again under the lock, unless the
+            // plan compares every value that it overwrites.
             check_locking(&main.store, &file)?;
             let atomic = Atomic::begin(db, main.vfs, true)?;
             let start = Instant::now();
-            let now = cookies(db)?;
-            let is_usable =
-                now == before || (is_optimistic && now.1 == before.1 && plan.checks_every_write());
+            let now = Cookies::read(db)?;
+            let is_usable = now == before
+                || (is_optimistic
+                    && now.schema_version == before.schema_version
+                    && plan.checks_every_write());
             if !is_usable {
-                sides = current()?;
+                sides = plan_current_state()?;
             }
             let mut check = Check {
                 db,
@@ -181,8 +210,11 @@ impl Undo {
                 check.atomic.commit()?;
             }
             locked += start.elapsed();
+
             // The conflict of an outdated plan may be none, as when a keyless row's rowid is taken.
-            if !(merged.applied.rolled_back && is_usable && now != before) {
+            // So try again, and this time accept only a current plan.
+            let was_outdated = is_usable && now != before;
+            if !(merged.applied.rolled_back && was_outdated) {
                 return Ok((merged, locked));
             }
             is_optimistic = false;

@@ -81,10 +81,9 @@ pub(crate) fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec
             let old_ids = ids.iter().copied().map(Some).collect();
             tracer.follow(&Node::stored(before), &Node::stored(later), old_ids)
         };
-        for (&old, later_ids) in ids
-            .iter()
-            .zip(follow(after)?.into_iter().zip(follow(ours)?))
-        {
+        let ids_after = follow(after)?;
+        let our_ids = follow(ours)?;
+        for (&old, later_ids) in ids.iter().zip(ids_after.into_iter().zip(our_ids)) {
             if let (None, Some(new)) = later_ids {
                 returned.push(Renumbered {
                     table: table.name.clone(),
@@ -138,7 +137,7 @@ pub(crate) fn replaced_rows(
 ) -> Result<Vec<Conflict>> {
     let mut conflicts = Vec::new();
     for (table, ids) in updated {
-        // A row that has only moved is under its later id already.
+        // A row that has only moved is under its later id already, so it is no candidate.
         let moved_to = BTreeSet::from_iter(moves.of(table).values().copied());
         let (Some(earlier), Some(later)) = (
             RowsById::open(before, table)?,

@@ -42,6 +42,7 @@ impl Undo {
         let Ok(fields) = serde_json::from_str::<Map<String, Value>>(json) else {
             return invalid(USAGE);
         };
+
         let mut scope = Scope::default();
         let mut checks_foreign_keys = true;
         let mut versions = None;
@@ -69,19 +70,24 @@ impl Undo {
                 }
             }
         }
+
         let mut options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
         let is_of_file =
             branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
         if versions.is_some() == merged.is_some() {
             return invalid(USAGE);
-        } else if merged.is_some() && !is_of_file {
+        }
+        if merged.is_some() && !is_of_file {
             return invalid("this branch follows no file: use maniac_merge");
-        } else if scope.key.is_some() && scope.table.is_none() {
+        }
+        if scope.key.is_some() && scope.table.is_none() {
             return invalid("a key needs its table");
         }
-        let reverted = versions
-            .map(|versions| reverted(branch, &versions, &options))
-            .transpose()?;
+
+        let reverted = match versions {
+            Some(versions) => Some(reverted(branch, &versions, &options)?),
+            None => None,
+        };
         if is_of_file
             && reverted
                 .as_ref()
@@ -132,6 +138,7 @@ impl Undo {
         Ok((merged, relations::diff(&ours, &draft, None)?))
     }
 
+    /// Turns the enforcement of foreign keys on or off as requested, until the result is dropped.
     pub(super) fn enforce_foreign_keys<'c>(&self, db: &'c Connection) -> Result<Settings<'c>> {
         Ok(Settings::set(
             db,
@@ -143,11 +150,10 @@ impl Undo {
     }
 
     pub(super) fn source(&self) -> Incoming<'_> {
-        self.reverted
-            .as_ref()
-            .map_or(Incoming::Branch(&self.merged), |[before, after]| {
-                Incoming::Revert { before, after }
-            })
+        match &self.reverted {
+            Some([before, after]) => Incoming::Revert { before, after },
+            None => Incoming::Branch(&self.merged),
+        }
     }
 }
 
@@ -186,23 +192,22 @@ fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snaps
         }
         return confirmed([before, after], branch, options);
     }
-    let at = Version(versions.parse().unwrap_or(0));
-    match (at.0 > 0)
-        .then(|| store.snapshot(*id, at))
-        .transpose()?
-        .filter(|after| after.version() == at)
-    {
-        Some(after) => confirmed(
-            [store.snapshot(*id, Version(at.0 - 1))?, after],
-            branch,
-            options,
-        ),
-        None => invalid(format!(
-            "version {versions} is not a transaction of this branch; maniac_log lists them"
-        )),
+
+    let version = Version(versions.parse().unwrap_or(0));
+    if version.0 > 0 {
+        // The snapshot is an older one if the version belongs to another branch.
+        let after = store.snapshot(*id, version)?;
+        if after.version() == version {
+            let before = store.snapshot(*id, Version(version.0 - 1))?;
+            return confirmed([before, after], branch, options);
+        }
     }
+    invalid(format!(
+        "version {versions} is not a transaction of this branch; maniac_log lists them"
+    ))
 }
 
+/// Returns the two snapshots, unless a resync lies between them that the caller has not confirmed.
 fn confirmed(
     [before, after]: [Snapshot; 2],
     branch: &Branch,

@@ -46,17 +46,20 @@ impl ReusedIds {
         let db = to_snapshot(theirs)?;
         let schema = schema_of(theirs)?;
         let constraints = constraints::read(&db, theirs, rules)?;
+
         let mut taken = BTreeMap::<&str, Vec<_>>::new();
-        for (table, id) in plan.reused_ids.iter() {
+        for (table, id) in &plan.reused_ids {
             taken.entry(table).or_default().push(*id);
         }
-        // An id that is a foreign key follows its parent.
+        // An id that is a foreign key follows its parent, so it needs no treatment of its own.
         taken.retain(|table, _| {
             schema
                 .table(table)
                 .and_then(|table| id_column(table))
                 .is_some_and(|id| constraints.foreign_keys.iter().all(|key| key.child != id))
         });
+
+        // Where renumbering is allowed, move the rows above all ids that any version has used.
         let renumbers = |table: &str| options.renumbers == Renumbers::All || rules.renumbers(table);
         for (table, ids) in taken.iter().filter(|(table, _)| renumbers(table)) {
             let [before, here, there] =
@@ -64,16 +67,19 @@ impl ReusedIds {
             let (before, Some(here), Some(there)) = (before?, here?, there?) else {
                 continue;
             };
-            let unused = (before
-                .map_or(Ok(0), |rows| rows.last_id())?
-                .max(here.last_id()?)
-                .max(there.last_id()?)..=i64::MAX)
-                .skip(1);
+            let last_of_base = match before {
+                Some(rows) => rows.last_id()?,
+                None => 0,
+            };
+            let last_id = last_of_base.max(here.last_id()?).max(there.last_id()?);
+            let unused = (last_id..=i64::MAX).skip(1);
             for (old, new) in ids.iter().zip(unused) {
                 reused.new_ids.insert(table, *old, new);
             }
         }
         *theirs = relocated(theirs, &reused.new_ids, rules)?;
+
+        // Note the other tables, for which the conflicts advise the rule.
         for (table, ids) in taken.iter_mut().filter(|(table, _)| !renumbers(table)) {
             let (Some(here), Some(there)) =
                 (RowsById::open(ours, table)?, RowsById::open(theirs, table)?)
@@ -82,27 +88,35 @@ impl ReusedIds {
             };
             // An equal row was probably restored before, so it is no reason to advise the rule.
             for id in std::mem::take(ids) {
-                ids.extend((here.record(id)? != there.record(id)?).then_some(id));
+                if here.record(id)? != there.record(id)? {
+                    ids.push(id);
+                }
             }
-            reused
-                .undeclared
-                .extend((!ids.is_empty()).then(|| table.to_string()));
+            if !ids.is_empty() {
+                reused.undeclared.insert(table.to_string());
+            }
         }
+
         let scope = options.scope.get_or_insert_default();
         scope.has_new_ids = !reused.new_ids.is_empty();
-        if let Some((key, row)) = scope.key.as_mut().zip(reused.new_ids.rows().next()) {
+        if let Some(key) = &mut scope.key
+            && let Some(row) = reused.new_ids.rows().next()
+        {
             *key = row.new.to_string();
         }
+
+        // Report the columns and indexes that may hold the ids, but would not follow them.
         if !scope.ignores_foreign_keys {
             reused.find_references(&db, &schema, &constraints, &taken)?;
         }
-        let indexes = undeclared_indexes(&schema, rules).into_iter();
-        let written = indexes.filter(|(name, _)| {
-            !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name)
-        });
-        reused
-            .conflicts
-            .extend(written.map(|index| undeclared_index(&index, options.policy)));
+        for undeclared in undeclared_indexes(&schema, rules) {
+            let (name, _) = &undeclared;
+            if !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name) {
+                reused
+                    .conflicts
+                    .push(undeclared_index(&undeclared, options.policy));
+            }
+        }
         Ok(reused)
     }
 
@@ -142,16 +156,16 @@ impl ReusedIds {
                     object_key("column", &column.name),
                     Some(reason),
                 );
-                self.conflicts.extend(
-                    db.prepare(&sql)?.exists([])?.then(|| {
-                        conflict.advising(&target, &Rule::References(parent.name.clone()))
-                    }),
-                );
+                if db.prepare(&sql)?.exists([])? {
+                    let rule = Rule::References(parent.name.clone());
+                    self.conflicts.push(conflict.advising(&target, &rule));
+                }
             }
         }
         Ok(())
     }
 
+    /// Adds the conflicts to a plan, and advises the rule 'renumber' where it is missing.
     pub(crate) fn add_to(&self, plan: &mut MergePlan) {
         plan.schema_conflicts.extend(self.conflicts.iter().cloned());
         let is_insert = |conflict: &&mut Conflict| {

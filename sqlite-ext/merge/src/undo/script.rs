@@ -24,10 +24,13 @@ use crate::sides::Sides;
 use crate::spool::{Spool, each};
 use crate::virtual_tables::index_step::IndexStep;
 
+/// A script checks a condition by writing it to this table, whose constraint then ends the
+/// transaction with a message.
 const CHECK_TABLE: &str = "CREATE TEMP TABLE maniac_check(
     changed_rows CONSTRAINT \"a row has changed since this script was made\" CHECK (changed_rows = 1),
     same_schema CONSTRAINT \"the schema has changed since this script was made\" CHECK (same_schema),
     orphans CONSTRAINT \"a foreign key would be violated\" CHECK (orphans = 0))";
+/// The start of a statement that makes such a check.
 const CHECK: &str = "UPDATE OR ROLLBACK maniac_check SET";
 
 /// The lines before and after those of the rows.
@@ -59,6 +62,7 @@ impl Undo {
         if policy == Policy::Theirs {
             plan.numbers.append(&mut plan.conflicting_numbers);
         }
+
         let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
         let is_empty = changes.rows() == 0
             && plan.touched_tables().is_empty()
@@ -67,6 +71,7 @@ impl Undo {
         if is_empty && !applied.rolled_back {
             applied.refuse_empty_undo();
         }
+
         let lines: Rows = if applied.rolled_back {
             Box::new(std::iter::empty())
         } else {
@@ -116,24 +121,23 @@ fn row_lines(
             Err(error) => return vec![Err(error)],
         };
         each(&piece, |header, change| {
-            let rowids = rowids.as_ref().filter(|_| change.op == Op::Insert);
-            lines.push(
-                rowids
-                    .map_or(Ok(None), |rowids| rowids.of(&header, change.keyed()))
-                    .map(|rowid| {
-                        let meaning = rowid.map_or(*meaning, NewValues::Restored);
-                        row_line(
-                            &row_sql(&columns(&tables, &header), &header, &change, meaning),
-                            change.op,
-                        )
-                    }),
-            );
+            let rowid = match &rowids {
+                Some(rowids) if change.op == Op::Insert => rowids.of(&header, change.keyed()),
+                _ => Ok(None),
+            };
+            let line = rowid.map(|rowid| {
+                let meaning = rowid.map_or(*meaning, NewValues::Restored);
+                let sql = row_sql(&columns(&tables, &header), &header, &change, meaning);
+                row_line(&sql, change.op)
+            });
+            lines.push(line);
         })
         .expect("a spool holds whole changes");
         lines
     })
 }
 
+/// Returns the line for a change. An UPDATE or a DELETE must change exactly one row.
 fn row_line(sql: &str, op: Op) -> String {
     if op == Op::Insert {
         format!("; {sql}")
@@ -146,6 +150,7 @@ fn literal(text: &str) -> String {
     sql_literal(&Value::text(text))
 }
 
+/// Builds the frame. Fails if the plan overwrites data that a script could not compare first.
 fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
     let raw = plan
         .indexes
@@ -158,6 +163,8 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
              writes. Apply it instead"
         )));
     }
+
+    // Begin the transaction, and check by its length that the schema is unchanged.
     let mut touched = plan.touched_tables();
     touched.extend(plan.conflicting.tables());
     let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
@@ -175,6 +182,8 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
             "INSERT OR ROLLBACK INTO maniac_check SELECT 1, total(length(sql)) = {length}, 0 FROM main.sqlite_master"
         ),
     ];
+
+    // Note the rows that violate a foreign key already, so that only new ones fail the script.
     let [create_triggers, mut tail] = plan.temp_triggers();
     let checks_keys = checks_foreign_keys
         && plan
@@ -184,8 +193,12 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
             .any(|table| has_keyword(&table.sql, "references"));
     let orphans =
         "SELECT \"table\", rowid, parent, count(*) FROM pragma_foreign_key_check GROUP BY 1, 2, 3";
-    head.extend(checks_keys.then(|| format!("CREATE TEMP TABLE maniac_orphans AS {orphans}")));
-    // SQL cannot turn triggers off. They are recreated in their order, which is that of their firing.
+    if checks_keys {
+        head.push(format!("CREATE TEMP TABLE maniac_orphans AS {orphans}"));
+    }
+
+    // SQL cannot turn triggers off, so drop them. They are recreated in their order, which is that
+    // of their firing.
     let mut triggers = Vec::new();
     for trigger in ours
         .rows
@@ -201,10 +214,11 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
             "DROP TRIGGER main.{}",
             quote_identifier(&trigger.name)
         ));
-        triggers.extend(
-            (!plan.changes_schema() || plan.objects.iter().any(|object| object.sql == sql))
-                .then_some(sql),
-        );
+        let survives =
+            !plan.changes_schema() || plan.objects.iter().any(|object| object.sql == sql);
+        if survives {
+            triggers.push(sql);
+        }
     }
     head.extend(create_triggers);
     if !plan.statements.is_empty() {
@@ -216,6 +230,8 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         );
         head.push("PRAGMA legacy_alter_table = OFF".into());
     }
+
+    // After the rows, create the missing objects and the triggers, and check the foreign keys.
     let is_kept = |sql: &str| {
         let mut rows = ours
             .rows
@@ -237,8 +253,10 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         tail.push("DROP TABLE temp.maniac_orphans".into());
     }
     tail.extend(["DROP TABLE temp.maniac_check".into(), "COMMIT;".into()]);
+
     for line in head.iter_mut().chain(&mut tail) {
-        // SQLite would store the line break as a part of these definitions.
+        // SQLite would store the line break as a part of these definitions, so a statement that
+        // does nothing follows them on the same line.
         let is_stored = ["CREATE TABLE", "CREATE INDEX", "CREATE UNIQUE"]
             .iter()
             .any(|start| line.starts_with(start));
@@ -272,11 +290,11 @@ fn settings(plan: &MergePlan) -> Vec<String> {
             IndexStep::Write | IndexStep::Reread | IndexStep::RebuildAfterConflicts => continue,
         });
     }
-    for (table, counter) in plan
-        .counters
-        .iter()
-        .filter_map(|(table, counter)| Some((literal(table), (*counter)?)))
-    {
+    for (table, counter) in &plan.counters {
+        let Some(counter) = counter else {
+            continue;
+        };
+        let table = literal(table);
         let sequence = "main.sqlite_sequence";
         lines.push(format!(
             "INSERT INTO {sequence} SELECT {table}, 0 WHERE {table} NOT IN (SELECT name FROM {sequence})"

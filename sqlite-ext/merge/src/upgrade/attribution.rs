@@ -31,16 +31,17 @@ pub(crate) fn base_value<'v>(
     edits: [Option<&'v Edit>; 2],
     is_exact: bool,
 ) -> Option<&'v Cell> {
-    let ends = |side: usize| {
-        edits[side].map_or([None; 2], |edit| {
-            [&edit.before, &edit.after].map(|row| row.as_ref()?.get(name))
-        })
-    };
-    let is_unconverted = |side: usize| ends(side)[1] == Some(values[side]);
-    match edits.map(|edit| edit.map(|edit| edit.columns.contains(name))) {
-        [Some(true), Some(true)] => ends(OURS)[0].filter(|old| {
+    let before = |side: usize| edits[side]?.before.as_ref()?.get(name);
+    let after = |side: usize| edits[side]?.after.as_ref()?.get(name);
+    // True if the side's upgrade has left the value as its last edit had written it.
+    let is_unconverted = |side: usize| after(side) == Some(values[side]);
+
+    // For each side: `None` if it has not edited the row, and else whether it edited this column.
+    let has_edited = edits.map(|edit| edit.map(|edit| edit.columns.contains(name)));
+    match has_edited {
+        [Some(true), Some(true)] => before(OURS).filter(|old| {
             is_exact
-                && ends(THEIRS)[0] == Some(old)
+                && before(THEIRS) == Some(old)
                 && is_unconverted(OURS)
                 && is_unconverted(THEIRS)
         }),
@@ -54,6 +55,14 @@ pub(crate) fn base_value<'v>(
     }
 }
 
+/// How a row of a new table refers to a row that its side has inserted.
+#[derive(Clone, Copy, PartialEq)]
+enum NewParent {
+    InKey,
+    OutsideKey,
+}
+
+/// Derives the rows of one table.
 pub(crate) struct Attribution<'u> {
     table: &'u Comparison<'u>,
     /// The side that loses a conflict.
@@ -81,12 +90,16 @@ impl<'u> Attribution<'u> {
                 edits: [None, None],
             } = versions
             {
-                let differing =
-                    (0..ours.values.len()).filter(|n| ours.values[*n] != theirs.values[*n]);
-                differing.for_each(|n| *independent.entry(n).or_default() += 1);
+                for n in 0..ours.values.len() {
+                    if ours.values[n] != theirs.values[n] {
+                        *independent.entry(n).or_default() += 1;
+                    }
+                }
             }
             Ok(())
         })?;
+
+        // Count only as many rows as it takes to see whether a column differs in all unedited ones.
         let Upgrades { sides, schema, .. } = table.upgrades;
         let max = independent.values().max().unwrap_or(&0);
         let edited = [OURS, THEIRS]
@@ -94,9 +107,10 @@ impl<'u> Attribution<'u> {
             .filter_map(|side| table.edits(*side))
             .map(Edits::len)
             .sum::<usize>() as u64;
-        let rows = schema.table(&table.layout.table).map_or(Ok(0), |table| {
-            count_rows(&sides[OURS].snapshot, table, max + edited + 1)
-        })?;
+        let rows = match schema.table(&table.layout.table) {
+            Some(table) => count_rows(&sides[OURS].snapshot, table, max + edited + 1)?,
+            None => 0,
+        };
         Ok(Attribution {
             table,
             loser,
@@ -114,7 +128,7 @@ impl<'u> Attribution<'u> {
         versions: &Versions<'u>,
     ) -> Result<Option<Row>> {
         let Comparison { upgrades, layout } = self.table;
-        let listed = self.conflicts.len();
+        let conflicts_before = self.conflicts.len();
         let heads = self.table.read(&upgrades.heads, key)?;
         let edits = versions.edits;
         let is_inserted = edits.iter().flatten().any(|edit| edit.before.is_none());
@@ -124,27 +138,32 @@ impl<'u> Attribution<'u> {
             }
             _ if is_inserted => None,
             // The upgrade has derived the row from a new one, which it must follow to another id.
-            _ if let Some(is_in_key) = self.new_parent(versions) => {
-                if !is_in_key {
+            // So it counts as new too.
+            _ if let Some(parent) = self.new_parent(versions) => {
+                if parent == NewParent::OutsideKey {
                     self.report_rows(&heads, UNMATCHED);
                 }
                 None
             }
             [Some(ours), Some(theirs)] => Some(self.shared([ours, theirs], edits, &heads)),
             // Counters need the row to know that both sides have deleted the same one.
-            [None, None] => edits[THEIRS]
-                .and(edits[OURS])
-                .and_then(|edit| edit.before.as_ref())
-                .map(|row| {
+            [None, None] => {
+                if let [Some(our_edit), Some(_)] = edits
+                    && let Some(row) = &our_edit.before
+                {
                     let values = layout
                         .columns
                         .iter()
                         .map(|name| row.get(name).cloned().unwrap_or(Value::Integer(0)));
-                    Row {
+                    Some(Row {
                         layout: layout.clone(),
                         values: values.collect(),
-                    }
-                }),
+                    })
+                } else {
+                    None
+                }
+            }
+            // Only one side has the row.
             rows => match edits {
                 [Some(_), None] => rows[THEIRS].clone(),
                 [None, Some(_)] => rows[OURS].clone(),
@@ -162,54 +181,58 @@ impl<'u> Attribution<'u> {
                 }
             },
         };
-        if self.conflicts.len() == listed && (base.is_none() || !heads.contains(&None)) {
+
+        if self.conflicts.len() == conflicts_before && (base.is_none() || !heads.contains(&None)) {
             self.report(&heads, &self.table.stale_columns(key, versions), STALE);
         }
         Ok(base)
     }
 
-    /// If a row of a new table refers to a row that its side has inserted, returns whether its key does.
-    fn new_parent(&self, versions: &Versions<'_>) -> Option<bool> {
-        let Comparison {
-            upgrades: Upgrades { sides, schema, .. },
-            layout,
-        } = self.table;
-        let rows = sides
-            .iter()
-            .zip(&versions.upgraded)
-            .filter(|(side, _)| side.created.contains(&layout.table));
-        let columns = rows.flat_map(|row| (0..layout.columns.len()).map(move |n| (row, n)));
-        columns
-            .filter_map(|((side, row), n)| {
-                let edits = side.edits.get(&(
-                    schema.table(layout.parents[n].as_ref()?)?.name.clone(),
-                    false,
-                ))?;
-                edits
-                    .get(&encoded([&row.as_ref()?.values[n]]))?
-                    .before
-                    .is_none()
-                    .then(|| layout.key.contains(&n))
-            })
-            .max()
+    /// Returns `None` unless a row of a new table refers to a row that its side has inserted.
+    fn new_parent(&self, versions: &Versions<'_>) -> Option<NewParent> {
+        let Upgrades { sides, schema, .. } = self.table.upgrades;
+        let layout = &self.table.layout;
+        let mut new_parent = None;
+        for (side, row) in sides.iter().zip(&versions.upgraded) {
+            let Some(row) = row else {
+                continue;
+            };
+            if !side.created.contains(&layout.table) {
+                continue;
+            }
+            for n in 0..layout.columns.len() {
+                if let Some(parent) = &layout.parents[n]
+                    && let Some(parent) = schema.table(parent)
+                    && let Some(edits) = side.edits.get(&(parent.name.clone(), false))
+                    && let Some(edit) = edits.get(&encoded([&row.values[n]]))
+                    && edit.before.is_none()
+                {
+                    if layout.key.contains(&n) {
+                        return Some(NewParent::InKey);
+                    }
+                    new_parent = Some(NewParent::OutsideKey);
+                }
+            }
+        }
+        new_parent
     }
 
+    /// Returns false if an edit of either side may be a step of an upgrade.
     fn is_exact(&self) -> bool {
         !self.table.upgrades.sides.iter().any(|side| side.is_mixed)
     }
 
+    /// Returns the base of a row that both upgrades have, and reports the columns that are unknown.
     fn shared(
         &mut self,
         rows: [&Row; 2],
         edits: [Option<&Edit>; 2],
         heads: &[Option<Row>; 2],
     ) -> Row {
-        let Comparison {
-            upgrades: Upgrades {
-                rules, counters, ..
-            },
-            layout,
-        } = self.table;
+        let Upgrades {
+            rules, counters, ..
+        } = self.table.upgrades;
+        let layout = &self.table.layout;
         let mut base = heads[self.loser]
             .as_ref()
             .unwrap_or(rows[self.loser])
@@ -221,6 +244,7 @@ impl<'u> Attribution<'u> {
             let now = heads
                 .each_ref()
                 .map(|head| head.as_ref().map(|head| &head.values[n]));
+            // A column with other inputs is explained only by an edit of that very column.
             let edits = edits.map(|edit| {
                 edit.filter(|edit| {
                     edit.columns.contains(name) || !self.independent.contains_key(&n)
@@ -228,20 +252,23 @@ impl<'u> Attribution<'u> {
             });
             let by_rule = || {
                 let winner = winner(rule?, values, &Collation::Binary)?;
-                // An edit after the upgrade takes precedence.
-                Some(
-                    values[if now[1 - winner] == Some(values[1 - winner]) {
-                        1 - winner
-                    } else {
-                        winner
-                    }],
-                )
+                // The base gets the losing value, unless its side has edited it after the upgrade.
+                // That edit takes precedence.
+                let loser = 1 - winner;
+                let is_unedited = now[loser] == Some(values[loser]);
+                Some(if is_unedited {
+                    values[loser]
+                } else {
+                    values[winner]
+                })
             };
-            // Equal increments would count as one.
+            // A value on which the sides agree can be the base, except in a counter, where equal
+            // increments would count as one.
             let is_counter = rule == Some(&Rule::Sum) || counters.has(&layout.table, name);
             let equal = [values.map(Some), now]
                 .into_iter()
-                .find_map(|[ours, theirs]| ours.filter(|_| ours == theirs && !is_counter));
+                .filter(|[ours, theirs]| ours == theirs && !is_counter)
+                .find_map(|[ours, _]| ours);
             match base_value(name, values, edits, self.is_exact())
                 .or(equal)
                 .or_else(by_rule)
@@ -250,6 +277,8 @@ impl<'u> Attribution<'u> {
                 None => unknown.push(n),
             }
         }
+
+        // A column that differs in all unedited rows is probably generated, so advise a rule.
         let generated = unknown.iter().filter(|n| {
             self.independent.get(n) >= Some(&self.unedited_rows) && layout.parents[**n].is_none()
         });
@@ -267,6 +296,7 @@ impl<'u> Attribution<'u> {
         base
     }
 
+    /// Adds a conflict about whole rows.
     pub(crate) fn report_rows(&mut self, rows: &[Option<Row>; 2], reason: &str) {
         self.report(
             rows,
@@ -275,17 +305,17 @@ impl<'u> Attribution<'u> {
         );
     }
 
+    /// Adds and returns a conflict about some columns, unless there are none, or no row.
     fn report(
         &mut self,
         rows: &[Option<Row>; 2],
         columns: &[usize],
         reason: &str,
     ) -> Option<&mut Conflict> {
-        let row = rows
-            .iter()
-            .flatten()
-            .next()
-            .filter(|_| !columns.is_empty())?;
+        if columns.is_empty() {
+            return None;
+        }
+        let row = rows.iter().flatten().next()?;
         let [current, new] = rows
             .each_ref()
             .map(|row| row.as_ref().map(|row| row.json(columns.iter().copied())));

@@ -13,7 +13,7 @@ use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENAB
 
 use super::attribution::{Attribution, UNATTRIBUTED};
 use super::comparison::{Comparison, Upgrades};
-use super::edits::{Side, targets};
+use super::edits::{UpgradedSide, targets};
 use super::row::Layout;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
@@ -28,7 +28,7 @@ use crate::virtual_tables::triggers::feeds;
 /// `advised` is the side whose generated values, such as times, the conflicts suggest keeping.
 pub(crate) fn upgraded_base(
     base: &Snapshot,
-    sides: [Side; 2],
+    sides: [UpgradedSide; 2],
     rules: &Rules,
     policy: Policy,
     advised: Policy,
@@ -43,14 +43,13 @@ pub(crate) fn upgraded_base(
         db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, false)?;
         db.pragma_update(None, "ignore_check_constraints", true)?;
+        let header = Settings::read(base)?.header;
         db.pragma_update(
             None,
             "application_id",
-            Settings::read(base)?
-                .header
-                .get("application_id")
-                .unwrap_or(&0),
+            header.get("application_id").unwrap_or(&0),
         )?;
+
         let mut builder = Builder {
             db,
             upgrades,
@@ -61,16 +60,17 @@ pub(crate) fn upgraded_base(
             conflicts: &mut conflicts,
         };
         builder.write_rows()?;
-
         builder.restore_objects()
     })?;
     Ok((draft, conflicts))
 }
 
+/// Turns a draft of our upgraded state into the upgraded base.
 struct Builder<'b> {
     db: &'b Connection,
     upgrades: &'b Upgrades<'b>,
     old: &'b Connection,
+    /// The schema of the stored base, to which `old` is connected.
     old_schema: &'b Schema,
     loser: usize,
     advised: Policy,
@@ -80,8 +80,9 @@ struct Builder<'b> {
 impl Builder<'_> {
     fn write_rows(&mut self) -> Result<()> {
         let upgrades @ Upgrades { schema, sides, .. } = self.upgrades;
+
+        // Find the tables in which the base may differ from our upgraded state.
         let mut names = targets(&upgrades.differences);
-        let mut stale_indexes = BTreeSet::new();
         names.extend(sides[OURS].edits.keys().cloned());
         let computed = sides[OURS]
             .computed
@@ -92,11 +93,13 @@ impl Builder<'_> {
                 .filter(|table| table.kind == TableKind::Ordinary)
                 .map(|table| (table.name.clone(), false)),
         );
+
         let their_schema = schema_of(&sides[THEIRS].snapshot)?;
-        for (name, null_key) in names
-            .into_iter()
-            .filter(|(name, _)| their_schema.table(name).is_some())
-        {
+        let mut stale_indexes = BTreeSet::new();
+        for (name, null_key) in names {
+            if their_schema.table(&name).is_none() {
+                continue;
+            }
             let target = Target {
                 table: &name,
                 null_key,
@@ -123,13 +126,11 @@ impl Builder<'_> {
                     stale_indexes.insert(of);
                     if name == format!("{of}_content") {
                         // The merge recomputes the documents of an index that follows a table.
-                        self.derive(
-                            comparison,
-                            schema
-                                .tables
-                                .iter()
-                                .any(|table| feeds(schema, upgrades.rules, table, of)),
-                        )?;
+                        let is_recomputed = schema
+                            .tables
+                            .iter()
+                            .any(|table| feeds(schema, upgrades.rules, table, of));
+                        self.derive(comparison, is_recomputed)?;
                     }
                 }
                 TableKind::Shadow { of } => {
@@ -141,11 +142,12 @@ impl Builder<'_> {
                 _ => self.derive(comparison, false)?,
             }
         }
+
         for index in stale_indexes.into_iter().map(|name| quote_identifier(name)) {
             self.db
                 .execute_batch(&format!("INSERT INTO {index}({index}) VALUES ('rebuild')"))?;
         }
-        // Without a counter in the base, the larger one of the two sides wins.
+        // Remove the counters. Without one in the base, the larger one of the two sides wins.
         if schema.table("sqlite_sequence").is_some() {
             self.db.execute_batch("DELETE FROM sqlite_sequence")?;
         }
@@ -164,27 +166,32 @@ impl Builder<'_> {
             && !shadows.any(|shadow| sides.iter().any(|side| side.written.contains(&shadow.name)))
     }
 
+    /// Takes the rows in question from `source`.
     fn copy(&self, table: &Comparison<'_>, source: &Connection) -> Result<()> {
         table.each_key(&mut |key, _| {
             table.layout.delete(self.db, key)?;
-            table
-                .layout
-                .read(source, key)?
-                .map_or(Ok(()), |row| row.insert(self.db).map(drop))
+            if let Some(row) = table.layout.read(source, key)? {
+                row.insert(self.db)?;
+            }
+            Ok(())
         })
     }
 
+    /// Derives the rows in question from the edits. If the merge recomputes the table's rows, one
+    /// with a conflict is left out instead.
     fn derive(&mut self, table: &Comparison<'_>, is_recomputed: bool) -> Result<()> {
         let db = self.db;
         let mut attribution = Attribution::new(table, self.loser, self.advised)?;
-        // Unique values may move between rows.
+        // Unique values may move between rows, so delete all before inserting any.
         table.each_key(&mut |key, _| table.layout.delete(db, key))?;
         table.each_key(&mut |key, versions| {
             let row = attribution.base_row(key, &versions)?;
             if is_recomputed && attribution.conflicts.pop().is_some() {
                 return Ok(());
             }
-            if row.map(|row| row.insert(db)).transpose()? == Some(false) {
+            if let Some(row) = row
+                && !row.insert(db)?
+            {
                 attribution.report_rows(&table.read(&table.upgrades.heads, key)?, UNATTRIBUTED);
             }
             Ok(())
@@ -214,17 +221,22 @@ impl Builder<'_> {
                 ))?;
             }
         }
-        let dropped = self
-            .old_schema
-            .rows
-            .iter()
-            .filter(|row| is_optional(row) && has(&theirs, row) && !has(ours, row));
-        Ok(dropped
-            .filter_map(|row| row.sql.as_ref())
-            .try_for_each(|sql| self.db.execute_batch(sql))?)
+
+        // Recreate the views and plain indexes that only we have dropped.
+        for row in &self.old_schema.rows {
+            if is_optional(row)
+                && has(&theirs, row)
+                && !has(ours, row)
+                && let Some(sql) = &row.sql
+            {
+                self.db.execute_batch(sql)?;
+            }
+        }
+        Ok(())
     }
 }
 
+/// Returns true for a full-text index that is not contentless.
 fn can_rebuild(index: &Table) -> bool {
     ModuleCall::parse(&index.sql)
         .is_some_and(|call| call.module.starts_with("fts") && call.option("content") != Some(""))

@@ -8,7 +8,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{ForeignKey, encoded};
 use rusqlite::Connection;
 
-use super::edits::{Edit, Edits, Side};
+use super::edits::{Edit, Edits, UpgradedSide};
 use super::row::{Cell, Layout, Row};
 use crate::conflict::{OURS, THEIRS};
 use crate::counters::Counters;
@@ -19,7 +19,7 @@ use crate::spool::Spool;
 
 /// The inputs from which the upgraded base is derived.
 pub(crate) struct Upgrades<'u> {
-    pub sides: [Side; 2],
+    pub sides: [UpgradedSide; 2],
     /// The connections to each side's state after its upgrade, and to its head.
     pub upgraded: [Connection; 2],
     pub heads: [Connection; 2],
@@ -34,7 +34,7 @@ pub(crate) struct Upgrades<'u> {
 
 impl<'u> Upgrades<'u> {
     pub(crate) fn new(
-        sides: [Side; 2],
+        sides: [UpgradedSide; 2],
         schema: &'u Schema,
         rules: &'u Rules,
     ) -> Result<Upgrades<'u>> {
@@ -56,6 +56,7 @@ impl<'u> Upgrades<'u> {
     }
 }
 
+/// One table of the upgrades.
 pub(crate) struct Comparison<'u> {
     pub upgrades: &'u Upgrades<'u>,
     pub layout: Rc<Layout>,
@@ -76,11 +77,14 @@ impl<'u> Comparison<'u> {
             .any(|side| side.shifted.contains(&self.layout.table))
     }
 
+    /// Returns a side's edits of the table, unless their rowids may mean other rows.
     pub(crate) fn edits(&self, side: usize) -> Option<&'u Edits> {
+        if self.is_shifted() {
+            return None;
+        }
         self.upgrades.sides[side]
             .edits
             .get(&(self.layout.table.clone(), self.layout.null_key))
-            .filter(|_| !self.is_shifted())
     }
 
     pub(crate) fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
@@ -109,6 +113,7 @@ impl<'u> Comparison<'u> {
         };
         self.layout
             .each_key(differences, &mut |key| visit(key, versions(key)?))?;
+
         let edited = self
             .edits(OURS)
             .into_iter()
@@ -141,8 +146,8 @@ impl<'u> Comparison<'u> {
         )
     }
 
-    /// Returns the new columns of a row that the upgrade may have computed from both sides' edits, as
-    /// its foreign keys suggest. Neither result is then right, even if both are equal.
+    /// Returns the new columns of a row that the upgrade may have computed from both sides' edits,
+    /// as its foreign keys suggest. Neither result is then right, even if both are equal.
     pub(crate) fn stale_columns(
         &self,
         key: &[Cell],
@@ -153,20 +158,25 @@ impl<'u> Comparison<'u> {
         let Some(row) = upgraded.iter().flatten().next() else {
             return Vec::new();
         };
+
+        // A row is tied to a side that has changed one of its parents, or a row that refers to it.
         let is_tied = [OURS, THEIRS].map(|side| {
             let earlier = edits.iter().flatten().flat_map(|edit| edit.parents.clone());
-            row.parents()
-                .map(|(parent, _)| parent)
-                .chain(earlier)
-                .any(|parent| sides[side].changed.contains(&parent))
-                || (upgraded[side].is_some()
-                    && self.owner().is_some_and(|owner| {
-                        sides[side].referenced.contains_key(&(owner, encoded(key)))
-                    }))
+            let mut parents = row.parents().map(|(parent, _)| parent).chain(earlier);
+            let is_referenced = |owner| sides[side].referenced.contains_key(&(owner, encoded(key)));
+            parents.any(|parent| sides[side].changed.contains(&parent))
+                || (upgraded[side].is_some() && self.owner().is_some_and(is_referenced))
         });
         let is_stale = [OURS, THEIRS]
             .into_iter()
             .any(|side| is_tied[side] && (is_tied[1 - side] || edits[1 - side].is_some()));
+        let is_new = edits
+            .iter()
+            .all(|edit| edit.is_some_and(|edit| edit.before.is_none()));
+        if !is_stale || is_new {
+            return Vec::new();
+        }
+
         let is_computed = |name: &String| {
             sides.iter().any(|side| {
                 side.computed
@@ -175,11 +185,8 @@ impl<'u> Comparison<'u> {
                 .own(&layout.table, name)
                 .is_none_or(|rule| *rule == Rule::Sum)
         };
-        let is_new = edits
-            .iter()
-            .all(|edit| edit.is_some_and(|edit| edit.before.is_none()));
         (0..layout.columns.len())
-            .filter(|n| is_stale && !is_new && is_computed(&layout.columns[*n]))
+            .filter(|n| is_computed(&layout.columns[*n]))
             .collect()
     }
 }

@@ -13,8 +13,7 @@ use maniac_store::Snapshot;
 use super::row::{Cell, Layout, Row, RowId, Values};
 use super::timeline::{Period, Phase, Timeline};
 use crate::error::Result;
-use crate::planner::descent;
-use crate::planner::{Rename, changes, integer_key};
+use crate::planner::{Rename, SchemaAt, changes, descent, integer_key};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
@@ -41,6 +40,7 @@ impl Edit {
             .collect()
     }
 
+    /// Gives the columns their new names, and removes those that have none.
     fn renamed(self, names: &HashMap<&str, &str>) -> Edit {
         let name = |old: String| names.get(&*old).map(ToString::to_string);
         let row = |row: Values| {
@@ -61,7 +61,7 @@ impl Edit {
 pub(crate) type Edits = BTreeMap<Vec<u8>, Edit>;
 
 /// One side's way from the merge base to the new schema version.
-pub(crate) struct Side {
+pub(crate) struct UpgradedSide {
     /// The state at the end of the last upgrade.
     pub snapshot: Snapshot,
     pub head: Snapshot,
@@ -96,33 +96,75 @@ pub(crate) fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
         .collect()
 }
 
-impl Side {
+/// The values that an upgrade writes to a column that it adds.
+struct AddedColumn<'c> {
+    name: &'c str,
+    /// The index in a changeset's records.
+    field: usize,
+    /// The checksum of the first value.
+    first: Option<u64>,
+    is_written_again: bool,
+    has_different_values: bool,
+}
+
+impl<'c> AddedColumn<'c> {
+    fn new(name: &'c str, field: usize) -> AddedColumn<'c> {
+        AddedColumn {
+            name,
+            field,
+            first: None,
+            is_written_again: false,
+            has_different_values: false,
+        }
+    }
+
+    fn add_value(&mut self, bytes: &[u8]) {
+        let sum = checksum(bytes);
+        match self.first {
+            None => self.first = Some(sum),
+            Some(first) => {
+                self.is_written_again = true;
+                self.has_different_values |= first != sum;
+            }
+        }
+    }
+
+    /// Returns true if the column was filled, other than with one constant in several rows.
+    fn is_computed(&self) -> bool {
+        if self.is_written_again {
+            self.has_different_values
+        } else {
+            self.first.is_some()
+        }
+    }
+}
+
+impl UpgradedSide {
     pub(crate) fn read(
         Timeline(periods): &Timeline,
         head: &Snapshot,
         renames: &[Rename],
-    ) -> Result<Side> {
+    ) -> Result<UpgradedSide> {
         let snapshot = periods.last().map_or(head, |last| &last.to).clone();
-        let head = head.clone();
-        let is_mixed = periods.iter().any(|period| period.phase == Phase::Mixed);
-        let (edits, changed, referenced, written, created, shifted, computed) = Default::default();
-        let mut side = Side {
+        let mut side = UpgradedSide {
             snapshot,
-            head,
-            edits,
-            changed,
-            referenced,
-            is_mixed,
-            written,
+            head: head.clone(),
+            edits: HashMap::new(),
+            changed: HashSet::new(),
+            referenced: BTreeMap::new(),
+            is_mixed: periods.iter().any(|period| period.phase == Phase::Mixed),
+            written: HashSet::new(),
             inserted: HashMap::new(),
-            created,
-            shifted,
-            computed,
+            created: HashSet::new(),
+            shifted: HashSet::new(),
+            computed: HashSet::new(),
         };
         for Period { phase, from, to } in periods {
             let schema = schema_of(to)?;
             let (mut rows, _) = changes(from, to)?;
-            let pairs = descent((from, &schema_of(from)?), (to, &schema), renames, &mut rows)?;
+            let old_schema = schema_of(from)?;
+            let before = SchemaAt::new(from, &old_schema);
+            let pairs = descent(before, SchemaAt::new(to, &schema), renames, &mut rows)?;
             side.follow_renames(&pairs, &schema);
             match phase {
                 Phase::Upgrade => side.add_upgrade(&pairs, &schema, &rows)?,
@@ -140,6 +182,7 @@ impl Side {
         Ok(side)
     }
 
+    /// Gives the edits so far the names and keys of the next schema.
     fn follow_renames(&mut self, pairs: &[TableMatch], schema: &Schema) {
         let mut earlier = std::mem::take(&mut self.edits);
         for (pair, null_key) in pairs.iter().flat_map(|pair| [(pair, false), (pair, true)]) {
@@ -166,28 +209,30 @@ impl Side {
         }
     }
 
+    /// Notes the tables and columns that an upgrade has created and written.
     fn add_upgrade(&mut self, pairs: &[TableMatch], schema: &Schema, rows: &Spool) -> Result<()> {
         self.written
             .extend(targets(rows).into_iter().map(|(table, _)| table));
-        // Each new column has its field, the checksum of its first value, and whether others differ.
-        let mut added = HashMap::<&str, Vec<(&str, usize, Option<u64>, Option<bool>)>>::new();
-        for (pair, table) in pairs
-            .iter()
-            .filter_map(|pair| Some((pair, pair.new.as_ref()?)))
-        {
-            self.created
-                .extend(pair.old.is_none().then(|| table.name.clone()));
-            let fields = table
-                .changeset_columns()
-                .zip(usize::from(table.key.is_empty())..);
-            let new = fields
-                .filter(|((n, _), _)| pair.columns[*n].is_none() && table.key_position(*n) == 0);
-            added.insert(
-                &table.name,
-                new.map(|((_, column), field)| (&*column.name, field, None, None))
-                    .collect(),
-            );
+
+        let mut added = HashMap::<&str, Vec<AddedColumn<'_>>>::new();
+        for pair in pairs {
+            let Some(table) = &pair.new else {
+                continue;
+            };
+            if pair.old.is_none() {
+                self.created.insert(table.name.clone());
+            }
+            // The record of a table without a key begins with the rowid.
+            let first_field = usize::from(table.key.is_empty());
+            let mut columns = Vec::new();
+            for ((n, column), field) in table.changeset_columns().zip(first_field..) {
+                if pair.columns[n].is_none() && table.key_position(n) == 0 {
+                    columns.push(AddedColumn::new(&column.name, field));
+                }
+            }
+            added.insert(&table.name, columns);
         }
+
         rows.for_each(&mut |header, change| {
             if change.op == Op::Delete
                 && schema
@@ -196,37 +241,39 @@ impl Side {
             {
                 self.shifted.insert(header.name.to_owned());
             }
-            for (_, field, first, varies) in added.get_mut(header.name).into_iter().flatten() {
-                if let Some(value) = change
-                    .new
-                    .and_then(|new| new.fields().nth(*field))
-                    .filter(|new| new.is_defined())
+            let (Some(columns), Some(new)) = (added.get_mut(header.name), change.new) else {
+                return;
+            };
+            for column in columns {
+                if let Some(value) = new.fields().nth(column.field)
+                    && value.is_defined()
                 {
-                    let sum = checksum(value.bytes());
-                    *varies = first.map(|first| first != sum).max(*varies);
-                    first.get_or_insert(sum);
+                    column.add_value(value.bytes());
                 }
             }
         })?;
+
         for (table, columns) in added {
-            let filled = columns
-                .into_iter()
-                .filter(|(.., first, varies)| varies.unwrap_or(first.is_some()));
-            self.computed
-                .extend(filled.map(|(column, ..)| (table.to_owned(), column.to_owned())));
+            for column in columns {
+                if column.is_computed() {
+                    self.computed
+                        .insert((table.to_owned(), column.name.to_owned()));
+                }
+            }
         }
         Ok(())
     }
 
+    /// Adds the changes of a period to the net edits of their rows.
     fn add_edits(&mut self, [from, to]: [&Snapshot; 2], rows: &Spool) -> Result<()> {
         let old_db = to_snapshot(from)?;
         let new_db = to_snapshot(to)?;
         let rules = Rules::read(to)?;
         let keys = rules.foreign_keys(&new_db, &*schema_of(to)?)?;
-        for (table, null_key) in targets(rows)
-            .into_iter()
-            .filter(|(table, _)| !rules.is_local(table))
-        {
+        for (table, null_key) in targets(rows) {
+            if rules.is_local(&table) {
+                continue;
+            }
             let target = Target {
                 table: &table,
                 null_key,
@@ -238,15 +285,17 @@ impl Side {
                 .filter(|old| old.has_key_of(&layout));
             let edits = self.edits.entry((table, null_key)).or_default();
             layout.each_key(rows, &mut |key| {
-                let old = old_layout
-                    .as_ref()
-                    .map_or(Ok(None), |old| old.read(&old_db, key))?;
+                let old = match &old_layout {
+                    Some(old_layout) => old_layout.read(&old_db, key)?,
+                    None => None,
+                };
                 let new = layout.read(&new_db, key)?;
                 let parents = BTreeMap::from_iter(old.iter().chain(&new).flat_map(Row::parents));
-                self.changed.extend(
-                    old.as_ref()
-                        .map(|_| (layout.table.to_ascii_lowercase(), encoded(key))),
-                );
+                if old.is_some() {
+                    self.changed
+                        .insert((layout.table.to_ascii_lowercase(), encoded(key)));
+                }
+
                 let old = old.map(Row::named);
                 let first = || Edit {
                     before: old.clone(),
@@ -255,6 +304,7 @@ impl Side {
                     parents: Vec::new(),
                 };
                 let edit = edits.entry(encoded(key)).or_insert_with(first);
+                // Forget the old values that an upgrade has changed since the last edit.
                 if let (Some(before), Some(last), Some(old)) = (&mut edit.before, &edit.after, &old)
                 {
                     before.retain(|name, _| last.get(name) == old.get(name));
@@ -269,6 +319,7 @@ impl Side {
                 edit.columns.extend(changed.map(|(name, _)| name.clone()));
                 Ok(())
             })?;
+            // A row that was inserted and deleted again has no net edit.
             edits.retain(|_, edit| edit.before.is_some() || edit.after.is_some());
         }
         Ok(())

@@ -16,7 +16,7 @@ use maniac_sqlite_format::{Table, column_list, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{encoded, row_values};
 
-use super::edits::Side;
+use super::edits::UpgradedSide;
 use super::row::Cell;
 use crate::conflict::{Conflict, Policy};
 use crate::constraints;
@@ -27,9 +27,10 @@ use crate::planner::changes;
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 
-/// Returns the new ids of the second side's rows, and a conflict for each table that lacks the rule.
+/// Returns the new ids of the second side's rows, and a conflict for each table that lacks the
+/// rule.
 pub(crate) fn align(
-    sides @ [keeper, mover]: [&Side; 2],
+    sides @ [keeper, mover]: [&UpgradedSide; 2],
     rules: &Rules,
     policy: Policy,
 ) -> Result<(NewIds, Vec<Conflict>)> {
@@ -43,6 +44,7 @@ pub(crate) fn align(
     if created.is_empty() {
         return Ok((ids, conflicts));
     }
+
     let constraints = constraints::read(&to_snapshot(&mover.snapshot)?, &mover.snapshot, rules)?;
     let (differences, _) = changes(&keeper.snapshot, &mover.snapshot)?;
     for table in created {
@@ -83,6 +85,7 @@ fn distinguishing_columns(
     rules: &Rules,
 ) -> Option<Vec<String>> {
     let id = id_column(table)?;
+    let (table_name, id_name) = &id;
     let Constraints {
         foreign_keys,
         unique_keys,
@@ -92,16 +95,20 @@ fn distinguishing_columns(
         .changeset_columns()
         .map(|(_, column)| column.name.to_ascii_lowercase());
     let values = Vec::from_iter(
-        values.filter(|name| *name != id.1 && rules.of_column(&id.0, name).is_none()),
+        values.filter(|name| name != id_name && rules.of_column(table_name, name).is_none()),
     );
-    let unique = unique_keys
-        .iter()
-        .find(|(of, key)| *of == id.0 && key.iter().all(|name| values.contains(name)));
     let is_parent = foreign_keys.iter().any(|key| key.parent == id)
         && foreign_keys.iter().all(|key| key.child != id);
-    (is_parent && !values.is_empty()).then(|| unique.map_or(values, |(_, key)| key.clone()))
+    if !is_parent || values.is_empty() {
+        return None;
+    }
+    let unique = unique_keys.iter().find(|(key_table, key)| {
+        key_table == table_name && key.iter().all(|name| values.contains(name))
+    });
+    Some(unique.map_or(values, |(_, key)| key.clone()))
 }
 
+/// A table that the upgrade has created and numbered on each side.
 struct Lookup<'l> {
     table: &'l str,
     /// The columns that identify a row.
@@ -113,7 +120,8 @@ struct Lookup<'l> {
 }
 
 impl Lookup<'_> {
-    fn read(&self, side: &Side) -> Result<BTreeMap<i64, Vec<Cell>>> {
+    /// Returns the identifying values of a side's differing rows, by their ids.
+    fn read(&self, side: &UpgradedSide) -> Result<BTreeMap<i64, Vec<Cell>>> {
         let columns = column_list(&self.columns);
         let sql = format!(
             "SELECT {columns} FROM {} WHERE _rowid_ = ?",
@@ -130,7 +138,8 @@ impl Lookup<'_> {
         Ok(rows)
     }
 
-    fn align(&self, [keeper, mover]: [&Side; 2], ids: &mut NewIds) -> Result<()> {
+    /// Adds the new ids of the mover's rows to `ids`.
+    fn align(&self, [keeper, mover]: [&UpgradedSide; 2], ids: &mut NewIds) -> Result<()> {
         let mut states = Vec::new();
         for snapshot in [&keeper.snapshot, &keeper.head, &mover.snapshot, &mover.head] {
             states.extend(RowsById::open(snapshot, self.table)?);
@@ -142,28 +151,28 @@ impl Lookup<'_> {
         let moving = self.read(mover)?;
         let mut by_value =
             HashMap::<_, _>::from_iter(kept.iter().map(|(id, values)| (encoded(values), *id)));
-        let last = states
-            .iter()
-            .try_fold(0, |last, rows| Result::Ok(rows.last_id()?.max(last)))?;
+        let mut last = 0;
+        for rows in &states {
+            last = last.max(rows.last_id()?);
+        }
+
+        // A row takes the id of its counterpart. Without one, it moves if the keeper uses its id.
         let mut moves = Vec::new();
         let mut displaced = Vec::new();
         for (&id, values) in &moving {
-            match (
-                by_value
-                    .remove(&encoded(values))
-                    .filter(|new| self.unites || *new == id),
-                kept.get(&id),
-            ) {
-                (Some(new), _) => moves.push((id, new)),
-                (None, other) => {
-                    displaced.extend((other.is_some() || keeper_head.has(id)?).then_some(id))
-                }
+            match by_value.remove(&encoded(values)) {
+                Some(new) if self.unites || new == id => moves.push((id, new)),
+                _ if kept.contains_key(&id) || keeper_head.has(id)? => displaced.push(id),
+                _ => {}
             }
         }
         // Rows that were inserted after the upgrade make way too.
         for &id in kept.keys().filter(|id| !moving.contains_key(id)) {
-            displaced.extend(mover_head.has(id)?.then_some(id));
+            if mover_head.has(id)? {
+                displaced.push(id);
+            }
         }
+
         moves.extend(displaced.into_iter().zip((last..=i64::MAX).skip(1)));
         for (old, new) in moves {
             ids.insert(self.table, old, new);

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use maniac_base::Version;
 use maniac_store::Snapshot;
 
-use self::edits::Side;
+use self::edits::UpgradedSide;
 use self::timeline::{Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
@@ -77,6 +77,7 @@ impl UpgradeOutcome {
             };
         };
         let remedy = if here == old || here.stamp.is_older_than(&there.stamp) {
+            // A clone without changes of its own can simply take the origin's upgrade.
             if here == old && !has_changes(base, ours, &here)? {
                 return Ok(UpgradeOutcome::default());
             }
@@ -104,6 +105,8 @@ impl UpgradeOutcome {
         let Some(difference) = here.stamp.difference(&there.stamp, "on the other branch") else {
             return Ok(UpgradeOutcome::default());
         };
+
+        // The branches record different migrations. Find out whether a merge could lose anything.
         let mut reasons = Vec::new();
         if here.stamp.migrations != there.stamp.migrations
             && [&here, &there]
@@ -124,18 +127,27 @@ impl UpgradeOutcome {
                 break;
             }
         }
-        let reason = format!(
-            "{difference}; {} (upgrade first: run the same migrations on both branches)",
-            reasons.join("; ")
-        );
-        let conflict = (!reasons.is_empty())
-            .then(|| Conflict::of_object("database", "main", &reason, options.policy));
+
+        let mut conflicts = Vec::new();
+        if !reasons.is_empty() {
+            let reason = format!(
+                "{difference}; {} (upgrade first: run the same migrations on both branches)",
+                reasons.join("; ")
+            );
+            conflicts.push(Conflict::of_object(
+                "database",
+                "main",
+                &reason,
+                options.policy,
+            ));
+        }
         Ok(UpgradeOutcome {
-            conflicts: Vec::from_iter(conflict),
+            conflicts,
             ..UpgradeOutcome::default()
         })
     }
 
+    /// Derives the base for two sides that have made the same upgrade.
     fn upgraded(
         [base, ours, theirs]: [&Snapshot; 3],
         options: UpgradeOptions<'_>,
@@ -147,20 +159,22 @@ impl UpgradeOutcome {
             is_pull,
             keeper,
         } = options;
-        let side =
-            |head, is_origin| Side::read(&Timeline::read(base, head, is_origin)?, head, renames);
+        let side = |head, is_origin| {
+            UpgradedSide::read(&Timeline::read(base, head, is_origin)?, head, renames)
+        };
         let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
+
         let (lookup_ids, mut conflicts) =
             lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
         if !is_pull {
             conflicts.extend(seeds::duplicates(&sides, policy)?);
         }
-        let Side { snapshot, head, .. } = &mut sides[1 - keeper];
-        (*snapshot, *head) = (
-            relocated(snapshot, &lookup_ids, rules)?,
-            relocated(head, &lookup_ids, rules)?,
-        );
-        // Other clones have the origin's values already, and a merge must keep those of its target.
+        let mover = &mut sides[1 - keeper];
+        mover.snapshot = relocated(&mover.snapshot, &lookup_ids, rules)?;
+        mover.head = relocated(&mover.head, &lookup_ids, rules)?;
+
+        // Advise keeping the values that others rely on: in a pull those of the origin, which other
+        // clones have already, and in a merge those of its target.
         let lossless_choice = if is_pull {
             Policy::Theirs
         } else {
@@ -177,22 +191,21 @@ impl UpgradeOutcome {
     }
 }
 
+/// Returns true if two snapshots differ in the application's synced rows.
 fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Result<bool> {
-    Ok(changes(from, to)?
-        .0
-        .tables()
-        .iter()
-        .any(|table| version.is_data(table)))
+    let (rows, _) = changes(from, to)?;
+    Ok(rows.tables().iter().any(|table| version.is_data(table)))
 }
 
+/// Returns true if an upgrade between `base` and `head` may have changed such rows.
 fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) -> Result<bool> {
-    let mut upgrades = Timeline::read(base, head, false)?
-        .0
-        .into_iter()
-        .filter(|period| period.phase != Phase::Edits);
-    upgrades.try_fold(false, |found, period| {
-        Ok(found || has_changes(&period.from, &period.to, version)?)
-    })
+    let Timeline(periods) = Timeline::read(base, head, false)?;
+    for period in periods {
+        if period.phase != Phase::Edits && has_changes(&period.from, &period.to, version)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns true if a recorded migration may be one of rows, although it has changed none on its
@@ -240,7 +253,7 @@ fn may_have_found_no_rows(
 }
 
 /// Returns the unpushed states of `main` before and after each upgrade, the latter with true. The
-/// origin gets them as separate commits, so that other clones can tell edits from upgrades.
+/// origin gets them as separate commits, so that other clones can distinguish edits from upgrades.
 pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Snapshot, bool)>> {
     let base = main.merge_bases(tracking)?.newest;
     if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
@@ -249,7 +262,8 @@ pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Sn
     let Timeline(periods) = Timeline::read(&base, main, false)?;
     let rules = Rules::read(main)?;
     for state in periods.iter().map(|period| &period.to) {
-        // An earlier state must not publish the rows of a table that is local now.
+        // An earlier state must not publish the rows of a table that is local now. If one would,
+        // return none, so that only the head is pushed.
         let schema = schema_of(state)?;
         let earlier = Rules::read(state)?;
         for table in schema

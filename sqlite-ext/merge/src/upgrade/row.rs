@@ -51,12 +51,13 @@ impl Layout {
                 key: &[],
             },
         );
-        let columns: Vec<_> = target
-            .null_key
-            .then(|| ROWID_COLUMN.to_owned())
-            .into_iter()
-            .chain(declared)
-            .collect();
+        let mut columns = Vec::new();
+        if target.null_key {
+            columns.push(ROWID_COLUMN.to_owned());
+        }
+        columns.extend(declared);
+
+        // Build the condition that selects a row by its key.
         let in_key = table
             .changeset_columns()
             .enumerate()
@@ -69,20 +70,19 @@ impl Layout {
             .iter()
             .map(|n| format!("{} = ?", quote_identifier(&columns[*n])))
             .collect();
-        terms.extend(
-            (target.null_key && !nulls.is_empty()).then(|| format!("({})", nulls.join(" OR "))),
-        );
+        if target.null_key && !nulls.is_empty() {
+            terms.push(format!("({})", nulls.join(" OR ")));
+        }
+
         let parent = |column: &String| {
-            let mut own = keys.iter().filter(|key| key.child == table.name);
-            Some(
-                own.find(|key| {
-                    key.columns
+            let key = keys.iter().find(|key| {
+                key.child == table.name
+                    && key
+                        .columns
                         .iter()
                         .any(|(from, _)| from.eq_ignore_ascii_case(column))
-                })?
-                .parent
-                .to_ascii_lowercase(),
-            )
+            })?;
+            Some(key.parent.to_ascii_lowercase())
         };
         Some(Rc::new(Layout {
             table: table.name.clone(),
@@ -98,6 +98,7 @@ impl Layout {
         }))
     }
 
+    /// Returns true if both layouts have the same key columns.
     pub(crate) fn has_key_of(&self, other: &Layout) -> bool {
         self.key
             .iter()
@@ -132,12 +133,12 @@ impl Layout {
         changes: &Spool,
         visit: &mut dyn FnMut(&[Cell]) -> Result<()>,
     ) -> Result<()> {
-        let own = Target {
+        let target = Target {
             table: &self.table,
             null_key: self.null_key,
         };
         changes.try_for_each(&mut |header, change| {
-            if Target::of(&header) == own {
+            if Target::of(&header) == target {
                 visit(&key_of(&header, &change))
             } else {
                 Ok(())

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use super::edits::Side;
+use super::edits::UpgradedSide;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
 use crate::constraints::has_unique_key;
@@ -15,7 +15,10 @@ use crate::identity::ids::RowsById;
 use crate::schema_cache::schema_of;
 
 /// Returns a conflict for each table that has such rows, unless the migration has created it.
-pub(crate) fn duplicates([ours, theirs]: &[Side; 2], policy: Policy) -> Result<Vec<Conflict>> {
+pub(crate) fn duplicates(
+    [ours, theirs]: &[UpgradedSide; 2],
+    policy: Policy,
+) -> Result<Vec<Conflict>> {
     let schema = schema_of(&ours.head)?;
     let mut conflicts = Vec::new();
     for table in &schema.tables {
@@ -23,12 +26,12 @@ pub(crate) fn duplicates([ours, theirs]: &[Side; 2], policy: Policy) -> Result<V
         if ours.created.contains(name) || is_bookkeeping(table) || has_unique_key(&schema, name) {
             continue;
         }
-        let our_ids = ids_by_checksum(ours, name)?;
+        let our_rows = ids_by_checksum(ours, name)?;
         let mut pairs = Vec::new();
         for (checksum, their_ids) in ids_by_checksum(theirs, name)? {
-            if let Some(own_ids) = our_ids.get(&checksum)
-                && let Some(their_id) = their_ids.iter().find(|id| !own_ids.contains(id))
-                && let Some(our_id) = own_ids.iter().find(|id| !their_ids.contains(id))
+            if let Some(our_ids) = our_rows.get(&checksum)
+                && let Some(their_id) = their_ids.iter().find(|id| !our_ids.contains(id))
+                && let Some(our_id) = our_ids.iter().find(|id| !their_ids.contains(id))
             {
                 pairs.push((*our_id, *their_id));
             }
@@ -45,7 +48,7 @@ pub(crate) fn duplicates([ours, theirs]: &[Side; 2], policy: Policy) -> Result<V
 }
 
 /// Returns the rows that a side's upgrade may have inserted into a table, and that it still has.
-fn ids_by_checksum(side: &Side, table: &str) -> Result<HashMap<u64, Vec<i64>>> {
+fn ids_by_checksum(side: &UpgradedSide, table: &str) -> Result<HashMap<u64, Vec<i64>>> {
     let mut ids = HashMap::<_, Vec<_>>::new();
     let Some(inserted) = side.inserted.get(table) else {
         return Ok(ids);

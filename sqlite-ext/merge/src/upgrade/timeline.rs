@@ -16,6 +16,7 @@ pub(crate) enum Phase {
     Mixed,
 }
 
+/// Consecutive commits of one phase.
 pub(crate) struct Period {
     pub phase: Phase,
     pub from: Snapshot,
@@ -29,7 +30,7 @@ pub(crate) struct Timeline(pub Vec<Period>);
 impl Timeline {
     /// Reads the history of `head`. On the tracking branch, each commit says if it is an upgrade.
     pub(crate) fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
-        let mut reader = Reader {
+        let mut builder = TimelineBuilder {
             timeline: Timeline::default(),
             version: SchemaVersion::read(base)?,
             open: None,
@@ -52,9 +53,11 @@ impl Timeline {
                 Err(StoreError::HistoryPruned { .. }) => continue,
                 snapshots => snapshots?,
             };
+
+            // The history before this commit is pruned, so its phase is unknown.
             if before.version() > from.version().max(since) {
                 let from = std::mem::replace(&mut from, before.clone());
-                reader.add(
+                builder.add(
                     Period {
                         phase: Phase::Mixed,
                         from,
@@ -63,6 +66,7 @@ impl Timeline {
                     true,
                 )?;
             }
+
             let is_whole = if is_origin {
                 maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?
             } else {
@@ -74,9 +78,9 @@ impl Timeline {
                 Phase::Mixed
             };
             let from = std::mem::replace(&mut from, to.clone());
-            reader.add(Period { phase, from, to }, is_origin)?;
+            builder.add(Period { phase, from, to }, is_origin)?;
         }
-        reader.add(
+        builder.add(
             Period {
                 phase: Phase::Mixed,
                 from,
@@ -84,10 +88,11 @@ impl Timeline {
             },
             true,
         )?;
-        reader.timeline.0.pop_if(|last| last.phase == Phase::Edits);
-        Ok(reader.timeline)
+        builder.timeline.0.pop_if(|last| last.phase == Phase::Edits);
+        Ok(builder.timeline)
     }
 
+    /// Appends a period, or extends the last one if that has the same phase.
     fn push(&mut self, mut period: Period) {
         if let Some(last) = self.0.pop_if(|last| last.phase == period.phase) {
             period.from = last.from;
@@ -96,14 +101,15 @@ impl Timeline {
     }
 }
 
-struct Reader {
+struct TimelineBuilder {
     timeline: Timeline,
+    /// The schema version after the commits so far.
     version: SchemaVersion,
     /// The period that has begun an upgrade which is not recorded yet.
     open: Option<usize>,
 }
 
-impl Reader {
+impl TimelineBuilder {
     /// Adds a commit, whose phase applies if it changes the schema version. Unless it
     /// `stands_alone`, it may show that earlier transactions were steps of the same upgrade.
     fn add(&mut self, mut commit: Period, stands_alone: bool) -> Result<()> {
@@ -114,21 +120,22 @@ impl Reader {
             let is_recorded =
                 before.stamp != self.version.stamp && !self.version.stamp.is_unfinished;
             match self.open {
-                Some(first) if is_recorded => self
-                    .timeline
-                    .0
-                    .drain(first..)
-                    .rev()
-                    .for_each(|step| commit.from = step.from),
+                // The upgrade is complete, and includes everything since its first step.
+                Some(first) if is_recorded => {
+                    if let Some(first_step) = self.timeline.0.drain(first..).next() {
+                        commit.from = first_step.from;
+                    }
+                }
                 Some(_) => self.include_copy(&before, &mut commit)?,
                 None if is_recorded => self.mark_earlier_steps(&commit)?,
                 None => {}
             }
             self.timeline.push(commit);
-            self.open = self
-                .open
-                .or(Some(self.timeline.0.len() - 1))
-                .filter(|_| !is_recorded);
+            if is_recorded {
+                self.open = None;
+            } else if self.open.is_none() {
+                self.open = Some(self.timeline.0.len() - 1);
+            }
             return Ok(());
         } else {
             self.open = None;
@@ -153,16 +160,17 @@ impl Reader {
         {
             let old = schema_of(&creation.from)?;
             let (rows, _) = changes(&copy.from, &copy.to)?;
-            if rows.tables().iter().all(|table| old.table(table).is_none()) {
-                for copy in self.timeline.0.pop() {
-                    commit.from = copy.from;
-                }
+            if rows.tables().iter().all(|table| old.table(table).is_none())
+                && let Some(copy) = self.timeline.0.pop()
+            {
+                commit.from = copy.from;
             }
         }
         Ok(())
     }
 
-    /// If `commit` only records a migration, the steps of that may be among the earlier edits.
+    /// If `commit` only records a migration, the steps of that may be among the earlier edits, so
+    /// marks those as mixed.
     fn mark_earlier_steps(&mut self, commit: &Period) -> Result<()> {
         let (rows, changes_schema) = changes(&commit.from, &commit.to)?;
         let is_bare = !changes_schema
@@ -170,13 +178,11 @@ impl Reader {
                 .tables()
                 .iter()
                 .any(|table| self.version.is_data(table));
-        if let Some(edits) = self
-            .timeline
-            .0
-            .last_mut()
-            .filter(|last| is_bare && last.phase == Phase::Edits)
+        if is_bare
+            && let Some(last) = self.timeline.0.last_mut()
+            && last.phase == Phase::Edits
         {
-            edits.phase = Phase::Mixed;
+            last.phase = Phase::Mixed;
         }
         Ok(())
     }

@@ -24,6 +24,7 @@ pub(crate) type Collisions = HashSet<(String, String)>;
 /// The disputed columns by table and key. `None` stands for the existence of the row.
 pub(crate) struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 
+/// Returns the columns that a change writes, each with its value as an SQL literal.
 fn written<'n>(
     names: &'n [String],
     change: &Change<'_>,
@@ -40,21 +41,21 @@ fn edited(
     snapshot: &Snapshot,
     statements: impl IntoIterator<Item = (String, String)>,
 ) -> Result<(Snapshot, BTreeSet<String>)> {
-    let mut failed = BTreeSet::new();
+    let mut rejected = BTreeSet::new();
     let draft = edit_draft(snapshot, |db| {
         let _guard = SettingsGuard::new(db)?;
         db.pragma_update(None, "ignore_check_constraints", true)?;
         for (label, sql) in statements {
             match db.execute_batch(&sql) {
                 Err(error) if is_constraint(&error) || is_refusal(&error) => {
-                    failed.insert(label);
+                    rejected.insert(label);
                 }
-                done => done?,
+                outcome => outcome?,
             }
         }
         Result::Ok(())
     })?;
-    Ok((draft, failed))
+    Ok((draft, rejected))
 }
 
 impl Disputes {
@@ -80,7 +81,8 @@ impl Disputes {
                 );
             }
         })?;
-        // Beside disputed rows, the differences of virtual tables are taken for those of their indexes.
+        // Beside disputed rows, the differences of virtual tables are taken for those of their
+        // indexes. Without any, they are unexplained.
         is_unknown |= rows.is_empty() && changes.rows() > 0;
         Ok((!is_unknown).then_some(Disputes(rows)))
     }
@@ -90,7 +92,8 @@ impl Disputes {
     pub(crate) fn gather_rows(&self, base: &Snapshot, rival: &Snapshot) -> Result<[Snapshot; 2]> {
         let schema = schema_of(rival)?;
         let mut moves = Vec::new();
-        changes(base, rival)?.0.for_each(&mut |header, insert| {
+        let (differences, _) = changes(base, rival)?;
+        differences.for_each(&mut |header, insert| {
             if insert.op == Op::Insert {
                 let delete = Change {
                     op: Op::Delete,
@@ -100,17 +103,20 @@ impl Disputes {
                 };
                 let [delete, insert] =
                     [delete, insert].map(|change| self.statement([&schema; 2], &header, &change));
-                moves.extend(delete.zip(insert));
+                if let (Some(delete), Some(insert)) = (delete, insert) {
+                    moves.push((delete, insert));
+                }
             }
         })?;
-        let (base, failed) = edited(base, moves.clone())?;
+
+        // Each INSERT is labelled with its DELETE, so that the rival keeps the rows that the base
+        // rejects.
+        let (base, rejected) = edited(base, moves.clone())?;
         let deletes = moves
             .into_iter()
-            .filter(|(delete, _)| !failed.contains(delete));
-        Ok([
-            base,
-            edited(rival, deletes.map(|(delete, insert)| (insert, delete)))?.0,
-        ])
+            .filter(|(delete, _)| !rejected.contains(delete));
+        let (rival, _) = edited(rival, deletes.map(|(delete, insert)| (insert, delete)))?;
+        Ok([base, rival])
     }
 
     /// Returns the disputed values that a change writes, or `None` if it touches nothing disputed.
@@ -138,55 +144,60 @@ impl Disputes {
         policy: Policy,
     ) -> Result<(Snapshot, Vec<Conflict>)> {
         let schema = schema_of(theirs)?;
+
+        // List the disputed values in which the sides differ.
         let mut conflicts = Vec::new();
         let mut removals = Vec::new();
-        changes(ours, theirs)?.0.for_each(&mut |header, change| {
+        let (differences, _) = changes(ours, theirs)?;
+        differences.for_each(&mut |header, change| {
             let names = columns(&schema, &header);
-            if self.values(&names, &header, &change).is_some() {
-                let mut row = row(header.name, &names, &header, &change);
-                if change.op == Op::Update
-                    && collisions.contains(&(row.table.clone(), row.key.clone()))
-                {
-                    // The sides may have chosen different rows. Without a base row, those collide again.
-                    let sql = self.statement(
-                        [&schema; 2],
-                        &header,
-                        &Change {
-                            op: Op::Delete,
-                            new: None,
-                            ..change
-                        },
-                    );
-                    return removals.extend(sql.map(|sql| (Op::Delete, row.table, sql)));
+            if self.values(&names, &header, &change).is_none() {
+                return;
+            }
+            let mut row = row(header.name, &names, &header, &change);
+            if change.op == Op::Update && collisions.contains(&(row.table.clone(), row.key.clone()))
+            {
+                // The sides may have chosen different rows. Remove the base's row, so that those
+                // collide again.
+                let delete = Change {
+                    op: Op::Delete,
+                    new: None,
+                    ..change
+                };
+                if let Some(sql) = self.statement([&schema; 2], &header, &delete) {
+                    removals.push((Op::Delete, row.table, sql));
                 }
-                let current = row.old.take();
-                conflicts.push(Conflict {
-                    reason: Some(REASON.into()),
-                    ..Conflict::of_change(Kind::Both, row, current)
-                });
+                return;
+            }
+            let current = row.old.take();
+            conflicts.push(Conflict {
+                reason: Some(REASON.into()),
+                ..Conflict::of_change(Kind::Both, row, current)
+            });
+        })?;
+
+        // Give the base the loser's values: deletes first, then updates, and then inserts.
+        let loser = if policy == Policy::Ours { theirs } else { ours };
+        let base_schema = schema_of(base)?;
+        let loser_schema = schema_of(loser)?;
+        let mut statements = Vec::new();
+        let (loser_changes, _) = changes(base, loser)?;
+        loser_changes.for_each(&mut |header, change| {
+            if let Some(sql) = self.statement([&base_schema, &loser_schema], &header, &change) {
+                statements.push((change.op, header.name.to_owned(), sql));
             }
         })?;
-        let loser = if policy == Policy::Ours { theirs } else { ours };
-        let schemas = [schema_of(base)?, schema_of(loser)?];
-        let mut statements = Vec::new();
-        changes(base, loser)?.0.for_each(&mut |header, change| {
-            let sql = self.statement([&schemas[0], &schemas[1]], &header, &change);
-            statements.extend(sql.map(|sql| (change.op, header.name.to_owned(), sql)));
-        })?;
         statements.sort_by_key(|(op, ..)| (*op != Op::Delete, *op == Op::Insert));
-        let (base, failed) = edited(
+        statements.extend(removals);
+        let (base, rejected) = edited(
             base,
-            statements
-                .into_iter()
-                .chain(removals)
-                .map(|(_, table, sql)| (table, sql)),
+            statements.into_iter().map(|(_, table, sql)| (table, sql)),
         )?;
+
         let reason = "the merge bases conflict about its rows (check the result with maniac_diff)";
-        conflicts.extend(
-            failed
-                .iter()
-                .map(|table| Conflict::of_object("table", table, reason, policy)),
-        );
+        for table in &rejected {
+            conflicts.push(Conflict::of_object("table", table, reason, policy));
+        }
         Ok((base, conflicts))
     }
 
@@ -198,9 +209,10 @@ impl Disputes {
         change: &Change<'_>,
     ) -> Option<String> {
         let names = columns(side, header);
-        let known = &base.table(header.name)?.columns;
+        let base_columns = &base.table(header.name)?.columns;
         let values = self.values(&names, header, change)?.into_iter();
-        let values = values.filter(|(name, _)| known.iter().any(|column| column.name == **name));
+        let values =
+            values.filter(|(name, _)| base_columns.iter().any(|column| column.name == **name));
         let lists = |pairs: Vec<(&String, String)>| {
             let (names, values): (Vec<_>, Vec<_>) = pairs
                 .into_iter()

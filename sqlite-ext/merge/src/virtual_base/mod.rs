@@ -1,7 +1,7 @@
 //! Merges several merge bases into a virtual one, as Git's recursive merge does.
 //!
-//! The result is a draft, so nothing is committed. If the bases conflict, they are merged under both
-//! policies, and `disputes` handles the values in which the two results differ. See
+//! The result is a draft, so nothing is committed. If the bases conflict, they are merged under
+//! both policies, and `disputes` handles the values in which the two results differ. See
 //! docs/design/merges.md#row-identity.
 
 pub(crate) mod disputes;
@@ -43,12 +43,11 @@ pub(crate) type MergeDrafts<'m> =
 /// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
 /// cannot be merged without the user or without the application's functions.
 pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<Base>> {
-    match (Builder {
+    let mut builder = Builder {
         merge,
         built: HashMap::new(),
-    })
-    .build(bases, 0)
-    {
+    };
+    match builder.build(bases, 0) {
         Err(error) if error.kind() == Kind::Input => {
             tracing::debug!("the merge bases cannot be merged; planning from each");
             Ok(None)
@@ -59,6 +58,7 @@ pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option
 
 struct Builder<'m> {
     merge: MergeDrafts<'m>,
+    /// The virtual bases so far, by the versions that they were merged from.
     built: HashMap<Vec<Version>, Base>,
 }
 
@@ -72,40 +72,23 @@ impl Builder<'_> {
         if let Some(base) = self.built.get(&versions) {
             return Ok(Some(base.clone()));
         }
+
+        // Merge the bases in the order of the list. Checkpoints keep the bases that this order
+        // needs.
         let mut merged = Base::stored(&bases.newest);
-        // Checkpoints keep the bases that this order needs.
         for (n, next) in all.iter().enumerate().skip(1) {
             let below = match next.merge_bases_with(&all[..n]) {
                 Err(StoreError::HistoryPruned { .. }) => return Ok(None),
                 below => below?,
             };
-            let (Some(below), next) = (self.build(&below, depth + 1)?, Node::stored(next)) else {
+            let Some(below) = self.build(&below, depth + 1)? else {
                 return Ok(None);
             };
-            let (node, conflicts) = (self.merge)(&below, [&merged.node, &next], Policy::Ours)?;
-            let rival = merged
-                .rival
-                .or((!conflicts.is_empty()).then_some(merged.node));
-            let rival = rival
-                .map(|rival| (self.merge)(&below, [&rival, &next], Policy::Theirs))
-                .transpose()?;
-            let inserts = conflicts
-                .into_iter()
-                .filter(|conflict| conflict.op == Some(Op::Insert));
-            let collisions = inserts
-                .map(|conflict| (conflict.table, conflict.key))
-                .chain(merged.collisions)
-                .collect();
-            merged = Base {
-                node,
-                rival: rival.map(|(rival, _)| rival),
-                collisions,
-            };
+            merged = self.add_base(merged, &Node::stored(next), &below)?;
         }
-        if let Some(Node {
-            snapshot: rival, ..
-        }) = &mut merged.rival
-        {
+
+        if let Some(rival) = &mut merged.rival {
+            let rival = &mut rival.snapshot;
             let Some(disputes) = Disputes::between(&merged.node.snapshot, rival)? else {
                 return Ok(None);
             };
@@ -113,5 +96,34 @@ impl Builder<'_> {
         }
         self.built.insert(versions, merged.clone());
         Ok(Some(merged))
+    }
+
+    /// Merges one more base into `merged`. `below` is the base of that merge.
+    fn add_base(&self, merged: Base, next: &Node, below: &Base) -> Result<Base> {
+        let (node, conflicts) = (self.merge)(below, [&merged.node, next], Policy::Ours)?;
+
+        // From the first conflict on, also follow the other policy.
+        let earlier_rival = match merged.rival {
+            Some(rival) => Some(rival),
+            None if conflicts.is_empty() => None,
+            None => Some(merged.node),
+        };
+        let mut rival = None;
+        if let Some(earlier) = earlier_rival {
+            let (node, _) = (self.merge)(below, [&earlier, next], Policy::Theirs)?;
+            rival = Some(node);
+        }
+
+        let mut collisions = merged.collisions;
+        for conflict in conflicts {
+            if conflict.op == Some(Op::Insert) {
+                collisions.insert((conflict.table, conflict.key));
+            }
+        }
+        Ok(Base {
+            node,
+            rival,
+            collisions,
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! Locates the content of a virtual table, as opposed to the index that its module builds.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, Token, quote_identifier, tokens};
@@ -40,28 +41,33 @@ pub(crate) struct VirtualTable {
     pub known: bool,
 }
 
+/// The modules whose shadow tables are recognized.
+const KNOWN_MODULES: [&str; 7] = [
+    "fts3",
+    "fts4",
+    "fts5",
+    "rtree",
+    "rtree_i32",
+    "geopoly",
+    "vec0",
+];
+
+/// The possible numbers of coordinates in an R-Tree: two for each of one to five dimensions.
+const RTREE_COORDINATES: RangeInclusive<usize> = 2..=10;
+
 /// Virtual table modules that have no shadow tables. A table named `<virtual table>_...` is then an
 /// ordinary table, despite its prefix.
 const WITHOUT_STORAGE: [&str; 4] = ["fts5vocab", "fts4aux", "fts3tokenize", "csv"];
 
 /// Returns the virtual tables of a schema by their lower-case names.
 pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
-    let mut found = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
     for table in &schema.tables {
         let TableKind::Virtual { module } = &table.kind else {
             continue;
         };
         let module = module.to_ascii_lowercase();
-        let known = [
-            "fts3",
-            "fts4",
-            "fts5",
-            "rtree",
-            "rtree_i32",
-            "geopoly",
-            "vec0",
-        ]
-        .contains(&&module[..]);
+        let known = KNOWN_MODULES.contains(&module.as_str());
         let prefix = format!("{}_", table.name.to_ascii_lowercase());
         let belongs = |other: &&Arc<Table>| match &other.kind {
             TableKind::Shadow { of } => of.eq_ignore_ascii_case(&table.name),
@@ -78,9 +84,9 @@ pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> 
             storage,
             known,
         };
-        found.insert(table.name.to_ascii_lowercase(), entry);
+        by_name.insert(table.name.to_ascii_lowercase(), entry);
     }
-    found
+    by_name
 }
 
 /// Returns the virtual tables whose content can neither be read nor derived from their triggers.
@@ -91,10 +97,10 @@ pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<String> {
     };
     let tables = virtual_tables(schema).into_values();
     let opaque =
-        tables.filter(|found| found.content == Content::Opaque && !found.storage.is_empty());
+        tables.filter(|entry| entry.content == Content::Opaque && !entry.storage.is_empty());
     opaque
-        .filter(|found| !is_derived(&found.table))
-        .map(|found| found.table.name.clone())
+        .filter(|entry| !is_derived(&entry.table))
+        .map(|entry| entry.table.name.clone())
         .collect()
 }
 
@@ -102,9 +108,9 @@ pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<String> {
 pub(crate) fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
     let external = virtual_tables(schema)
         .into_values()
-        .filter(|found| matches!(found.content, Content::External { .. }));
+        .filter(|entry| matches!(entry.content, Content::External { .. }));
     external
-        .map(|found| found.table.name.clone())
+        .map(|entry| entry.table.name.clone())
         .filter(|name| Trigger::writers(schema, name).is_empty())
         .collect()
 }
@@ -112,42 +118,42 @@ pub(crate) fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
 /// Returns the full-text tables and R-Trees that neither a trigger nor a rule ties to a table. As
 /// advice, each has the table whose name and columns are most like its own.
 pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option<String>)> {
-    let undeclared = virtual_tables(schema)
-        .into_iter()
-        .filter_map(|(name, index)| {
-            let (Content::Documents { columns } | Content::Entries { columns, .. }) =
-                &index.content
-            else {
-                return None;
-            };
-            let likeness = |table: &&Arc<Table>| {
-                let shared = table.columns.iter().filter(|own| {
-                    own.name != "id"
-                        && columns
-                            .iter()
-                            .any(|other| other.eq_ignore_ascii_case(&own.name))
-                });
-                (
-                    name.contains(&table.name.to_ascii_lowercase()) && table.name.len() > 2,
-                    shared.count(),
-                )
-            };
-            let tables = || {
-                schema.tables.iter().filter(|table| {
-                    table.kind == TableKind::Ordinary && !table.name.starts_with("maniac_")
-                })
-            };
-            let table = tables()
-                .max_by_key(likeness)
-                .filter(|table| likeness(table) > (false, 0));
-            (!tables().any(|table| feeds(schema, rules, table, &name))).then(|| {
-                (
-                    index.table.name.clone(),
-                    table.map(|table| table.name.clone()),
-                )
+    let mut undeclared = Vec::new();
+    for (name, index) in virtual_tables(schema) {
+        let (Content::Documents { columns } | Content::Entries { columns, .. }) = &index.content
+        else {
+            continue;
+        };
+        let tables = || {
+            schema.tables.iter().filter(|table| {
+                table.kind == TableKind::Ordinary && !table.name.starts_with("maniac_")
             })
-        });
-    undeclared.collect()
+        };
+        if tables().any(|table| feeds(schema, rules, table, &name)) {
+            continue;
+        }
+
+        // A table's name within the index's counts most, and then the number of shared columns.
+        let likeness = |table: &&Arc<Table>| {
+            let is_in_name =
+                name.contains(&table.name.to_ascii_lowercase()) && table.name.len() > 2;
+            let shared = table.columns.iter().filter(|column| {
+                column.name != "id"
+                    && columns
+                        .iter()
+                        .any(|other| other.eq_ignore_ascii_case(&column.name))
+            });
+            (is_in_name, shared.count())
+        };
+        let likeliest = tables()
+            .max_by_key(likeness)
+            .filter(|table| likeness(table) > (false, 0));
+        undeclared.push((
+            index.table.name.clone(),
+            likeliest.map(|table| table.name.clone()),
+        ));
+    }
+    undeclared
 }
 
 /// Returns the conflict about one of the [`undeclared_indexes`].
@@ -158,18 +164,20 @@ pub(crate) fn undeclared_index(
     let reason = "no trigger or rule 'indexed by' says which rows it describes, so its entries may come to belong to \
                   other rows (a policy merges them as they are)";
     let conflict = Conflict::of_object("table", index, reason, policy);
-    table.iter().fold(conflict, |conflict, table| {
-        conflict.advising(table, &Rule::IndexedBy(index.clone(), None))
-    })
+    match table {
+        Some(table) => conflict.advising(table, &Rule::IndexedBy(index.clone(), None)),
+        None => conflict,
+    }
 }
 
 /// Returns a query for the indexed columns of the content table, if `sql` creates an
 /// external-content full-text table.
 pub(crate) fn content_query(sql: &str) -> Option<String> {
     let call = ModuleCall::parse(sql)?;
-    let known = ["fts4", "fts5"].contains(&call.module.as_str());
-    let Some(Content::External { table, rowid }) = known.then(|| external_content(&call)).flatten()
-    else {
+    if !["fts4", "fts5"].contains(&call.module.as_str()) {
+        return None;
+    }
+    let Content::External { table, rowid } = external_content(&call)? else {
         return None;
     };
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
@@ -190,6 +198,7 @@ pub(crate) fn content_query(sql: &str) -> Option<String> {
     ))
 }
 
+/// Returns `None` if the content is opaque.
 fn content(table: &Table, storage: &[Arc<Table>]) -> Option<Content> {
     let call = ModuleCall::parse(&table.sql)?;
     match call.module.as_str() {
@@ -222,7 +231,8 @@ fn fts5(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Cont
 }
 
 fn fts4(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Content> {
-    // With these options, the content table does not simply hold the declared columns.
+    // With these options, the content table does not simply hold the declared columns, so the
+    // content counts as opaque.
     if ["compress", "uncompress", "languageid"]
         .into_iter()
         .any(|name| call.option(name).is_some())
@@ -246,7 +256,8 @@ fn fts4(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Cont
 
 fn documents(table: &Table, columns: Vec<String>, storage: &[Arc<Table>]) -> Option<Content> {
     let stored = shadow(table, storage, "content")?;
-    // Anything beyond the columns, such as FTS5's locales, would be lost.
+    // Anything beyond the id and the columns, such as FTS5's locales, would be lost in a merge of
+    // documents, so such a table counts as opaque.
     (stored.columns.len() == columns.len() + 1).then_some(Content::Documents { columns })
 }
 
@@ -271,11 +282,13 @@ fn rtree(call: &ModuleCall) -> Option<Content> {
         .map(|argument| name(&argument.text))
         .collect::<Option<_>>()?;
     let integers = call.module == "rtree_i32";
-    ((2..=10).contains(&coordinates)).then_some(Content::Entries {
-        columns,
-        coordinates,
-        integers,
-    })
+    RTREE_COORDINATES
+        .contains(&coordinates)
+        .then_some(Content::Entries {
+            columns,
+            coordinates,
+            integers,
+        })
 }
 
 /// Returns the shadow table called `<table>_<suffix>`.

@@ -10,14 +10,20 @@ use maniac_store::Snapshot;
 
 use super::content::{Content, VirtualTable};
 
+// The layout of an R-Tree node. See `cells`.
+const CELL_COUNT_OFFSET: usize = 2;
+const CELLS_OFFSET: usize = 4;
+const ID_BYTES: usize = 8;
+const COORDINATE_BYTES: usize = 4;
+
 /// Entries by their ids, each as a changeset's record.
 pub(crate) type Entries = BTreeMap<i64, Vec<u8>>;
 
 /// Returns the rowids of a table in ascending order.
 pub(crate) fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryError> {
-    let mut found = Vec::new();
-    each_row(snapshot, table, &mut |rowid, _| found.push(rowid))?;
-    Ok(found)
+    let mut rowids = Vec::new();
+    each_row(snapshot, table, &mut |rowid, _| rowids.push(rowid))?;
+    Ok(rowids)
 }
 
 /// Writes the rows of a content table, whose first column is its key, as inserts into `name`.
@@ -49,24 +55,33 @@ pub(crate) fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entri
     let (Some(node), Some(rowid)) = (table.shadow("node"), table.shadow("rowid")) else {
         return Ok(Entries::new());
     };
+
+    // A row of `_rowid` has an entry's id, the number of its leaf, and its auxiliary columns.
     let mut further = BTreeMap::new();
     let mut leaves = HashSet::new();
     each_row(snapshot, rowid, &mut |id, values| {
         let mut values = values.into_iter().skip(1);
         leaves.extend(values.next().and_then(|node| node.as_integer()));
         let mut record = Vec::new();
-        values.for_each(|value| push_value(&mut record, &value));
+        for value in values {
+            push_value(&mut record, &value);
+        }
         further.insert(id, record);
     })?;
-    let mut found = Entries::new();
+
+    // A row of `_node` has a node's number and its bytes.
+    let mut entries = Entries::new();
     each_row(snapshot, node, &mut |number, values| {
-        let Some(Value::Blob(data)) = values.get(1).filter(|_| leaves.contains(&number)) else {
+        if !leaves.contains(&number) {
+            return;
+        }
+        let Some(Value::Blob(data)) = values.get(1) else {
             return;
         };
         for (id, cell) in cells(data, coordinates) {
             let mut record = Vec::new();
             push_value(&mut record, &Value::Integer(id));
-            for bytes in cell.as_chunks::<4>().0 {
+            for bytes in cell.as_chunks::<COORDINATE_BYTES>().0 {
                 let value = if integers {
                     Value::Integer(i32::from_be_bytes(*bytes).into())
                 } else {
@@ -75,25 +90,27 @@ pub(crate) fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entri
                 push_value(&mut record, &value);
             }
             record.extend(further.get(&id).into_iter().flatten());
-            found.insert(id, record);
+            entries.insert(id, record);
         }
     })?;
-    Ok(found)
+    Ok(entries)
 }
 
 /// Returns the cells of an R-Tree node. A node has a 2-byte depth, a 2-byte cell count, and then
 /// the id and the coordinates of each cell.
 fn cells(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[u8])> {
-    let count = node.get(2..4).map_or(0, |bytes| {
-        usize::from(u16::from_be_bytes([bytes[0], bytes[1]]))
-    });
+    let count = node
+        .get(CELL_COUNT_OFFSET..CELLS_OFFSET)
+        .map_or(0, |bytes| {
+            usize::from(u16::from_be_bytes([bytes[0], bytes[1]]))
+        });
     let cells = node
-        .get(4..)
+        .get(CELLS_OFFSET..)
         .unwrap_or_default()
-        .chunks_exact(8 + 4 * coordinates)
+        .chunks_exact(ID_BYTES + COORDINATE_BYTES * coordinates)
         .take(count);
     cells.filter_map(|cell| {
-        let (id, coordinates) = cell.split_first_chunk::<8>()?;
+        let (id, coordinates) = cell.split_first_chunk::<ID_BYTES>()?;
         Some((i64::from_be_bytes(*id), coordinates))
     })
 }

@@ -9,6 +9,7 @@ use crate::spool::Spool;
 
 /// The treatment of a shadow table's changes.
 pub(crate) enum ShadowRule {
+    /// The changes are left out.
     Dropped,
     /// The changes become changes of the named virtual table.
     Documents(String),
@@ -19,9 +20,12 @@ pub(crate) enum ShadowRule {
 /// The changes and rows that replace those of shadow tables.
 #[derive(Default)]
 pub(crate) struct Replacements {
+    /// By the lower-case name of the shadow table.
     pub rules: HashMap<String, ShadowRule>,
+    /// The changesets to append to their changes, and to ours.
     pub base_to_theirs: Vec<u8>,
     pub base_to_ours: Vec<u8>,
+    /// Inserts of all their rows, for the virtual tables that are created from their side.
     pub whole: Vec<u8>,
     /// The indexes of the lineages of full-text tables that are merged by document.
     pub documents: HashSet<usize>,
@@ -47,22 +51,18 @@ pub(crate) fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -
     if rules.is_empty() {
         return Ok(changeset);
     }
-    changeset.rewritten(&mut |out, header, change| match rules
-        .get(&Target::of(&header).table.to_ascii_lowercase())
-    {
-        None => out.push(&header, &change),
-        Some(ShadowRule::Documents(name)) => out.push(
-            &TableHeader {
-                name,
-                key: header.key,
-            },
-            &change,
-        ),
-        Some(ShadowRule::Settings) if !is_version(&change) => out.push(&header, &change),
-        Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
+    changeset.rewritten(&mut |out, header, change| {
+        let table = Target::of(&header).table.to_ascii_lowercase();
+        match rules.get(&table) {
+            None => out.push(&header, &change),
+            Some(ShadowRule::Documents(name)) => out.push(&TableHeader { name, ..header }, &change),
+            Some(ShadowRule::Settings) if !is_version(&change) => out.push(&header, &change),
+            Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
+        }
     })
 }
 
+/// Returns true for a change of the setting that holds FTS5's format version.
 fn is_version(change: &Change<'_>) -> bool {
     change
         .keyed()

@@ -60,14 +60,16 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
             continue;
         }
         let name = &table.table.name;
-        let mut then = |step| {
+        let mut add_step = |step| {
             indexes.push(Index {
                 table: name.clone(),
                 step,
             })
         };
+
+        // Only stored documents can be translated. Other shadow rows are applied as they are.
         if !matches!(table.content, Content::Documents { .. }) {
-            then(IndexStep::Reread);
+            add_step(IndexStep::Reread);
             let module = ModuleCall::parse(&table.table.sql)
                 .map(|call| call.module)
                 .unwrap_or_default();
@@ -94,6 +96,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
             });
             continue;
         }
+
         rules.extend(storage().map(|name| (name, ShadowRule::Dropped)));
         if let Some(content) = table.shadow("content") {
             rules.insert(
@@ -104,7 +107,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
         if let Some(settings) = table.shadow("config") {
             let settings = settings.name.to_ascii_lowercase();
             if touched.contains(&settings) {
-                then(IndexStep::Configure);
+                add_step(IndexStep::Configure);
             }
             rules.insert(settings, ShadowRule::Settings);
         }
@@ -117,9 +120,10 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
 }
 
 fn inserts_into(changeset: &[u8], table: &str) -> Result<bool> {
-    let mut found = false;
+    let mut has_insert = false;
     each(changeset, |header, change| {
-        found |= change.op == Op::Insert && Target::of(&header).table.eq_ignore_ascii_case(table);
+        has_insert |=
+            change.op == Op::Insert && Target::of(&header).table.eq_ignore_ascii_case(table);
     })?;
-    Ok(found)
+    Ok(has_insert)
 }

@@ -14,7 +14,8 @@ pub(crate) fn maintained_table<'s>(
     writers: &[(&'s SchemaRow, Rc<Trigger>)],
     index: &str,
 ) -> Option<&'s str> {
-    let table = &writers.first()?.0.table_name;
+    let (first, _) = writers.first()?;
+    let table = &first.table_name;
     let is_plain = writers.iter().all(|(row, trigger)| {
         row.table_name.eq_ignore_ascii_case(table)
             && trigger.is_plain
@@ -24,11 +25,10 @@ pub(crate) fn maintained_table<'s>(
                 .all(|write| write.table.eq_ignore_ascii_case(index))
     });
     let is_covered = |op| writers.iter().any(|(_, trigger)| trigger.event == Some(op));
-    (is_plain
-        && [Op::Insert, Op::Update, Op::Delete]
-            .into_iter()
-            .all(is_covered))
-    .then_some(table)
+    let covers_all = [Op::Insert, Op::Update, Op::Delete]
+        .into_iter()
+        .all(is_covered);
+    (is_plain && covers_all).then_some(table)
 }
 
 /// Returns true if a trigger or a rule ties a virtual table to `table`, whose ids are its rowids.
@@ -37,11 +37,13 @@ pub(crate) fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) 
         .rows
         .iter()
         .filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
-    triggers.any(|row| {
+    let has_trigger = triggers.any(|row| {
         row.sql
             .as_deref()
             .is_some_and(|sql| Trigger::read(sql).writes_to(index))
-    }) || rules
-        .indexed_by(index)
-        .is_some_and(|(name, ..)| name.eq_ignore_ascii_case(&table.name))
+    });
+    has_trigger
+        || rules
+            .indexed_by(index)
+            .is_some_and(|(name, ..)| name.eq_ignore_ascii_case(&table.name))
 }

@@ -11,8 +11,10 @@ use super::suspects::Orphan;
 use crate::planner::KeyCollision;
 
 impl<'m> Resolver<'m> {
-    /// Moves such children to the row that a rule identifies with their parent, or else detaches them.
+    /// Moves such children to the row that a rule identifies with their parent, or else detaches
+    /// them.
     pub(crate) fn separate_collisions(&mut self, collisions: &[KeyCollision]) -> Result<()> {
+        // Find the losing rows that can have children, each with the row that stands for it now.
         let mut lost_rows = Vec::new();
         let mut lost_keys = HashSet::new();
         for KeyCollision { our_table, key, .. } in collisions {
@@ -25,16 +27,15 @@ impl<'m> Resolver<'m> {
                 && let Some(lost) = self.side(self.winner.other()).get(&row)?
             {
                 let survivor = self.merged.identical(&lost, 1)?;
-                lost_keys.extend(
-                    survivor
-                        .as_ref()
-                        .is_none_or(|row| row.key() != lost.key())
-                        .then(|| lost.key()),
-                );
+                if survivor.as_ref().is_none_or(|row| row.key() != lost.key()) {
+                    lost_keys.insert(lost.key());
+                }
                 lost_rows.push((lost, survivor));
             }
         }
-        // A unique key that includes such a reference does not show that two rows are the same.
+
+        // A unique key that includes a reference to a lost row does not show that two rows are the
+        // same, so forget the replacements of such rows.
         for replacement in std::mem::take(&mut self.replaced) {
             if replacement.from.key() == replacement.to.key()
                 || !self.refers_to_any(&replacement.from, &lost_keys)?
@@ -42,6 +43,8 @@ impl<'m> Resolver<'m> {
                 self.replaced.push(replacement);
             }
         }
+
+        // Decide for each child whether it follows the survivor or is detached.
         let mut edits = Edits::new();
         let mut strays = Vec::new();
         for (lost, mut survivor) in lost_rows {
@@ -56,15 +59,21 @@ impl<'m> Resolver<'m> {
                 }
                 for row in self.children_of_lost(key, &lost)? {
                     let is_writable = !key.from.iter().any(|&n| row.relation.is_generated(n));
-                    if !values.clone().is_some_and(|values| {
-                        is_writable && self.redirect(&mut edits, key, &row, values)
-                    }) {
+                    let is_redirected = match &values {
+                        Some(values) if is_writable => {
+                            self.redirect(&mut edits, key, &row, values.clone())
+                        }
+                        _ => false,
+                    };
+                    if !is_redirected {
                         strays.push(Orphan { key, row });
                     }
                 }
             }
         }
         self.collided = lost_keys;
+
+        // Write the changes. Each can affect other rows, so read every row again first.
         for Orphan { key, row } in strays {
             if let Some(row) = self.merged.get(&row)? {
                 self.detach(&Orphan { key, row }, "has lost its key to another row")?;
@@ -87,11 +96,10 @@ impl<'m> Resolver<'m> {
         row: &Row<'m>,
         parents: &HashSet<RowKey<'m>>,
     ) -> Result<bool> {
-        for key in self
-            .model
-            .keys_from(row.relation)
-            .filter(|_| !parents.is_empty())
-        {
+        if parents.is_empty() {
+            return Ok(false);
+        }
+        for key in self.model.keys_from(row.relation) {
             let parent = self
                 .side(self.winner.other())
                 .parent(self.model, key, row)?;

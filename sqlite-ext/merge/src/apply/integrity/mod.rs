@@ -24,7 +24,7 @@ use rusqlite::Connection;
 
 use self::model::Model;
 use self::resolver::Resolver;
-use self::state::State;
+use self::state::Rows;
 use self::suspects::Suspects;
 use super::engine::Rejected;
 use crate::conflict::Policy;
@@ -56,7 +56,9 @@ impl Integrity<'_> {
             db, plan, policy, ..
         } = *self;
         let model = Model::read(db, &plan.tables, &plan.rules)?;
-        let merged = State::new(db);
+        let merged = Rows::new(db);
+
+        // Look for orphans only among the rows that the merge can have affected.
         let mut suspects = Suspects::default();
         for relation in plan
             .overwritten
@@ -75,13 +77,15 @@ impl Integrity<'_> {
         {
             return Ok(());
         }
+
+        // There is something to resolve, which needs the rows of both sides.
         let ours = to_snapshot(self.sides[0])?;
         let theirs = to_snapshot(self.sides[1])?;
         let sides = [
-            State::of_side(&ours, &model, &plan.renumbered)?,
-            State::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),
+            Rows::of_side(&ours, &model, &plan.renumbered)?,
+            Rows::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),
         ];
-        let mut resolver = Resolver::new(&model, plan, State::new(db), sides, policy)?;
+        let mut resolver = Resolver::new(&model, plan, Rows::new(db), sides, policy)?;
         if policy == Policy::Abort {
             resolver.list_orphans(&orphans)?;
         } else {

@@ -13,6 +13,8 @@ use crate::error::{MergeError, Result};
 use crate::planner::rowid_name;
 use crate::rules::Rules;
 
+/// Lists the terms of a table's unique indexes, beginning with the primary key. A row has the
+/// index's SQL if that must be parsed, and the term's position, column name and collation.
 const UNIQUE_TERMS: &str = "SELECT (SELECT sql FROM main.sqlite_schema WHERE type = 'index' AND name = i.name \
      AND (i.partial OR x.name ISNULL)), x.seqno, x.name, x.coll \
      FROM main.pragma_index_list(?1, 'main') i, main.pragma_index_xinfo(i.name, 'main') x \
@@ -65,7 +67,8 @@ pub(crate) struct Reference {
 }
 
 impl Model {
-    /// Leaves out the foreign keys whose parent table or parent columns do not exist.
+    /// Reads the constraints of `main`. Leaves out the foreign keys whose parent table or parent
+    /// columns do not exist.
     pub(crate) fn read(db: &Connection, schema: &Schema, rules: &Rules) -> Result<Model> {
         let mut model = Model {
             relations: BTreeMap::new(),
@@ -82,6 +85,7 @@ impl Model {
                 Relation::read(table, rules, &mut terms)?,
             );
         }
+
         let declared = ForeignKey::all(db, "main")?
             .into_iter()
             .map(|key| (key, false));
@@ -95,8 +99,9 @@ impl Model {
                 continue;
             };
             for (table, columns) in [(&key.child, &reference.from), (&key.parent, &reference.to)] {
-                let relation = model.relations.entry(table.to_ascii_lowercase());
-                relation.and_modify(|relation| relation.constrained.push(columns.clone()));
+                if let Some(relation) = model.relations.get_mut(&table.to_ascii_lowercase()) {
+                    relation.constrained.push(columns.clone());
+                }
             }
             model.references.push(reference);
         }
@@ -154,38 +159,9 @@ impl Relation {
         rules: &Rules,
         terms: &mut rusqlite::Statement<'_>,
     ) -> Result<Relation> {
-        let alias = table
-            .rowid_alias
-            .map(|n| vec![quote_identifier(&table.columns[n].name)]);
-        let mut unique_keys = Vec::from_iter(alias.map(|terms| UniqueKey {
-            terms,
-            ..UniqueKey::default()
-        }));
-        for term in terms.query_map([&table.name], |row| row.try_into())? {
-            let (sql, n, name, collation): (Option<String>, u16, Option<String>, String) = term?;
-            let written = sql
-                .as_deref()
-                .map(parse_index)
-                .transpose()?
-                .unwrap_or_default();
-            unique_keys.extend((n == 0).then(|| UniqueKey {
-                filter: written.filter,
-                ..UniqueKey::default()
-            }));
-            let term = name
-                .map(|name| quote_identifier(&name))
-                .or(written.terms.into_iter().nth(n.into()));
-            let term = format!(
-                "({}) COLLATE {}",
-                term.unwrap_or_default(),
-                quote_identifier(&collation)
-            );
-            unique_keys
-                .last_mut()
-                .expect("a key begins with its first term")
-                .terms
-                .push(term);
-        }
+        let mut unique_keys = Self::read_unique_keys(table, terms)?;
+
+        // Each CHECK constraint and each generated column ties the columns of its expression.
         let columns = |tokens: &[Token<'_>]| {
             Vec::from_iter(
                 tokens
@@ -197,6 +173,8 @@ impl Relation {
         let expressions = (0..definition.len()).filter(|&n| definition[n].is_any(&["check", "as"]));
         let mut constrained =
             Vec::from_iter(expressions.map(|n| columns(parenthesized(&definition[n + 1..]))));
+
+        // So does each unique key, together with the condition of a partial index.
         let identity = Vec::from_iter(
             rules
                 .identity(&table.name)
@@ -205,26 +183,76 @@ impl Relation {
                 .filter_map(|name| table.position(name)),
         );
         for (n, key) in unique_keys.iter_mut().enumerate() {
-            let named = |sql: &String| columns(&tokens(sql).unwrap_or_default());
-            key.columns = key.terms.iter().flat_map(named).collect();
+            let named_columns = |sql: &String| columns(&tokens(sql).unwrap_or_default());
+            key.columns = key.terms.iter().flat_map(named_columns).collect();
             key.identifies = (n == 0 && !table.key.is_empty())
                 || key.columns.iter().all(|n| identity.contains(n));
             constrained.push(
                 key.filter
                     .iter()
-                    .flat_map(named)
+                    .flat_map(named_columns)
                     .chain(key.columns.clone())
                     .collect(),
             );
         }
-        let rowid =
-            rowid_name([&**table]).filter(|_| !table.without_rowid && table.rowid_alias.is_none());
+
+        let has_hidden_rowid = !table.without_rowid && table.rowid_alias.is_none();
+        let rowid = if has_hidden_rowid {
+            rowid_name([&**table])
+        } else {
+            None
+        };
         Ok(Relation {
             table: table.clone(),
             rowid,
             unique_keys,
             constrained,
         })
+    }
+
+    /// Reads the terms and filters of the unique keys. `terms` is the query [`UNIQUE_TERMS`].
+    fn read_unique_keys(
+        table: &Table,
+        terms: &mut rusqlite::Statement<'_>,
+    ) -> Result<Vec<UniqueKey>> {
+        let mut unique_keys = Vec::new();
+        // An INTEGER PRIMARY KEY has no index, so the query does not list it.
+        if let Some(alias) = table.rowid_alias {
+            unique_keys.push(UniqueKey {
+                terms: vec![quote_identifier(&table.columns[alias].name)],
+                ..UniqueKey::default()
+            });
+        }
+        for term in terms.query_map([&table.name], |row| row.try_into())? {
+            let (sql, position, name, collation): (Option<String>, u16, Option<String>, String) =
+                term?;
+            let parsed = match &sql {
+                Some(sql) => parse_index(sql)?,
+                None => UniqueKey::default(),
+            };
+            if position == 0 {
+                unique_keys.push(UniqueKey {
+                    filter: parsed.filter,
+                    ..UniqueKey::default()
+                });
+            }
+            let expression = match name {
+                Some(name) => quote_identifier(&name),
+                None => parsed
+                    .terms
+                    .into_iter()
+                    .nth(position.into())
+                    .unwrap_or_default(),
+            };
+            let key = unique_keys
+                .last_mut()
+                .expect("a key begins with its first term");
+            key.terms.push(format!(
+                "({expression}) COLLATE {}",
+                quote_identifier(&collation)
+            ));
+        }
+        Ok(unique_keys)
     }
 
     /// Returns the table's name for SQL.
@@ -253,7 +281,9 @@ impl Relation {
             let joined =
                 groups.extract_if(.., |group| group.iter().any(|n| constraint.contains(n)));
             let joined = Vec::from_iter(joined.flatten());
-            groups.extend((!joined.is_empty()).then_some(joined));
+            if !joined.is_empty() {
+                groups.push(joined);
+            }
         }
         groups
     }

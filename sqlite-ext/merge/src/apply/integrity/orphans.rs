@@ -14,7 +14,7 @@ use super::suspects::Orphan;
 use crate::conflict::{Conflict, Kind, Resolution};
 
 /// An orphan whose parent row one side has deleted, or has given another key.
-struct Case<'m> {
+struct OrphanCase<'m> {
     orphan: Orphan<'m>,
     /// The side that still has the parent row.
     side: Side,
@@ -48,17 +48,14 @@ impl<'m> Resolver<'m> {
 
     /// Returns the orphan as it is now, unless it has been resolved or has another reference.
     fn refreshed(&self, Orphan { key, row }: &Orphan<'m>) -> Result<Option<Orphan<'m>>> {
-        let Some(row) = self
-            .merged
-            .get(row)?
-            .filter(|now| now.pick(&key.from) == row.pick(&key.from))
-        else {
+        let Some(current) = self.merged.get(row)? else {
             return Ok(None);
         };
-        Ok(self
-            .merged
-            .is_orphan(self.model, key, &row)?
-            .then_some(Orphan { key, row }))
+        if current.pick(&key.from) != row.pick(&key.from) {
+            return Ok(None);
+        }
+        let is_orphan = self.merged.is_orphan(self.model, key, &current)?;
+        Ok(is_orphan.then_some(Orphan { key, row: current }))
     }
 
     /// Resolves all orphans but those that a side has too. `lists_theirs` reports their side's.
@@ -66,6 +63,8 @@ impl<'m> Resolver<'m> {
         let mut tolerated = HashSet::new();
         while !self.conflicts.iter().any(Conflict::is_unresolved) {
             self.propagate()?;
+
+            // Set aside the orphans that a side has too, because the merge did not cause them.
             let mut orphans = Vec::new();
             for orphan in self.suspects.take_orphans(self.model, &self.merged)? {
                 let id = (orphan.key.id, orphan.row.key());
@@ -81,8 +80,9 @@ impl<'m> Resolver<'m> {
                         resolution: Resolution::Replaced,
                         ..conflict(&orphan)
                     };
-                    self.conflicts
-                        .extend((lists_theirs && !orphan.key.is_rule).then_some(kept));
+                    if lists_theirs && !orphan.key.is_rule {
+                        self.conflicts.push(kept);
+                    }
                 } else {
                     self.suspects.add_orphan(&orphan);
                     orphans.push(orphan);
@@ -91,6 +91,7 @@ impl<'m> Resolver<'m> {
             if orphans.is_empty() {
                 break;
             }
+
             let mut cases = Vec::new();
             for orphan in &orphans {
                 cases.extend(self.examine(orphan)?);
@@ -105,22 +106,26 @@ impl<'m> Resolver<'m> {
 
     /// Finds out what has happened to an orphan's parent. Resolves the orphan, unless that takes a
     /// referential action.
-    fn examine(&mut self, orphan: &Orphan<'m>) -> Result<Option<Case<'m>>> {
+    fn examine(&mut self, orphan: &Orphan<'m>) -> Result<Option<OrphanCase<'m>>> {
         self.propagate()?;
         let Some(orphan) = self.refreshed(orphan)? else {
             return Ok(None);
         };
         let Orphan { key, ref row } = orphan;
         let Some((side, parent)) = self.former_parent(&orphan)? else {
-            return self.detach(&orphan, "is not in the merge").map(|()| None);
+            self.detach(&orphan, "is not in the merge")?;
+            return Ok(None);
         };
         let changed = if self.has_common_key(&parent)? {
             self.merged.get(&parent)?
         } else {
             None
         };
+
+        // If another row stands for the parent now, the orphan follows that row.
         let successor = match &changed {
-            Some(changed) => (key.on_update == Cascade).then(|| changed.clone()),
+            Some(changed) if key.on_update == Cascade => Some(changed.clone()),
+            Some(_) => None,
             None => self.successor(side, &parent)?,
         };
         let mut edits = Edits::new();
@@ -138,23 +143,28 @@ impl<'m> Resolver<'m> {
                 Some(&row.with(&key.from, values)),
                 reason,
             )?;
-            return edits
-                .into_values()
-                .try_for_each(|edit| self.replace(edit))
-                .map(|()| None);
+            for edit in edits.into_values() {
+                self.replace(edit)?;
+            }
+            return Ok(None);
         }
-        let case = Case {
+
+        let case = OrphanCase {
             orphan,
             side,
             parent,
             changed,
         };
-        // In an undo the policy alone decides, so that 'ours' deletes no later row.
-        match self.plan.is_undo {
-            false => Ok(Some(case)),
-            true if side == self.winner => self.withdraw(&case).map(|()| None),
-            true => self.detach(&case.orphan, "is gone").map(|()| None),
+        if !self.plan.is_undo {
+            return Ok(Some(case));
         }
+        // In an undo the policy alone decides, so that 'ours' deletes no later row.
+        if side == self.winner {
+            self.withdraw(&case)?;
+        } else {
+            self.detach(&case.orphan, "is gone")?;
+        }
+        Ok(None)
     }
 
     /// Returns the row that an orphan has referred to, unless that row cannot be kept.
@@ -168,7 +178,10 @@ impl<'m> Resolver<'m> {
             if let Some(parent) = self.side(side).parent(self.model, key, row)? {
                 let is_lost =
                     self.discarded.contains(&parent.key()) || self.collided.contains(&parent.key());
-                return Ok((side == self.winner || !is_lost).then_some((side, parent)));
+                if is_lost && side != self.winner {
+                    return Ok(None);
+                }
+                return Ok(Some((side, parent)));
             }
         }
         Ok(None)
@@ -179,13 +192,14 @@ impl<'m> Resolver<'m> {
         let Some(row) = self.merged.identical(missing, 0)? else {
             return Ok(None);
         };
-        Ok(self.version(side, &row)?.is_none().then_some(row))
+        let is_new = self.version(side, &row)?.is_none();
+        Ok(is_new.then_some(row))
     }
 
     /// Follows the actions of all cases. If some are forbidden, only withdraws their causes,
     /// because that may give the other orphans their parents back.
-    fn follow_or_withdraw(&mut self, cases: &[Case<'m>]) -> Result<()> {
-        let listed = self.conflicts.len();
+    fn follow_or_withdraw(&mut self, cases: &[OrphanCase<'m>]) -> Result<()> {
+        let conflicts_before = self.conflicts.len();
         let mut blockers = Vec::new();
         self.merged.execute("SAVEPOINT maniac_actions")?;
         for (n, case) in cases.iter().enumerate() {
@@ -193,14 +207,14 @@ impl<'m> Resolver<'m> {
         }
         let mut forbidden = Vec::new();
         for (n, blocker) in blockers {
-            // Another action may have deleted the row that was in the way.
+            // Another action may have deleted the row that was in the way, so check it again.
             if forbidden.last() != Some(&n) && self.refreshed(&blocker)?.is_some() {
                 forbidden.push(n);
             }
         }
         if !forbidden.is_empty() {
             self.merged.execute("ROLLBACK TO maniac_actions")?;
-            self.conflicts.truncate(listed);
+            self.conflicts.truncate(conflicts_before);
         }
         self.merged.execute("RELEASE maniac_actions")?;
         for n in forbidden {
@@ -212,7 +226,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Follows the action of a case through all descendants, and returns the rows that forbid it.
-    fn follow(&mut self, case: &Case<'m>) -> Result<Vec<Orphan<'m>>> {
+    fn follow(&mut self, case: &OrphanCase<'m>) -> Result<Vec<Orphan<'m>>> {
         let mut queue = vec![(case.orphan.clone(), case.changed.is_none())];
         let mut blockers = Vec::new();
         while let Some((orphan, is_deleted)) = queue.pop() {
@@ -261,15 +275,13 @@ impl<'m> Resolver<'m> {
     }
 
     /// Gives an orphan its parent row back. If a constraint forbids that too, the policy decides.
-    fn withdraw(
-        &mut self,
-        Case {
+    fn withdraw(&mut self, case: &OrphanCase<'m>) -> Result<()> {
+        let OrphanCase {
             orphan,
             side,
             parent,
             changed,
-        }: &Case<'m>,
-    ) -> Result<()> {
+        } = case;
         let key = orphan.key;
         let may_restore = self.restored.insert((key.id, parent.key()))
             && (*side == self.winner || !self.refers_to_any(parent, &self.collided)?);
@@ -282,15 +294,19 @@ impl<'m> Resolver<'m> {
         };
         let restored = match restored {
             None if *side == self.winner => {
-                for changed in changed.iter() {
+                if let Some(changed) = changed {
                     self.delete(changed)?;
                 }
-                self.impose(parent)?
-                    .inspect(|row| _ = self.pinned.insert(row.key()))
+                let imposed = self.impose(parent)?;
+                if let Some(row) = &imposed {
+                    self.pinned.insert(row.key());
+                }
+                imposed
             }
             None => return self.detach(orphan, "cannot be restored"),
             restored => restored,
         };
+
         let change = if changed.is_some() {
             "the change of its key"
         } else {
@@ -308,12 +324,14 @@ impl<'m> Resolver<'m> {
             restored.as_ref(),
             reason,
         )?;
-        self.replaced.extend(
-            changed
-                .clone()
-                .zip(restored)
-                .map(|(from, to)| Replacement { from, to }),
-        );
+        if let Some(from) = changed
+            && let Some(to) = restored
+        {
+            self.replaced.push(Replacement {
+                from: from.clone(),
+                to,
+            });
+        }
         Ok(())
     }
 
@@ -362,7 +380,8 @@ impl<'m> Resolver<'m> {
             "its parent row in \"{}\" {event}, so the row {outcome}",
             orphan.key.parent
         );
-        // A cascade that one side has caused can reach a row that only the other side has.
+        // A cascade that one side has caused can reach a row that only the other side has. That
+        // side is then reported as the loser.
         let is_of_other_side = self.version(side, &orphan.row)?.is_none()
             && self.version(side.other(), &orphan.row)?.is_some();
         let loser = if is_of_other_side { side.other() } else { side };

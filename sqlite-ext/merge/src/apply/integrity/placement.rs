@@ -1,6 +1,6 @@
 //! Resolves UNIQUE and CHECK constraints. A rejected row that the winning side has falls back to
-//! that side's values. Any other row leaves with its
-//! children, unless the rule 'identified by' unites it with the row that has its unique key.
+//! that side's values. Any other row leaves with its children, unless the rule 'identified by'
+//! unites it with the row that has its unique key.
 
 use std::collections::BTreeMap;
 
@@ -46,14 +46,14 @@ impl<'m> Resolver<'m> {
                     self.delete(&now)?;
                     row = now.overlaid(new);
                 }
-                // A changeset lacks the generated columns.
+                // A changeset lacks the generated columns, so take them from their side's row.
                 if let Some(theirs) = self.version(Side::Theirs, &row)? {
                     let generated =
                         Vec::from_iter((0..row.values.len()).filter(|&n| relation.is_generated(n)));
                     row = row.with(&generated, theirs.pick(&generated));
                 }
                 let to = Row {
-                    rowid: row.rowid.filter(|_| keeps_rowid),
+                    rowid: if keeps_rowid { row.rowid } else { None },
                     ..row.clone()
                 };
                 self.unplaced.push_back(Replacement { from: row, to });
@@ -68,28 +68,31 @@ impl<'m> Resolver<'m> {
                 Ok(stored) => Some(stored),
                 Err(violation) => self.place(&from, &to, &violation)?,
             };
-            self.replaced
-                .extend(stored.map(|to| Replacement { from, to }));
+            if let Some(to) = stored {
+                self.replaced.push(Replacement { from, to });
+            }
         }
         Ok(())
     }
 
-    /// Resolves a violation by `wanted`, and returns the row that stands for it afterwards.
+    /// Resolves a violation by the row `rejected`, and returns the row that stands for it
+    /// afterwards.
     fn place(
         &mut self,
         from: &Row<'m>,
-        wanted: &Row<'m>,
+        rejected: &Row<'m>,
         violation: &str,
     ) -> Result<Option<Row<'m>>> {
         let is_same_row =
-            from.primary_key() == wanted.primary_key() && !self.discarded.contains(&from.key());
+            from.primary_key() == rejected.primary_key() && !self.discarded.contains(&from.key());
         let version = self.version(self.winner, from)?;
         let Some(preferred) =
-            version.filter(|version| is_same_row || version.differences(wanted).is_empty())
+            version.filter(|version| is_same_row || version.differences(rejected).is_empty())
         else {
-            return self.unite(from, wanted, violation);
+            return self.unite(from, rejected, violation);
         };
-        // A rowid has misled if that version is in the table already.
+        // Without a primary key, that version was found by rowid. If it is in the table already,
+        // the rowid has led to an unrelated row, so there is nothing to fall back to.
         if preferred.primary_key().is_none()
             && self
                 .merged
@@ -97,28 +100,31 @@ impl<'m> Resolver<'m> {
                 .iter()
                 .any(|row| row.differences(&preferred).is_empty())
         {
-            return self.unite(from, wanted, violation);
+            return self.unite(from, rejected, violation);
         }
+
+        // Store the winning side's version, and then apply each group of columns that is allowed.
         let Some(mut stored) = self.impose(&Row {
-            rowid: wanted.rowid,
+            rowid: rejected.rowid,
             ..preferred
         })?
         else {
             return Ok(None);
         };
-        for group in wanted
+        for group in rejected
             .relation
-            .independent_groups(stored.differences(wanted))
+            .independent_groups(stored.differences(rejected))
         {
             stored = self
-                .update(&stored, &stored.with(&group, wanted.pick(&group)))?
+                .update(&stored, &stored.with(&group, rejected.pick(&group)))?
                 .unwrap_or(stored);
         }
+
         let withdrawn = Vec::from_iter(
             stored
-                .differences(wanted)
+                .differences(rejected)
                 .into_iter()
-                .map(|n| wanted.relation.column(n)),
+                .map(|n| rejected.relation.column(n)),
         );
         if !withdrawn.is_empty() {
             let reason = format!(
@@ -128,7 +134,7 @@ impl<'m> Resolver<'m> {
             self.report(
                 Kind::Constraint,
                 self.winner.other(),
-                Some(wanted),
+                Some(rejected),
                 Some(&stored),
                 reason,
             )?;
@@ -140,28 +146,29 @@ impl<'m> Resolver<'m> {
     fn unite(
         &mut self,
         from: &Row<'m>,
-        wanted: &Row<'m>,
+        rejected: &Row<'m>,
         violation: &str,
     ) -> Result<Option<Row<'m>>> {
-        let survivor = self.merged.identical(wanted, 0)?;
-        // Their version of a row without a key is unknown after VACUUM, but ours is valid too.
+        let survivor = self.merged.identical(rejected, 0)?;
+        // Their version of a row without a key is unknown after VACUUM, but ours is valid too, so
+        // fall back to ours.
         if survivor.is_none()
-            && wanted.primary_key().is_none()
-            && from.differences(wanted).is_empty()
-            && let Some(ours) = self.side(Side::Ours).get(wanted)?
+            && rejected.primary_key().is_none()
+            && from.differences(rejected).is_empty()
+            && let Some(ours) = self.side(Side::Ours).get(rejected)?
             && let Ok(kept) = self.insert(&ours)?
         {
             let reason = format!("{violation}; the change is withdrawn");
-            return self
-                .report(
-                    Kind::Constraint,
-                    Side::Theirs,
-                    Some(wanted),
-                    Some(&kept),
-                    reason,
-                )
-                .map(|()| Some(kept));
+            self.report(
+                Kind::Constraint,
+                Side::Theirs,
+                Some(rejected),
+                Some(&kept),
+                reason,
+            )?;
+            return Ok(Some(kept));
         }
+
         let reason = match &survivor {
             Some(row) => format!(
                 "{violation}; row {} is united with row {}",
@@ -181,19 +188,19 @@ impl<'m> Resolver<'m> {
         if survivor.is_none() {
             let advice = self
                 .merged
-                .duplicates(wanted)?
+                .duplicates(rejected)?
                 .first()
-                .and_then(|other| likely_identity(wanted, other, self.plan.is_undo));
+                .and_then(|other| likely_identity(rejected, other, self.plan.is_undo));
             if let Some((conflict, rule)) = self.conflicts.last_mut().zip(advice) {
                 conflict.rules.push(format!("{}={rule}", conflict.table));
             }
-            // A child that refers to the unique key itself would pass to the other row.
+            // A child that refers to the unique key itself would pass to the other row, so it is
+            // detached.
             for key in self.model.keys_to(from.relation) {
-                if !self
+                let owners = self
                     .merged
-                    .find(from.relation, &key.to, &from.pick(&key.to))?
-                    .is_empty()
-                {
+                    .find(from.relation, &key.to, &from.pick(&key.to))?;
+                if !owners.is_empty() {
                     for row in self.children_of_lost(key, from)? {
                         self.detach(&Orphan { key, row }, "has lost its key to another row")?;
                     }
@@ -203,9 +210,12 @@ impl<'m> Resolver<'m> {
         Ok(survivor)
     }
 
-    /// Notes that a row must not be restored. A rowid would not identify it any longer.
+    /// Notes that a row must not be restored. Skips a row without a primary key, because its rowid
+    /// would not identify it any longer.
     pub(crate) fn discard(&mut self, row: &Row<'m>) {
-        self.discarded.extend(row.primary_key().map(|_| row.key()));
+        if row.primary_key().is_some() {
+            self.discarded.insert(row.key());
+        }
     }
 
     /// Inserts a row of the winning side. The rows that have its unique keys are placed again.
@@ -213,11 +223,9 @@ impl<'m> Resolver<'m> {
         if !self.visit(row) {
             return Ok(None);
         }
-        // A redirected row may have taken the primary key in the meantime.
-        if let Some(other) = self
-            .merged
-            .get(row)?
-            .filter(|other| other.primary_key().is_some())
+        // A redirected row may have taken the primary key in the meantime, so unite the two.
+        if let Some(other) = self.merged.get(row)?
+            && other.primary_key().is_some()
         {
             self.delete(&other)?;
             let reason = "two rows have come to have one primary key, and are united".into();
@@ -240,10 +248,13 @@ impl<'m> Resolver<'m> {
                 to: duplicate,
             });
         }
-        Ok(self
-            .insert(row)?
-            .inspect_err(|violation| self.refuse(row, violation))
-            .ok())
+        match self.insert(row)? {
+            Ok(stored) => Ok(Some(stored)),
+            Err(violation) => {
+                self.refuse(row, &violation);
+                Ok(None)
+            }
+        }
     }
 
     /// Updates a row, or takes it out of its table if a constraint rejects that.
@@ -264,11 +275,10 @@ impl<'m> Resolver<'m> {
             self.place_all()?;
             let mut edits = Edits::new();
             for Replacement { from, to } in std::mem::take(&mut self.replaced) {
-                for key in self
-                    .model
-                    .keys_to(from.relation)
-                    .filter(|key| from.pick(&key.to) != to.pick(&key.to))
-                {
+                for key in self.model.keys_to(from.relation) {
+                    if from.pick(&key.to) == to.pick(&key.to) {
+                        continue;
+                    }
                     let Some(values) = to.complete(&key.to) else {
                         continue;
                     };
@@ -297,9 +307,9 @@ impl<'m> Resolver<'m> {
             .find(parent.relation, &key.to, &values)?
             .is_empty();
         for child in self.merged.children(self.model, key, &values)? {
-            children.extend(
-                (is_vacant || !self.has_reference(self.winner, key, &child)?).then_some(child),
-            );
+            if is_vacant || !self.has_reference(self.winner, key, &child)? {
+                children.push(child);
+            }
         }
         Ok(children)
     }

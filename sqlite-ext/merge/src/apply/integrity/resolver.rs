@@ -7,7 +7,7 @@ use rusqlite::Result;
 
 use super::model::{Model, Reference};
 use super::row::{Row, RowKey};
-use super::state::{Attempt, State};
+use super::state::{Attempt, Rows};
 use super::suspects::Suspects;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::outcome::Applied;
@@ -38,11 +38,20 @@ pub(crate) struct Replacement<'m> {
     pub to: Row<'m>,
 }
 
+/// A row that the resolution has written, as it was first seen.
+struct WrittenRow<'m> {
+    row: Row<'m>,
+    /// True if the row was in its table before that write.
+    existed: bool,
+}
+
+/// Edits the merged rows until they satisfy all constraints. The sibling modules add a group of
+/// methods for each kind of violation.
 pub(crate) struct Resolver<'m> {
     pub model: &'m Model,
     pub plan: &'m MergePlan,
-    pub merged: State<'m>,
-    sides: [State<'m>; 2],
+    pub merged: Rows<'m>,
+    sides: [Rows<'m>; 2],
     /// The side that the policy prefers.
     pub winner: Side,
     pub suspects: Suspects,
@@ -63,8 +72,8 @@ pub(crate) struct Resolver<'m> {
     pub conflicts: Vec<Conflict>,
     /// The rowids under which both sides inserted different rows without a key.
     appended: HashSet<RowKey<'m>>,
-    /// Each written row as it was first seen, and whether it was in its table then.
-    written: BTreeMap<RowKey<'m>, (Row<'m>, bool)>,
+    written: BTreeMap<RowKey<'m>, WrittenRow<'m>>,
+    /// How often each row has been resolved, for [`MAX_VISITS`].
     visits: BTreeMap<RowKey<'m>, usize>,
 }
 
@@ -72,15 +81,15 @@ impl<'m> Resolver<'m> {
     pub(crate) fn new(
         model: &'m Model,
         plan: &'m MergePlan,
-        merged: State<'m>,
-        sides: [State<'m>; 2],
+        merged: Rows<'m>,
+        sides: [Rows<'m>; 2],
         policy: Policy,
     ) -> crate::error::Result<Resolver<'m>> {
         let mut appended = HashSet::new();
         plan.appended.for_each(&mut |header, change| {
-            let relation = model.relation(Target::of(&header).table);
-            appended
-                .extend(relation.map(|relation| Row::new(relation).overlaid(change.keyed()).key()));
+            if let Some(relation) = model.relation(Target::of(&header).table) {
+                appended.insert(Row::new(relation).overlaid(change.keyed()).key());
+            }
         })?;
         let winner = if policy == Policy::Theirs {
             Side::Theirs
@@ -108,7 +117,7 @@ impl<'m> Resolver<'m> {
         })
     }
 
-    pub(crate) fn side(&self, side: Side) -> &State<'m> {
+    pub(crate) fn side(&self, side: Side) -> &Rows<'m> {
         &self.sides[side as usize]
     }
 
@@ -116,34 +125,31 @@ impl<'m> Resolver<'m> {
     pub(crate) fn has_common_key(&self, row: &Row<'m>) -> Result<bool> {
         if row.primary_key().is_some() {
             return Ok(true);
-        } else if self.appended.contains(&row.key())
+        }
+        if self.appended.contains(&row.key())
             || self.plan.with_moved_rows.contains(&row.relation.table.name)
         {
             return Ok(false);
         }
-        Ok(self.sides[0]
-            .get(row)?
-            .and(self.sides[1].get(row)?)
-            .is_some())
+        let ours = self.side(Side::Ours).get(row)?;
+        let theirs = self.side(Side::Theirs).get(row)?;
+        Ok(ours.is_some() && theirs.is_some())
     }
 
     /// Returns a merged row as a side has it.
     pub(crate) fn version(&self, side: Side, row: &Row<'m>) -> Result<Option<Row<'m>>> {
-        let found = self.side(side).get(row)?;
-        if found
-            .as_ref()
-            .is_some_and(|found| found.differences(row).is_empty())
-            || self.has_common_key(row)?
-        {
-            return Ok(found);
+        let by_key = self.side(side).get(row)?;
+        let is_equal = |other: &Row<'m>| other.differences(row).is_empty();
+        if by_key.as_ref().is_some_and(is_equal) || self.has_common_key(row)? {
+            return Ok(by_key);
         }
+
+        // The rowid may mean another row on that side, so search by the values instead.
         let columns = Vec::from_iter(row.relation.writable());
         let similar = self
             .side(side)
             .find(row.relation, &columns, &row.pick(&columns))?;
-        Ok(similar
-            .into_iter()
-            .find(|found| found.differences(row).is_empty()))
+        Ok(similar.into_iter().find(is_equal))
     }
 
     /// Returns true if a side has the row, with the same values in a foreign key.
@@ -167,6 +173,7 @@ impl<'m> Resolver<'m> {
         is_allowed
     }
 
+    /// Records an unresolved conflict, which makes the merge fail.
     pub(crate) fn refuse(&mut self, row: &Row<'m>, cause: &str) {
         let table = &row.relation.table.name;
         let key = row.key_json();
@@ -195,9 +202,8 @@ impl<'m> Resolver<'m> {
         };
         let op = match theirs {
             None => Op::Delete,
-            Some(row) => self
-                .version(Side::Ours, row)?
-                .map_or(Op::Insert, |_| Op::Update),
+            Some(row) if self.version(Side::Ours, row)?.is_some() => Op::Update,
+            Some(_) => Op::Insert,
         };
         let op = Some(op);
         let new = theirs.map(Row::json);
@@ -218,41 +224,49 @@ impl<'m> Resolver<'m> {
         Ok(())
     }
 
-    fn note(&mut self, old: Option<&Row<'m>>, new: Option<&Row<'m>>) {
+    /// Records a write, so that its foreign keys are checked and its row is counted.
+    fn record_write(&mut self, old: Option<&Row<'m>>, new: Option<&Row<'m>>) {
         self.suspects.add_write(self.model, old, new);
-        for (row, existed) in old
-            .map(|row| (row, true))
-            .into_iter()
-            .chain(new.map(|row| (row, false)))
-        {
-            self.written
-                .entry(row.key())
-                .or_insert_with(|| (row.clone(), existed));
+        let mut remember = |row: &Row<'m>, existed| {
+            self.written.entry(row.key()).or_insert_with(|| WrittenRow {
+                row: row.clone(),
+                existed,
+            });
+        };
+        if let Some(old) = old {
+            remember(old, true);
+        }
+        if let Some(new) = new {
+            remember(new, false);
         }
     }
 
     pub(crate) fn delete(&mut self, row: &Row<'m>) -> Result<()> {
-        self.note(Some(row), None);
+        self.record_write(Some(row), None);
         self.merged.delete(row)
     }
 
     pub(crate) fn insert(&mut self, row: &Row<'m>) -> Attempt<Row<'m>> {
-        Ok(self
-            .merged
-            .insert(row)?
-            .inspect(|row| self.note(None, Some(row))))
+        let attempt = self.merged.insert(row)?;
+        if let Ok(stored) = &attempt {
+            self.record_write(None, Some(stored));
+        }
+        Ok(attempt)
     }
 
     pub(crate) fn update(&mut self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
-        Ok(self
-            .merged
-            .update(old, new)?
-            .inspect(|new| self.note(Some(old), Some(new))))
+        let attempt = self.merged.update(old, new)?;
+        if let Ok(stored) = &attempt {
+            self.record_write(Some(old), Some(stored));
+        }
+        Ok(attempt)
     }
 
     /// Adds the conflicts and the changed rows to the result of the merge.
     pub(crate) fn finish(mut self, applied: &mut Applied) -> Result<()> {
-        for (row, existed) in self.written.values() {
+        // `applied.rows` counts the rows that differ from our side. For each written row, count
+        // its final state instead of the state that it had before the resolution.
+        for WrittenRow { row, existed } in self.written.values() {
             let before = self.side(Side::Ours).get(row)?;
             let changes = |now: Option<&Row<'m>>| {
                 u64::from(now.map(Row::json) != before.as_ref().map(Row::json))

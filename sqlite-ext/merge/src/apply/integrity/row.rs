@@ -33,24 +33,22 @@ impl<'m> Row<'m> {
     /// Returns the row with the defined values of a changeset's record.
     pub(crate) fn overlaid(mut self, record: Record<'_>) -> Row<'m> {
         let mut values = record.values();
-        if record.fields().count() > self.relation.writable().count() {
-            self.rowid = values
-                .next()
-                .flatten()
-                .and_then(|rowid| rowid.as_integer())
-                .or(self.rowid);
-        }
-        for (n, value) in self
-            .relation
-            .writable()
-            .zip(values)
-            .filter_map(|(n, value)| Some((n, value?)))
+        // A record with an extra field begins with the rowid.
+        if record.fields().count() > self.relation.writable().count()
+            && let Some(Some(first)) = values.next()
+            && let Some(rowid) = first.as_integer()
         {
-            self.values[n] = value.into_owned();
+            self.rowid = Some(rowid);
+        }
+        for (n, value) in self.relation.writable().zip(values) {
+            if let Some(value) = value {
+                self.values[n] = value.into_owned();
+            }
         }
         self
     }
 
+    /// Returns a copy of the row with these values in these columns.
     pub(crate) fn with(&self, columns: &[usize], values: Values) -> Row<'m> {
         let mut row = self.clone();
         for (&n, value) in columns.iter().zip(values) {
@@ -59,6 +57,7 @@ impl<'m> Row<'m> {
         row
     }
 
+    /// Returns the values of these columns.
     pub(crate) fn pick(&self, columns: &[usize]) -> Values {
         columns.iter().map(|&n| self.values[n].clone()).collect()
     }
@@ -107,7 +106,9 @@ impl<'m> Row<'m> {
 
     fn json_of(&self, columns: impl Iterator<Item = usize>) -> String {
         let mut object = JsonObject::default();
-        columns.for_each(|n| object.add(&self.relation.table.columns[n].name, &self.values[n]));
+        for n in columns {
+            object.add(&self.relation.table.columns[n].name, &self.values[n]);
+        }
         object.finish()
     }
 }

@@ -17,9 +17,10 @@ use crate::rules::Rules;
 /// The result of a write. The inner error is the message of a constraint that has rejected it.
 pub(crate) type Attempt<T> = Result<std::result::Result<T, String>>;
 
-pub(crate) struct State<'c> {
+/// The rows of one state of the database, accessed through a connection to it.
+pub(crate) struct Rows<'c> {
     statements: RefCell<Statements<'c>>,
-    /// The lower-case names of a side's tables.
+    /// The lower-case names of a side's tables, or `None` for the merged state.
     tables: Option<HashSet<String>>,
     /// By table and column, the exchange of old and new ids that makes a side look renumbered.
     ids: HashMap<String, HashMap<usize, BTreeMap<i64, i64>>>,
@@ -29,9 +30,9 @@ pub(crate) struct State<'c> {
     pub has_scanned: Cell<bool>,
 }
 
-impl<'c> State<'c> {
-    pub(crate) fn new(db: &'c Connection) -> State<'c> {
-        State {
+impl<'c> Rows<'c> {
+    pub(crate) fn new(db: &'c Connection) -> Rows<'c> {
+        Rows {
             statements: Statements::new(db).into(),
             tables: None,
             ids: HashMap::new(),
@@ -45,18 +46,19 @@ impl<'c> State<'c> {
         db: &'c Connection,
         model: &Model,
         renumbered: &[Renumbered],
-    ) -> Result<State<'c>> {
+    ) -> Result<Rows<'c>> {
         let mut names = db.prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'table'")?;
         let tables = Some(
             names
                 .query_map([], |row| row.get(0))?
                 .collect::<Result<_>>()?,
         );
-        let mut state = State {
+        let mut state = Rows {
             tables,
-            ..State::new(db)
+            ..Rows::new(db)
         };
         for Renumbered { table, old, new } in renumbered {
+            // Exchange the ids in the table's key, and in all columns that refer to it.
             let id = model
                 .relation(table)
                 .and_then(|relation| Some((relation, relation.table.rowid_alias?)));
@@ -68,10 +70,14 @@ impl<'c> State<'c> {
                     .or_default()
                     .entry(column)
                     .or_default();
-                if ids.insert(*old, *new).and(ids.insert(*new, *old)).is_none() {
+                let is_visited = ids.insert(*old, *new).is_some();
+                let is_reverse_visited = ids.insert(*new, *old).is_some();
+                if !(is_visited && is_reverse_visited) {
                     for key in model.keys_to(relation) {
-                        let position = key.to.iter().position(|&to| to == column);
-                        columns.extend(position.map(|n| (model.ends(key)[0], key.from[n])));
+                        if let Some(n) = key.to.iter().position(|&to| to == column) {
+                            let [child, _] = model.ends(key);
+                            columns.push((child, key.from[n]));
+                        }
                     }
                 }
             }
@@ -80,13 +86,14 @@ impl<'c> State<'c> {
     }
 
     /// Hides a side's local tables, whose rows take no part in the merge.
-    pub(crate) fn without_local_tables(mut self, rules: &Rules) -> State<'c> {
-        for tables in self.tables.iter_mut() {
+    pub(crate) fn without_local_tables(mut self, rules: &Rules) -> Rows<'c> {
+        if let Some(tables) = &mut self.tables {
             tables.retain(|table| !rules.is_local(table));
         }
         self
     }
 
+    /// Returns a column's value after the exchange of old and new ids.
     fn exchanged(&self, relation: &Relation, column: usize, value: &Value<'_>) -> Value<'static> {
         let ids = self
             .ids
@@ -102,14 +109,14 @@ impl<'c> State<'c> {
         condition: &str,
         values: Values,
     ) -> Result<Vec<Row<'m>>> {
-        if self
-            .tables
-            .as_ref()
-            .is_some_and(|tables| !tables.contains(&relation.table.name.to_ascii_lowercase()))
+        if let Some(tables) = &self.tables
+            && !tables.contains(&relation.table.name.to_ascii_lowercase())
         {
             return Ok(Vec::new());
         }
+
         // A side's connection lacks the application's functions, which generated columns may call.
+        // So read a generated column only if a constraint depends on it.
         let is_needed = |n| {
             !relation.is_generated(n)
                 || relation
@@ -131,6 +138,7 @@ impl<'c> State<'c> {
             "SELECT {columns}, {rowid} FROM {} WHERE {condition}",
             relation.quoted()
         );
+
         let mut statements = self.statements.borrow_mut();
         let statement = statements.bound(&sql, values)?;
         let rows = statement.raw_query().mapped(|row| {
@@ -175,7 +183,7 @@ impl<'c> State<'c> {
 
     fn collate(&self, collation: &Collation) -> String {
         match collation {
-            // A side's connection lacks the application's collations.
+            // A side's connection lacks the application's collations, so compare bytewise there.
             Collation::Other(_) if self.tables.is_some() => "COLLATE BINARY".into(),
             _ => format!("COLLATE {}", quote_identifier(collation.name())),
         }
@@ -184,8 +192,9 @@ impl<'c> State<'c> {
     /// Returns the row that has the key of `row`.
     pub(crate) fn get<'m>(&self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
         let (condition, values) = self.address(row);
-        let found = self.select(row.relation, &condition, values)?.pop();
-        Ok(found.filter(|found| found.primary_key().is_some() == row.primary_key().is_some()))
+        let stored = self.select(row.relation, &condition, values)?.pop();
+        // A search by rowid can find a row that has a primary key, which is a different row.
+        Ok(stored.filter(|stored| stored.primary_key().is_some() == row.primary_key().is_some()))
     }
 
     /// Returns the rows that have these values, by the affinities and collations of the columns.
@@ -222,7 +231,8 @@ impl<'c> State<'c> {
         let Some(values) = child.complete(&key.from) else {
             return Ok(None);
         };
-        Ok(self.find(model.ends(key)[1], &key.to, &values)?.pop())
+        let [_, parent] = model.ends(key);
+        Ok(self.find(parent, &key.to, &values)?.pop())
     }
 
     pub(crate) fn is_orphan(
@@ -297,13 +307,16 @@ impl<'c> State<'c> {
         Ok(self.by_keys(row, keys)?.into_iter().next())
     }
 
+    /// Returns the rows that equal `row` in one of these unique keys.
     fn by_keys<'m>(
         &self,
         row: &Row<'m>,
         keys: impl Iterator<Item = &'m UniqueKey>,
     ) -> Result<Vec<Row<'m>>> {
         let relation = row.relation;
-        let mut found = Vec::new();
+        let mut rows = Vec::new();
+        // Present the row as a table of one row, so that SQLite evaluates the terms of an index
+        // on it.
         let fields = relation
             .table
             .columns
@@ -329,13 +342,13 @@ impl<'c> State<'c> {
                 .terms
                 .iter()
                 .map(|term| format!(" AND {term} = +(SELECT {term} FROM {given} WHERE {filter})"));
-            found.extend(self.select(
+            rows.extend(self.select(
                 relation,
                 &format!("({filter}){}", String::from_iter(tests)),
                 row.values.clone(),
             )?);
         }
-        Ok(found)
+        Ok(rows)
     }
 
     /// Returns the defaults of columns.
@@ -364,13 +377,9 @@ impl<'c> State<'c> {
         let last = rowids.entry(row.relation.table.name.clone()).or_default();
         *last = row.rowid.unwrap_or(0).max(*last);
         let (condition, values) = self.address(row);
-        self.statements
-            .borrow_mut()
-            .run(
-                &format!("DELETE FROM {} WHERE {condition}", row.relation.quoted()),
-                values,
-            )
-            .map(drop)
+        let sql = format!("DELETE FROM {} WHERE {condition}", row.relation.quoted());
+        self.statements.borrow_mut().run(&sql, values)?;
+        Ok(())
     }
 
     /// Inserts a row, under its rowid if that is free, and returns it as it is stored.
@@ -383,6 +392,7 @@ impl<'c> State<'c> {
             .unzip();
         let mut marks = vec!["?".to_owned(); names.len()];
         if let Some(name) = relation.rowid {
+            // Prefer the row's own rowid, then one after all deleted rows, then SQLite's choice.
             names.push(name.into());
             marks.push(format!(
                 "coalesce((SELECT :id WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {name} = :id)), \
@@ -413,13 +423,11 @@ impl<'c> State<'c> {
         let (condition, key) = self.address(old);
         let sets_generated = (0..old.values.len())
             .any(|n| relation.is_generated(n) && old.values[n] != new.values[n]);
-        if columns.is_empty()
-            || sets_generated
-            || relation
-                .table
-                .rowid_alias
-                .is_some_and(|id| new.values[id].is_null())
-        {
+        let clears_rowid = relation
+            .table
+            .rowid_alias
+            .is_some_and(|id| new.values[id].is_null());
+        if columns.is_empty() || sets_generated || clears_rowid {
             return Ok(Err("the column cannot take the value".into()));
         }
         let sets = Vec::from_iter(
@@ -438,6 +446,7 @@ impl<'c> State<'c> {
         })
     }
 
+    /// Runs a write, and reads its row back. `written` returns a row with the key to read.
     fn write<'m>(
         &self,
         sql: &str,
@@ -449,9 +458,10 @@ impl<'c> State<'c> {
             done => done?,
         };
         let row = written(self.statements.borrow().db);
-        self.get(&row)?
-            .map(Ok)
-            .ok_or(rusqlite::Error::QueryReturnedNoRows)
+        let stored = self
+            .get(&row)?
+            .ok_or(rusqlite::Error::QueryReturnedNoRows)?;
+        Ok(Ok(stored))
     }
 }
 

@@ -8,7 +8,7 @@ use rusqlite::Result;
 
 use super::model::{Model, Reference, Relation};
 use super::row::{Row, Values};
-use super::state::State;
+use super::state::Rows;
 use crate::spool::Spool;
 
 /// A foreign key with more values to check is checked in one pass, which bounds the memory.
@@ -30,30 +30,32 @@ enum End {
 
 /// The values that children have taken and that parents have given up.
 #[derive(Default)]
-struct Changed {
+struct ChangedValues {
     values: BTreeMap<(End, Vec<u8>), Values>,
+    /// True if all rows of the child table must be checked, instead of only `values`.
     needs_scan: bool,
 }
 
 /// The values to check, by the id of their foreign key.
 #[derive(Default)]
-pub(crate) struct Suspects(BTreeMap<usize, Changed>);
+pub(crate) struct Suspects(BTreeMap<usize, ChangedValues>);
 
 impl Suspects {
     fn add(&mut self, key: &Reference, end: End, values: Option<Values>) {
         let changed = self.0.entry(key.id).or_default();
         changed.needs_scan |= changed.values.len() >= MAX_VALUES;
-        changed.values.extend(
-            values
-                .filter(|_| !changed.needs_scan)
-                .map(|values| ((end, encoded(&values)), values)),
-        );
+        if !changed.needs_scan
+            && let Some(values) = values
+        {
+            changed.values.insert((end, encoded(&values)), values);
+        }
     }
 
     /// Notes that all rows of a table may have changed.
     pub(crate) fn add_table(&mut self, model: &Model, relation: &Relation) {
-        ends(model, relation)
-            .for_each(|(key, ..)| self.0.entry(key.id).or_default().needs_scan = true);
+        for (key, ..) in ends(model, relation) {
+            self.0.entry(key.id).or_default().needs_scan = true;
+        }
     }
 
     pub(crate) fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
@@ -80,7 +82,7 @@ impl Suspects {
     pub(crate) fn add_changes(
         &mut self,
         model: &Model,
-        merged: &State<'_>,
+        merged: &Rows<'_>,
         changes: &Spool,
     ) -> crate::error::Result<()> {
         if model.references.is_empty() {
@@ -97,10 +99,11 @@ impl Suspects {
     fn add_change(
         &mut self,
         model: &Model,
-        merged: &State<'_>,
+        merged: &Rows<'_>,
         relation: &Relation,
         change: &Change<'_>,
     ) -> Result<()> {
+        // A changeset lacks generated columns, so a key that includes one needs a scan.
         let mut keys = Vec::from_iter(ends(model, relation));
         keys.retain(|(key, _, columns)| {
             let changed = self.0.entry(key.id).or_default();
@@ -114,7 +117,7 @@ impl Suspects {
         match (change.op, change.new) {
             (Op::Update, Some(new)) => {
                 let written = row.clone().overlaid(new).differences(&row);
-                // An update lacks the unchanged columns of a composite key.
+                // An update lacks the unchanged columns of a composite key, so read the whole row.
                 if keys
                     .iter()
                     .any(|(.., columns)| columns.iter().any(|n| written.contains(n)))
@@ -137,43 +140,40 @@ impl Suspects {
     pub(crate) fn take_orphans<'m>(
         &mut self,
         model: &'m Model,
-        merged: &State<'_>,
+        merged: &Rows<'_>,
     ) -> Result<Vec<Orphan<'m>>> {
         let mut orphans = Vec::new();
-        for (
-            id,
-            Changed {
-                values,
-                mut needs_scan,
-            },
-        ) in std::mem::take(&mut self.0)
-        {
+        for (id, changed) in std::mem::take(&mut self.0) {
+            let mut needs_scan = changed.needs_scan;
             let key = &model.references[id];
             let mut rows = BTreeMap::new();
             let [child, parent] = model.ends(key);
-            for ((end, _), values) in &values {
-                if !needs_scan && !merged.find(parent, &key.to, values)?.is_empty() {
+            for ((end, _), values) in &changed.values {
+                if needs_scan {
+                    break;
+                }
+                let has_parent = !merged.find(parent, &key.to, values)?.is_empty();
+                if has_parent {
                     continue;
                 }
-                let found = match end {
-                    _ if needs_scan => break,
+                let children = match end {
                     End::Child => merged.find(child, &key.from, values)?,
                     End::Parent => merged.children(model, key, values)?,
                 };
-                // Without an index, one pass serves all values.
+                // Without an index, each lookup scans the table, so let one pass serve all values.
                 needs_scan = merged.has_scanned.get();
-                rows.extend(found.into_iter().map(|row| (row.key(), row)));
+                rows.extend(children.into_iter().map(|row| (row.key(), row)));
             }
-            for row in if needs_scan {
+
+            let candidates = if needs_scan {
                 merged.orphans(model, key)?
             } else {
                 rows.into_values().collect()
-            } {
-                orphans.extend(
-                    merged
-                        .is_orphan(model, key, &row)?
-                        .then_some(Orphan { key, row }),
-                );
+            };
+            for row in candidates {
+                if merged.is_orphan(model, key, &row)? {
+                    orphans.push(Orphan { key, row });
+                }
             }
         }
         Ok(orphans)

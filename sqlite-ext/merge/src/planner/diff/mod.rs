@@ -35,12 +35,12 @@ impl<'s> Diff<'s> {
         snapshots @ [base, ours, theirs]: [&'s Snapshot; 3],
         changes: fn(&Snapshot, &Snapshot) -> Result<(Spool, bool)>,
     ) -> Result<Option<Diff<'s>>> {
-        let (there, has_schema_changes) = changes(base, theirs)?;
+        let (their_changes, has_schema_changes) = changes(base, theirs)?;
         let settings = settings::Sides::read(base, ours, theirs)?;
-        if there.rows() == 0 && !has_schema_changes && !settings.changed_there() {
+        if their_changes.rows() == 0 && !has_schema_changes && !settings.changed_there() {
             return Ok(None);
         }
-        let here = changes(base, ours)?.0;
+        let (our_changes, _) = changes(base, ours)?;
         let also_changed = HashSet::new();
         let schemas = Schemas {
             base: schema_of(base)?,
@@ -50,14 +50,15 @@ impl<'s> Diff<'s> {
         Ok(Some(Diff {
             snapshots,
             schemas,
-            ours: here,
-            theirs: there,
+            ours: our_changes,
+            theirs: their_changes,
             has_schema_changes,
             also_changed,
             settings,
         }))
     }
 
+    /// Returns a plan without changes, which the later stages fill.
     pub(crate) fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
         let rules = rules.clone();
         let by_hidden_rowid = self.theirs.sibling();

@@ -44,21 +44,26 @@ pub(crate) fn count_rows(
 
 /// Returns the row changes between two snapshots, and true if their schemas differ.
 pub(crate) fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
-    let (schema, mut pieces) = difference_in_pieces(from, to)?;
+    let (schema, pieces) = difference_in_pieces(from, to)?;
     let mut spool = Spool::new(to.store());
-    pieces.try_for_each(|piece| spool.extend(&piece?))?;
+    for piece in pieces {
+        spool.extend(&piece?)?;
+    }
     Ok((spool, !schema.is_empty()))
 }
 
 /// Like [`changes`], but combines a few small transactions of one branch from the log. A comparison
 /// would read all interior pages of their tables.
 pub(crate) fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
-    let net = match from.version() <= to.version() {
-        _ if to.is_draft() => None,
-        true => logged(from, to),
-        false => logged(to, from)
-            .map(|forward| invert(&forward))
-            .transpose()?,
+    let net = if to.is_draft() {
+        None
+    } else if from.version() <= to.version() {
+        logged(from, to)
+    } else {
+        match logged(to, from) {
+            Some(forward) => Some(invert(&forward)?),
+            None => None,
+        }
     };
     let Some(net) = net else {
         return changes(from, to);
@@ -68,11 +73,16 @@ pub(crate) fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, b
     Ok((spool, false))
 }
 
+/// Combines the logged changesets between two versions of one branch. Returns `None` if they are
+/// too many or too large, change the schema, or are incomplete or unreadable.
 fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
     let mut group = Group::new();
     let mut at = older.version();
     let mut bytes = 0;
-    let branch = Some(newer.branch()).filter(|branch| *branch == older.branch())?;
+    let branch = newer.branch();
+    if branch != older.branch() {
+        return None;
+    }
     let entries = newer
         .store()
         .entries(branch, at)
@@ -103,8 +113,10 @@ pub(crate) fn append_table(
         version: to.version(),
         source,
     })?;
-    Pieces::Listed(rows, Box::new([from.clone(), to.clone()]))
-        .try_for_each(|piece| out.extend(&piece?))
+    for piece in Pieces::Listed(rows, Box::new([from.clone(), to.clone()])) {
+        out.extend(&piece?)?;
+    }
+    Ok(())
 }
 
 /// Appends an insert for each row of a table.

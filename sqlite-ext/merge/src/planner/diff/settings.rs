@@ -7,6 +7,7 @@ use maniac_store::Snapshot;
 use crate::conflict::{Conflict, Kind};
 use crate::planner::plan::MergePlan;
 
+/// The settings of the base and of both sides.
 pub(crate) struct Sides {
     pub base: Settings,
     pub ours: Settings,

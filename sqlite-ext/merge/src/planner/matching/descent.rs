@@ -21,10 +21,35 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
 /// A snapshot and its schema.
-pub(crate) type State<'s> = (&'s Snapshot, &'s Arc<Schema>);
+#[derive(Clone, Copy)]
+pub(crate) struct SchemaAt<'s> {
+    snapshot: &'s Snapshot,
+    schema: &'s Arc<Schema>,
+}
 
-/// Tables by their names, each with the ancestor's table and columns.
-type Traced = HashMap<String, (Arc<Table>, Vec<Option<usize>>)>;
+impl<'s> SchemaAt<'s> {
+    pub(crate) fn new(snapshot: &'s Snapshot, schema: &'s Arc<Schema>) -> SchemaAt<'s> {
+        SchemaAt { snapshot, schema }
+    }
+}
+
+/// What a table descends from.
+struct TableOrigin {
+    /// The ancestor's table.
+    table: Arc<Table>,
+    /// The index in that table of each of the descendant's columns.
+    columns: Vec<Option<usize>>,
+}
+
+/// The origins of tables, by the names that the tables have now.
+type Traced = HashMap<String, TableOrigin>;
+
+/// A pair of tables after tracing.
+struct CheckedPair {
+    pair: TableMatch,
+    /// True if the pair differs from the one that the schemas alone suggest.
+    is_corrected: bool,
+}
 
 /// The maximum number of earlier merges that a trace passes through.
 const MAX_MERGES: usize = 64;
@@ -32,64 +57,70 @@ const MAX_MERGES: usize = 64;
 /// Pairs the tables of a side with the ancestor's. If tracing corrects a pair, that table's part of
 /// `changeset` is derived again.
 pub(crate) fn descent(
-    base: State<'_>,
-    side: State<'_>,
+    base: SchemaAt<'_>,
+    side: SchemaAt<'_>,
     renames: &[Rename],
     changeset: &mut Spool,
 ) -> Result<Vec<TableMatch>, MergeError> {
-    let pairs = pairs(base, side, renames, &mut { MAX_MERGES })?;
-    for (pair, _) in pairs.iter().filter(|(_, is_corrected)| *is_corrected) {
+    let mut merges_left = MAX_MERGES;
+    let pairs = pairs(base, side, renames, &mut merges_left)?;
+    for CheckedPair { pair, is_corrected } in &pairs {
+        if !is_corrected {
+            continue;
+        }
         let name = pair.new.as_ref().map_or("", |table| &table.name);
         *changeset = changeset.rewritten(&mut |out, header, change| {
             if Target::of(&header).table != name {
                 out.push(&header, &change);
             }
         })?;
-        append_table(base.0, side.0, pair, changeset)?;
+        append_table(base.snapshot, side.snapshot, pair, changeset)?;
     }
-    Ok(pairs.into_iter().map(|(pair, _)| pair).collect())
+    Ok(pairs.into_iter().map(|checked| checked.pair).collect())
 }
 
-/// Returns the pairs of tables, each with true if tracing has corrected it. `merges` is the number
-/// of earlier merges that may still be traced through.
+/// Pairs the tables by their schemas, and corrects the guessed pairs by tracing. `merges` is the
+/// number of earlier merges that may still be traced through.
 fn pairs(
-    base: State<'_>,
-    side: State<'_>,
+    base: SchemaAt<'_>,
+    side: SchemaAt<'_>,
     renames: &[Rename],
     merges: &mut usize,
-) -> Result<Vec<(TableMatch, bool)>, MergeError> {
-    let pairs = match_tables(base.1, side.1);
-    let traced = pairs
-        .iter()
-        .any(is_guessed)
-        .then(|| {
-            if is_reverted(base.0, side.0) {
-                trace(side, base.0, None, merges).map(|forward| inverted(forward, base.1))
-            } else {
-                trace(base, side.0, Some(renames), merges)
-            }
-        })
-        .flatten();
-    let correct = |pair: TableMatch| {
-        if !is_guessed(&pair) {
-            return Ok((pair, false));
-        }
-        Ok(
-            match origins(base.0, side.0, &pair, traced.as_ref(), renames)? {
-                Some(columns) if columns == pair.columns => (pair, false),
-                Some(columns) => (TableMatch { columns, ..pair }, true),
-                None => (
-                    TableMatch {
-                        old: None,
-                        columns: vec![None; pair.columns.len()],
-                        ..pair
-                    },
-                    true,
-                ),
-            },
-        )
+) -> Result<Vec<CheckedPair>, MergeError> {
+    let pairs = match_tables(base.schema, side.schema);
+    let traced = if !pairs.iter().any(is_guessed) {
+        None
+    } else if is_reverted(base.snapshot, side.snapshot) {
+        trace(side, base.snapshot, None, merges).map(|forward| inverted(forward, base.schema))
+    } else {
+        trace(base, side.snapshot, Some(renames), merges)
     };
-    pairs.into_iter().map(correct).collect()
+
+    let mut checked = Vec::new();
+    for mut pair in pairs {
+        let mut is_corrected = false;
+        if is_guessed(&pair) {
+            match origins(
+                base.snapshot,
+                side.snapshot,
+                &pair,
+                traced.as_ref(),
+                renames,
+            )? {
+                Some(columns) => {
+                    is_corrected = columns != pair.columns;
+                    pair.columns = columns;
+                }
+                None => {
+                    is_corrected = true;
+                    pair.old = None;
+                    pair.columns.fill(None);
+                }
+            }
+        }
+        checked.push(CheckedPair { pair, is_corrected });
+    }
+    Ok(checked)
 }
 
 /// Returns true if the side precedes the base, as the source of an undo does.
@@ -99,74 +130,93 @@ fn is_reverted(base: &Snapshot, side: &Snapshot) -> bool {
 
 /// Turns a trace that ends at the `newer` schema into one that starts there.
 fn inverted(forward: Traced, newer: &Schema) -> Traced {
-    Traced::from_iter(forward.into_iter().filter_map(|(name, (old, columns))| {
-        let columns =
-            (0..old.columns.len()).map(|n| columns.iter().position(|from| *from == Some(n)));
-        Some((
-            old.name.clone(),
-            (newer.table(&name)?.clone(), columns.collect()),
-        ))
-    }))
+    let mut backward = Traced::new();
+    for (name, origin) in forward {
+        let Some(table) = newer.table(&name) else {
+            continue;
+        };
+        let columns = (0..origin.table.columns.len())
+            .map(|n| origin.columns.iter().position(|from| *from == Some(n)))
+            .collect();
+        backward.insert(
+            origin.table.name.clone(),
+            TableOrigin {
+                table: table.clone(),
+                columns,
+            },
+        );
+    }
+    backward
 }
 
 /// Follows the ancestor's tables through each schema change. Returns `None` if the history is
 /// pruned or unreadable.
 fn trace(
-    (base, base_schema): State<'_>,
+    base: SchemaAt<'_>,
     side: &Snapshot,
     renames: Option<&[Rename]>,
     merges: &mut usize,
 ) -> Option<Traced> {
-    // The log does not have the schema changes of a virtual merge.
-    for draft in [base, side]
-        .into_iter()
-        .filter(|snapshot| snapshot.is_draft())
-    {
-        if schema_of(draft).ok()?.rows != schema_of(draft.original()).ok()?.rows {
+    // The log does not have the schema changes of a virtual merge, so give up if there are any.
+    for snapshot in [base.snapshot, side] {
+        if snapshot.is_draft()
+            && schema_of(snapshot).ok()?.rows != schema_of(snapshot.original()).ok()?.rows
+        {
             return None;
         }
     }
-    let itself = |table: &Arc<Table>| {
-        (
+
+    // At first, each table and column is its own origin.
+    let mut traced = Traced::new();
+    for table in &base.schema.tables {
+        let columns = (0..table.columns.len()).map(Some).collect();
+        traced.insert(
             table.name.clone(),
-            (table.clone(), (0..table.columns.len()).map(Some).collect()),
-        )
-    };
-    let mut traced: Traced = base_schema.tables.iter().map(itself).collect();
-    let mut schema = base_schema.clone();
-    let mut since = base.version();
-    // If the ancestor is on another branch, start at the merge that brought it here.
-    if let Some(version) = side.merge_of(base) {
-        let merge = snapshot_at(side, version).ok()?;
-        (since, schema) = (version, schema_of(&merge).ok()?);
-        let is_plain = !match_tables(base_schema, &schema).iter().any(is_guessed);
-        let merged = (!is_plain)
-            .then(|| through_merge((base, base_schema), (side, version), &schema, merges));
-        traced = merged
-            .flatten()
-            .or_else(|| step(&traced, renames, (base, base_schema), (&merge, &schema)))?;
+            TableOrigin {
+                table: table.clone(),
+                columns,
+            },
+        );
     }
-    // A virtual base may be newer than the side.
+    let mut schema = base.schema.clone();
+    let mut since = base.snapshot.version();
+
+    // If the ancestor is on another branch, start at the merge that brought it here.
+    if let Some(version) = side.merge_of(base.snapshot) {
+        let merge = snapshot_at(side, version).ok()?;
+        schema = schema_of(&merge).ok()?;
+        since = version;
+        let has_guesses = match_tables(base.schema, &schema).iter().any(is_guessed);
+        if has_guesses && let Some(merged) = through_merge(base, (side, version), &schema, merges) {
+            traced = merged;
+        } else {
+            traced = step(&traced, renames, base, SchemaAt::new(&merge, &schema))?;
+        }
+    }
+    // A virtual base may be newer than the side, and then no log leads from it to the side.
     if side.version() < since {
         return None;
     }
+
+    // Replay the schema changes, and remember the tables that each one drops.
     let mut dropped = Vec::new();
-    for entry in side
-        .store()
-        .entries(side.branch(), since)
-        .ok()?
-        .local()
-        .up_to(side.version())
-        .transactions()
-    {
+    let entries = side.store().entries(side.branch(), since).ok()?;
+    for entry in entries.local().up_to(side.version()).transactions() {
         let entry = entry.ok()?;
         if !entry.schema.is_empty() || (entry.derived && entry.references.is_none()) {
             let before = snapshot_at(side, entry.base).ok()?;
             let after = snapshot_at(side, entry.version).ok()?;
             let next = schema_of(&after).ok()?;
-            let kept = step(&traced, renames, (&before, &schema), (&after, &next))?;
-            traced.retain(|_, (origin, _)| {
-                !kept.values().any(|(other, _)| Arc::ptr_eq(origin, other))
+            let kept = step(
+                &traced,
+                renames,
+                SchemaAt::new(&before, &schema),
+                SchemaAt::new(&after, &next),
+            )?;
+            traced.retain(|_, origin| {
+                !kept
+                    .values()
+                    .any(|other| Arc::ptr_eq(&origin.table, &other.table))
             });
             if !traced.is_empty() {
                 dropped.push((traced, before, schema));
@@ -175,9 +225,11 @@ fn trace(
             schema = next;
         }
     }
+
     // A table that was rebuilt in several transactions continues from its state before the drop.
     for (tables, before, old_schema) in dropped {
-        for (name, origin) in step(&tables, renames, (&before, &old_schema), (side, &schema))? {
+        let before = SchemaAt::new(&before, &old_schema);
+        for (name, origin) in step(&tables, renames, before, SchemaAt::new(side, &schema))? {
             if tables.contains_key(&name) {
                 traced.entry(name).or_insert(origin);
             }
@@ -200,95 +252,136 @@ pub(crate) fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapsh
 fn step(
     traced: &Traced,
     renames: Option<&[Rename]>,
-    before: State<'_>,
-    after: State<'_>,
+    before: SchemaAt<'_>,
+    after: SchemaAt<'_>,
 ) -> Option<Traced> {
     let mut next = Traced::new();
-    for pair in match_tables(before.1, after.1) {
-        if let (Some((origin, columns)), Some(new)) = (
-            pair.old.as_ref().and_then(|old| traced.get(&old.name)),
-            &pair.new,
-        ) && let Some(proved) = prove(before.0, after.0, &pair, renames).ok()?
+    for pair in match_tables(before.schema, after.schema) {
+        if let Some(old) = &pair.old
+            && let Some(new) = &pair.new
+            && let Some(origin) = traced.get(&old.name)
+            && let Some(proved) = prove(before.snapshot, after.snapshot, &pair, renames).ok()?
         {
-            next.insert(
-                new.name.clone(),
-                (
-                    origin.clone(),
-                    proved.iter().map(|before| columns[(*before)?]).collect(),
-                ),
-            );
+            let table = origin.table.clone();
+            let columns = proved
+                .iter()
+                .map(|before| origin.columns[(*before)?])
+                .collect();
+            next.insert(new.name.clone(), TableOrigin { table, columns });
         }
     }
     Some(next)
 }
 
+/// A table that both sides of a merge have inherited from their common ancestor.
+struct InheritedTable<'p> {
+    ancestor: &'p Arc<Table>,
+    ours: &'p Arc<Table>,
+    /// The ancestor's index of each of our columns.
+    our_columns: &'p [Option<usize>],
+    theirs: &'p Arc<Table>,
+    /// The ancestor's index of each of their columns.
+    their_columns: &'p [Option<usize>],
+}
+
+impl<'p> InheritedTable<'p> {
+    /// Returns the table of `theirs`, if both sides still have it.
+    fn find(ours: &'p [CheckedPair], theirs: &'p TableMatch) -> Option<InheritedTable<'p>> {
+        let ancestor = theirs.old.as_ref()?;
+        let ours = ours.iter().map(|checked| &checked.pair).find(|pair| {
+            pair.old
+                .as_ref()
+                .is_some_and(|old| Arc::ptr_eq(old, ancestor))
+        })?;
+        Some(InheritedTable {
+            ancestor,
+            ours: ours.new.as_ref()?,
+            our_columns: &ours.columns,
+            theirs: theirs.new.as_ref()?,
+            their_columns: &theirs.columns,
+        })
+    }
+
+    /// Returns their name of each column that our side has renamed, by our name.
+    fn renamed_columns(&self) -> HashMap<&'p String, &'p String> {
+        let mut renamed = HashMap::new();
+        for (column, origin) in self.ours.columns.iter().zip(self.our_columns) {
+            if let Some(origin) = *origin
+                && self.ancestor.columns[origin].name != column.name
+                && let Some(theirs) = self
+                    .their_columns
+                    .iter()
+                    .position(|other| *other == Some(origin))
+            {
+                renamed.insert(&column.name, &self.theirs.columns[theirs].name);
+            }
+        }
+        renamed
+    }
+}
+
 /// Traces the source of an earlier merge to its result. Tables and columns keep the source's names,
 /// except those that this side had renamed before that merge.
 fn through_merge(
-    source: State<'_>,
+    source: SchemaAt<'_>,
     (side, version): (&Snapshot, Version),
     merged: &Schema,
     merges: &mut usize,
 ) -> Option<Traced> {
     *merges = merges.checked_sub(1)?;
     let before = snapshot_at(side, Version(version.0 - 1)).ok()?;
-    let ancestor = before.merge_bases(source.0).ok()?.newest;
-    let ancestor = (&ancestor, &schema_of(&ancestor).ok()?);
-    let own = (&before, &schema_of(&before).ok()?);
-    let own = pairs(ancestor, own, &[], merges).ok()?;
+    let ancestor = before.merge_bases(source.snapshot).ok()?.newest;
+    let ancestor_schema = schema_of(&ancestor).ok()?;
+    let our_schema = schema_of(&before).ok()?;
+    let ancestor = SchemaAt::new(&ancestor, &ancestor_schema);
+    let ours = pairs(ancestor, SchemaAt::new(&before, &our_schema), &[], merges).ok()?;
     let theirs = pairs(ancestor, source, &[], merges).ok()?;
-    // The tables that both sides inherited from their common ancestor.
-    let both = theirs.iter().filter_map(|(theirs, _)| {
-        let old = theirs.old.as_ref()?;
-        let (own, _) = own
+    let inherited = Vec::from_iter(
+        theirs
             .iter()
-            .find(|(own, _)| own.old.as_ref().is_some_and(|its| Arc::ptr_eq(its, old)))?;
-        Some((
-            old,
-            (own.new.as_ref()?, &own.columns),
-            (theirs.new.as_ref()?, &theirs.columns),
-        ))
-    });
-    let both: Vec<_> = both.collect();
-    let renamed = both.iter().filter(|(old, own, _)| own.0.name != old.name);
-    let renamed = renamed
-        .map(|(_, own, theirs)| (&own.0.name, &theirs.0.name))
-        .collect();
-    let tables = namesakes(
-        &merged.tables,
-        &source.1.tables,
-        |table| &table.name,
-        &renamed,
+            .filter_map(|theirs| InheritedTable::find(&ours, &theirs.pair)),
     );
-    let follow = |(table, from): (&Arc<Table>, Option<usize>)| {
-        let from = &source.1.tables[from?];
-        let mut renamed = HashMap::new();
-        if let Some((old, own, theirs)) =
-            both.iter().find(|(.., theirs)| Arc::ptr_eq(theirs.0, from))
-        {
-            for (column, origin) in own.0.columns.iter().zip(own.1) {
-                let origin = origin.filter(|origin| old.columns[*origin].name != column.name);
-                let there =
-                    origin.and_then(|origin| theirs.1.iter().position(|its| *its == Some(origin)));
-                renamed.extend(there.map(|there| (&column.name, &from.columns[there].name)));
-            }
-        }
+
+    // Find each merged table in the source.
+    let renamed_tables = inherited
+        .iter()
+        .filter(|table| table.ours.name != table.ancestor.name)
+        .map(|table| (&table.ours.name, &table.theirs.name))
+        .collect();
+    let source_indexes = namesakes(
+        &merged.tables,
+        &source.schema.tables,
+        |table| &table.name,
+        &renamed_tables,
+    );
+
+    // Find each of its columns in the source's table.
+    let mut traced = Traced::new();
+    for (table, source_index) in merged.tables.iter().zip(source_indexes) {
+        let Some(source_index) = source_index else {
+            continue;
+        };
+        let source_table = &source.schema.tables[source_index];
+        let renamed_columns = inherited
+            .iter()
+            .find(|table| Arc::ptr_eq(table.theirs, source_table))
+            .map(InheritedTable::renamed_columns)
+            .unwrap_or_default();
         let columns = namesakes(
             &table.columns,
-            &from.columns,
+            &source_table.columns,
             |column| &column.name,
-            &renamed,
+            &renamed_columns,
         );
-        Some((table.name.clone(), (from.clone(), columns)))
-    };
-    Some(
-        merged
-            .tables
-            .iter()
-            .zip(tables)
-            .filter_map(follow)
-            .collect(),
-    )
+        traced.insert(
+            table.name.clone(),
+            TableOrigin {
+                table: source_table.clone(),
+                columns,
+            },
+        );
+    }
+    Some(traced)
 }
 
 /// Returns the index in `old` of each item of `new`, matching by `renamed` first and then by name.
@@ -299,14 +392,14 @@ fn namesakes<T>(
     renamed: &HashMap<&String, &String>,
 ) -> Vec<Option<usize>> {
     let index_of = |sought: &String| old.iter().position(|one| name(one) == sought);
-    let known: Vec<Option<usize>> = new
+    let by_rename: Vec<Option<usize>> = new
         .iter()
         .map(|one| index_of(renamed.get(name(one))?))
         .collect();
-    let by_name = |one: &T| index_of(name(one)).filter(|at| !known.contains(&Some(*at)));
+    let by_name = |one: &T| index_of(name(one)).filter(|at| !by_rename.contains(&Some(*at)));
     new.iter()
-        .zip(&known)
-        .map(|(one, known)| known.or_else(|| by_name(one)))
+        .zip(&by_rename)
+        .map(|(one, by_rename)| by_rename.or_else(|| by_name(one)))
         .collect()
 }
 
@@ -323,23 +416,18 @@ fn origins(
     let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
         return Ok(None);
     };
-    let known = match traced
-        .and_then(|traced| traced.get(&new.name))
-        .filter(|(origin, _)| Arc::ptr_eq(origin, old))
-    {
-        Some((_, known)) => Some(known.clone()),
+    let proved = match traced.and_then(|traced| traced.get(&new.name)) {
+        Some(origin) if Arc::ptr_eq(&origin.table, old) => Some(origin.columns.clone()),
         // The log shows that the table was created under its new name.
-        None if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
-        None => prove(
-            base,
-            side,
-            pair,
-            (!is_reverted(base, side)).then_some(renames),
-        )?,
+        _ if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
+        _ if is_reverted(base, side) => prove(base, side, pair, None)?,
+        _ => prove(base, side, pair, Some(renames))?,
     };
-    if known.is_none() && !renames.iter().any(|rename| rename.is_of_table(pair)) {
+    if proved.is_none() && !renames.iter().any(|rename| rename.is_of_table(pair)) {
         return Ok(None);
     }
+
+    // Assign the columns by precedence, so that no column is used twice.
     let numbered = |columns: Vec<Option<usize>>| {
         columns
             .into_iter()
@@ -355,7 +443,7 @@ fn origins(
     let asserted = renames.iter().filter_map(|rename| rename.column_in(pair));
     let mut columns = vec![None; new.columns.len()];
     for (from, to) in asserted
-        .chain(numbered(known.unwrap_or_default()))
+        .chain(numbered(proved.unwrap_or_default()))
         .chain(numbered(pair.columns.clone()).filter(is_namesake))
     {
         if columns[to].is_none() && !columns.contains(&Some(from)) {

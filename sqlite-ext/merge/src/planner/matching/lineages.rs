@@ -87,8 +87,8 @@ impl Lineage {
 }
 
 /// The tables of one side by the index of the ancestor's table, and the new ones.
-struct Side {
-    known: HashMap<usize, SideTable>,
+struct SideTables {
+    inherited: HashMap<usize, SideTable>,
     new: Vec<Arc<Table>>,
 }
 
@@ -96,48 +96,51 @@ fn is_merged(table: &Table) -> bool {
     table.kind != TableKind::Internal
 }
 
-fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
+fn side(base: &Schema, pairs: Vec<TableMatch>) -> SideTables {
     let index_of = |table: &Arc<Table>| {
         base.tables
             .iter()
-            .position(|known| Arc::ptr_eq(known, table))
+            .position(|other| Arc::ptr_eq(other, table))
     };
-    let mut known = HashMap::new();
+    let mut inherited = HashMap::new();
     let mut new = Vec::new();
     for pair in pairs {
         match (pair.old.as_ref().and_then(index_of), pair.new) {
-            (Some(at), Some(table)) => drop(known.insert(
-                at,
-                SideTable {
-                    table,
-                    columns: Some(pair.columns),
-                },
-            )),
+            (Some(at), Some(table)) => {
+                inherited.insert(
+                    at,
+                    SideTable {
+                        table,
+                        columns: Some(pair.columns),
+                    },
+                );
+            }
             (None, Some(table)) => new.push(table),
             (_, None) => {}
         }
     }
+
     // A new table with the name of a dropped table replaces that table.
-    new.retain(|table| {
-        let same = |before: &Arc<Table>| before.name.eq_ignore_ascii_case(&table.name);
-        let Some(at) = base
-            .tables
-            .iter()
-            .position(same)
-            .filter(|at| !known.contains_key(at))
-        else {
-            return true;
-        };
-        known.insert(
-            at,
-            SideTable {
-                table: table.clone(),
-                columns: None,
-            },
-        );
-        false
-    });
-    Side { known, new }
+    let mut unrelated = Vec::new();
+    for table in new {
+        let has_same_name = |before: &Arc<Table>| before.name.eq_ignore_ascii_case(&table.name);
+        match base.tables.iter().position(has_same_name) {
+            Some(at) if !inherited.contains_key(&at) => {
+                inherited.insert(
+                    at,
+                    SideTable {
+                        table,
+                        columns: None,
+                    },
+                );
+            }
+            _ => unrelated.push(table),
+        }
+    }
+    SideTables {
+        inherited,
+        new: unrelated,
+    }
 }
 
 /// Returns the lineages of all tables except SQLite's own: first the ancestor's, then the new ones.
@@ -155,14 +158,15 @@ pub(crate) fn lineages(
         .enumerate()
         .filter(|(_, table)| is_merged(table))
     {
-        let ours = ours.known.remove(&at);
-        let theirs = theirs.known.remove(&at);
+        let ours = ours.inherited.remove(&at);
+        let theirs = theirs.inherited.remove(&at);
         lineages.push(Lineage {
             base: Some(base.clone()),
             ours,
             theirs,
         });
     }
+
     let new = |table: Arc<Table>| {
         Some(SideTable {
             table,
@@ -171,7 +175,7 @@ pub(crate) fn lineages(
     };
     for table in ours.new.into_iter().filter(|table| is_merged(table)) {
         let same = |other: &Arc<Table>| other.name.eq_ignore_ascii_case(&table.name);
-        let found = theirs
+        let namesake = theirs
             .new
             .iter()
             .position(same)
@@ -179,7 +183,7 @@ pub(crate) fn lineages(
         lineages.push(Lineage {
             base: None,
             ours: new(table),
-            theirs: found.and_then(new),
+            theirs: namesake.and_then(new),
         });
     }
     for table in theirs.new.into_iter().filter(|table| is_merged(table)) {

@@ -17,7 +17,7 @@ use crate::error::MergeError;
 use crate::planner::diff::scan::count_rows;
 
 /// The offset of the counter that every schema change increments (SQLite file format, 1.3.9).
-const SCHEMA_COOKIE: usize = 40;
+const SCHEMA_COOKIE_OFFSET: usize = 40;
 
 /// The number of rows that are sampled to compare two columns whose data differs.
 const SAMPLE_ROWS: usize = 10_000;
@@ -49,8 +49,9 @@ impl Rename {
         })?;
         let to = new.position(&self.to)?;
         let is_key = |table: &Table, column| table.key_position(column) != 0;
-        (pair.columns[to] == Some(from) || (!is_key(old, from) && !is_key(new, to)))
-            .then_some((from, to))
+        let is_possible =
+            pair.columns[to] == Some(from) || (!is_key(old, from) && !is_key(new, to));
+        is_possible.then_some((from, to))
     }
 }
 
@@ -90,13 +91,13 @@ pub(crate) fn prove(
     {
         return Ok(None);
     }
+
+    // Match the columns by name, and accept a guessed rename only where it is safe.
     let mut columns = Vec::from_iter(new.columns.iter().map(|new| old.position(&new.name)));
-    for (from, to) in pair
-        .columns
-        .iter()
-        .enumerate()
-        .filter_map(|(to, from)| Some(((*from)?, to)))
-    {
+    for (to, from) in pair.columns.iter().enumerate() {
+        let Some(from) = *from else {
+            continue;
+        };
         let holds_no_own_data =
             new.key_position(to) != 0 || new.columns[to].generated != Generated::No;
         if (holds_no_own_data || is_altered_in_place((old, from), (new, to)))
@@ -106,11 +107,12 @@ pub(crate) fn prove(
             columns[to] = Some(from);
         }
     }
-    if renames.is_some_and(|renames| {
-        renames
+
+    if let Some(renames) = renames
+        && renames
             .iter()
             .all(|rename| rename.column_in(pair).is_none())
-    }) {
+    {
         check_names((before, old), (after, new), &columns)?;
     }
     Ok(Some(columns))
@@ -125,20 +127,20 @@ fn check_names(
     let old_data = sample(before)?;
     let new_data = sample(after)?;
     let overlap = |(from, to): (usize, usize)| old_data[from].intersection(&new_data[to]).count();
-    for (from, to) in columns
-        .iter()
-        .enumerate()
-        .filter_map(|(to, from)| Some(((*from)?, to)))
-    {
-        let is_open = |from: usize, to: usize| old_data[from] != new_data[to];
+    let differ = |from: usize, to: usize| old_data[from] != new_data[to];
+    for (to, from) in columns.iter().enumerate() {
+        let Some(from) = *from else {
+            continue;
+        };
+        // A rival pairs one of the two columns with a column that has no equal counterpart.
         let sources = (0..old.columns.len()).filter(|other| {
             columns
                 .iter()
-                .position(|its| *its == Some(*other))
-                .is_none_or(|to| is_open(*other, to))
+                .position(|origin| *origin == Some(*other))
+                .is_none_or(|to| differ(*other, to))
         });
         let targets = (0..columns.len())
-            .filter(|other| columns[*other].is_none_or(|from| is_open(from, *other)));
+            .filter(|other| columns[*other].is_none_or(|from| differ(from, *other)));
         let mut rivals = sources
             .map(|other| (other, to))
             .chain(targets.map(|other| (from, other)));
@@ -146,26 +148,22 @@ fn check_names(
         let is_reused = from < to
             && columns[to + 1..].iter().all(Option::is_none)
             && columns[from].is_none()
-            && !is_open(from, from)
+            && !differ(from, from)
             && old.columns[from]
                 .declared_type
                 .eq_ignore_ascii_case(&new.columns[from].declared_type);
-        let own = overlap((from, to));
-        if let Some(rival) = is_reused
-            .then_some((from, from))
-            .or_else(|| rivals.find(|rival| overlap(*rival) > own))
-        {
-            let [from, to, name] = [
-                &old.columns[rival.0],
-                &new.columns[rival.1],
-                &old.columns[from],
-            ]
-            .map(|column| column.name.clone());
+        let overlap_by_name = overlap((from, to));
+        let rival = if is_reused {
+            Some((from, from))
+        } else {
+            rivals.find(|rival| overlap(*rival) > overlap_by_name)
+        };
+        if let Some((rival_from, rival_to)) = rival {
             return Err(MergeError::AmbiguousRename {
                 table: old.name.clone(),
-                from,
-                to,
-                name,
+                from: old.columns[rival_from].name.clone(),
+                to: new.columns[rival_to].name.clone(),
+                name: old.columns[from].name.clone(),
             });
         }
     }
@@ -193,7 +191,7 @@ fn is_one_statement(before: &Snapshot, after: &Snapshot) -> bool {
 pub(crate) fn schema_cookie(snapshot: &Snapshot) -> Option<u32> {
     let page = snapshot.page(PageNo(1)).ok()?;
     Some(u32::from_be_bytes(
-        *page.get(SCHEMA_COOKIE..)?.first_chunk()?,
+        *page.get(SCHEMA_COOKIE_OFFSET..)?.first_chunk()?,
     ))
 }
 
@@ -233,7 +231,9 @@ fn sample((snapshot, table): (&Snapshot, &Table)) -> Result<Vec<HashSet<u64>>, H
     let mut samples = vec![HashSet::new(); table.columns.len()];
     let mut position = 0;
     each_row(snapshot, table, &mut |_, values| {
-        position += u64::from(key.is_empty());
+        if key.is_empty() {
+            position += 1;
+        }
         let key = key
             .iter()
             .fold(position, |key, at| hash((key, hash_value(&values[*at]))));

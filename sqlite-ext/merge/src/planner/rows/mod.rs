@@ -15,11 +15,10 @@ use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
-use maniac_sqlite_format::Table;
 
 use self::moves::{AppliedTo, Moves, Part};
-use self::shape::{ChangeWriter, Shape, Step, bytes, take};
-use self::values::{Context, MergedValues, ValueRules};
+use self::shape::{ChangeWriter, Shape, bytes, take};
+use self::values::{MergedValues, RuleContext, ValueRules};
 use super::diff::Schemas;
 use super::key::{integer_key, normalized_key};
 use super::matching::lineages::Lineage;
@@ -35,6 +34,7 @@ use crate::rules::Rules;
 use crate::spool::{Spool, each};
 use crate::virtual_tables::replaced::Replacements;
 
+/// The inputs of the merge of rows.
 pub(crate) struct Sides<'m> {
     pub schemas: &'m Schemas,
     pub lineages: &'m [Lineage],
@@ -58,6 +58,17 @@ type RowKey = (Part, Vec<u8>);
 /// an equivalent one, such as 'a' by 'A' under NOCASE.
 type Keyed<'c> = HashMap<RowKey, Vec<(TableHeader<'c>, Change<'c>)>>;
 
+/// A row that both sides have changed.
+#[derive(Clone, Copy)]
+struct SharedRow<'r> {
+    part: Part,
+    shape: &'r Shape,
+    /// Each side's changes of the row. See [`Keyed`].
+    theirs: &'r [(TableHeader<'r>, Change<'r>)],
+    ours: &'r [(TableHeader<'r>, Change<'r>)],
+}
+
+/// Returns the fields of `above`, with those of `below` where they are undefined.
 fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
     below
         .iter()
@@ -66,11 +77,10 @@ fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
         .collect()
 }
 
-fn collision(
-    lineage: &Lineage,
-    ours: &TableHeader<'_>,
-    (theirs, insert): &(TableHeader<'_>, Change<'_>),
-) -> KeyCollision {
+/// Describes the key under which both sides have inserted a row.
+fn collision(lineage: &Lineage, row: SharedRow<'_>) -> KeyCollision {
+    let (ours, _) = &row.ours[0];
+    let (theirs, insert) = &row.theirs[0];
     let mut key: Vec<_> = theirs
         .key
         .iter()
@@ -113,18 +123,16 @@ struct MergedRows {
 }
 
 impl MergedRows {
+    /// Returns an empty result whose changesets are siblings of `spool`.
     fn beside(spool: &Spool) -> MergedRows {
-        let [changes, conflicting, appended] =
-            std::array::from_fn(|_| ChangeWriter(spool.sibling()));
-        let (conflicts, superseded, collisions, added_twice) = Default::default();
         MergedRows {
-            changes,
-            conflicting,
-            appended,
-            conflicts,
-            superseded,
-            collisions,
-            added_twice,
+            changes: ChangeWriter(spool.sibling()),
+            conflicting: ChangeWriter(spool.sibling()),
+            appended: ChangeWriter(spool.sibling()),
+            conflicts: Vec::new(),
+            superseded: Vec::new(),
+            collisions: Vec::new(),
+            added_twice: HashSet::new(),
         }
     }
 
@@ -138,8 +146,8 @@ impl MergedRows {
         new: &[Field<'_>],
     ) -> bool {
         let id = normalized_key(&shape.header(), new, None);
-        replaced.keyed.contains(&part.0)
-            || (replaced.is_document(part.0) && self.added_twice.contains(&id))
+        replaced.keyed.contains(&part.lineage)
+            || (replaced.is_document(part.lineage) && self.added_twice.contains(&id))
     }
 }
 
@@ -162,15 +170,21 @@ impl<'m> Rows<'m> {
             }
             for null_key in [false, true] {
                 rows.shapes.insert(
-                    (n, null_key),
+                    Part {
+                        lineage: n,
+                        null_key,
+                    },
                     Shape::new(merged, lineage, null_key, sides.rules),
                 );
             }
-            let name = |table: &Table| (table.name.to_ascii_lowercase(), n);
-            rows.ours_by_name
-                .extend(lineage.ours.as_ref().map(|present| name(&present.table)));
-            rows.theirs_by_name
-                .extend(lineage.theirs.as_ref().map(|present| name(&present.table)));
+            if let Some(ours) = &lineage.ours {
+                rows.ours_by_name
+                    .insert(ours.table.name.to_ascii_lowercase(), n);
+            }
+            if let Some(theirs) = &lineage.theirs {
+                rows.theirs_by_name
+                    .insert(theirs.table.name.to_ascii_lowercase(), n);
+            }
         }
         rows
     }
@@ -182,17 +196,17 @@ impl<'m> Rows<'m> {
         header: &TableHeader<'_>,
     ) -> Option<(Part, &Shape)> {
         let target = Target::of(header);
-        let part = (
-            *by_name.get(&target.table.to_ascii_lowercase())?,
-            target.null_key,
-        );
+        let part = Part {
+            lineage: *by_name.get(&target.table.to_ascii_lowercase())?,
+            null_key: target.null_key,
+        };
         self.shapes.get(&part).map(|shape| (part, shape))
     }
 
     fn rows_from(&self, part: Part) -> RowsFrom {
         self.sides
             .decisions
-            .get(part.0)
+            .get(part.lineage)
             .map_or(RowsFrom::Ours, |decision| decision.rows)
     }
 
@@ -247,23 +261,24 @@ impl<'m> Rows<'m> {
             .filter_map(report)
     }
 
-    pub(crate) fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
-        let contended = self.contended()?;
-        let mut ours = Keyed::new();
-        each(&contended, |header, change| {
+    /// Groups our changes by row.
+    fn our_changes_by_row<'c>(&self, changeset: &'c [u8]) -> Result<Keyed<'c>> {
+        let mut rows = Keyed::new();
+        each(changeset, |header, change| {
             let Some((part, shape)) = self.part(&self.ours_by_name, &header) else {
                 return;
             };
             let key = (part, shape.key_of(&shape.ours, &change));
-            ours.entry(key)
+            rows.entry(key)
                 .or_insert_with(|| Vec::with_capacity(1))
                 .push((header, change));
         })?;
-        plan.reshaped.extend(self.reshaped_tables());
-        let mut output = MergedRows::beside(self.sides.whole);
-        let mut replayed = MergedRows::beside(self.sides.whole);
-        let shared = self
-            .sides
+        Ok(rows)
+    }
+
+    /// Writes their changes of the rows that are not in `ours`, and returns their other changes.
+    fn take_unshared_changes(&self, ours: &Keyed<'_>, output: &mut MergedRows) -> Result<Vec<u8>> {
+        self.sides
             .moves
             .base_to_theirs
             .select(&mut |header, change| {
@@ -277,36 +292,11 @@ impl<'m> Rows<'m> {
                     take(shape, &shape.theirs, change, &mut output.changes);
                 }
                 is_shared
-            })?;
-        // The rows that both sides changed, in the order of their changeset.
-        let mut order = Vec::new();
-        let mut twice = Keyed::new();
-        each(&shared, |header, change| {
-            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else {
-                return;
-            };
-            let key = (part, shape.key_of(&shape.theirs, &change));
-            let changes = twice
-                .entry(key.clone())
-                .or_insert_with(|| Vec::with_capacity(1));
-            order.extend(changes.is_empty().then_some(key));
-            changes.push((header, change));
-        })?;
-        for (part, key) in &order {
-            let added = |changes: Option<&Vec<(_, Change<'_>)>>| {
-                changes.is_some_and(|changes| {
-                    changes.iter().all(|(_, change)| change.op == Op::Insert)
-                })
-            };
-            let row = (*part, key.clone());
-            if !self.sides.replaced.is_document(part.0)
-                && added(twice.get(&row))
-                && added(ours.get(&row))
-            {
-                output.added_twice.insert(row.1);
-            }
-        }
-        self.values = self.value_rules([&ours, &twice], &mut plan.counted);
+            })
+    }
+
+    /// Writes all their rows of the tables that are refilled from their side.
+    fn take_whole_tables(&self, output: &mut MergedRows) -> Result<()> {
         self.sides.whole.for_each(&mut |header, change| {
             let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else {
                 return;
@@ -314,20 +304,11 @@ impl<'m> Rows<'m> {
             if self.rows_from(part).is_whole() {
                 take(shape, &shape.theirs, &change, &mut output.changes);
             }
-        })?;
-        for key in &order {
-            let (Some(theirs), Some(ours), Some(shape)) =
-                (twice.get(key), ours.get(key), self.shapes.get(&key.0))
-            else {
-                continue;
-            };
-            match self.rows_from(key.0) {
-                RowsFrom::TheirsAndOurs => {
-                    self.merge_swapped(key.0, shape, theirs, ours, &mut output, &mut replayed)
-                }
-                _ => self.both(key.0, shape, theirs, ours, &mut output),
-            }
-        }
+        })
+    }
+
+    /// Writes our changes of the refilled tables, apart from those of the `shared` rows.
+    fn replay_unshared_changes(&self, shared: &Keyed<'_>, replayed: &mut MergedRows) -> Result<()> {
         self.sides
             .moves
             .base_to_ours
@@ -335,11 +316,80 @@ impl<'m> Rows<'m> {
                 let Some((part, shape)) = self.part(&self.ours_by_name, &header) else {
                     return;
                 };
-                let alone = || !twice.contains_key(&(part, shape.key_of(&shape.ours, &change)));
-                if self.rows_from(part) == RowsFrom::TheirsAndOurs && alone() {
+                if self.rows_from(part) == RowsFrom::TheirsAndOurs
+                    && !shared.contains_key(&(part, shape.key_of(&shape.ours, &change)))
+                {
                     take(shape, &shape.ours, &change, &mut replayed.changes);
                 }
-            })?;
+            })
+    }
+
+    /// Merges the rows. Only those that both sides may have changed are held in memory.
+    pub(crate) fn plan(mut self, plan: &mut MergePlan) -> Result<()> {
+        let contended = self.contended()?;
+        let ours = self.our_changes_by_row(&contended)?;
+        plan.reshaped.extend(self.reshaped_tables());
+        let mut output = MergedRows::beside(self.sides.whole);
+        let mut replayed = MergedRows::beside(self.sides.whole);
+        let shared = self.take_unshared_changes(&ours, &mut output)?;
+
+        // Group their changes of the shared rows, and keep the order of their changeset.
+        let mut order = Vec::new();
+        let mut theirs = Keyed::new();
+        each(&shared, |header, change| {
+            let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else {
+                return;
+            };
+            let key = (part, shape.key_of(&shape.theirs, &change));
+            let changes = theirs
+                .entry(key.clone())
+                .or_insert_with(|| Vec::with_capacity(1));
+            if changes.is_empty() {
+                order.push(key);
+            }
+            changes.push((header, change));
+        })?;
+
+        // Note the keys that both sides have inserted, for `MergedRows::same_row`.
+        for row in &order {
+            let (part, key) = row;
+            let is_inserted = |side: &Keyed<'_>| {
+                side.get(row).is_some_and(|changes| {
+                    changes.iter().all(|(_, change)| change.op == Op::Insert)
+                })
+            };
+            if !self.sides.replaced.is_document(part.lineage)
+                && is_inserted(&theirs)
+                && is_inserted(&ours)
+            {
+                output.added_twice.insert(key.clone());
+            }
+        }
+
+        self.values = self.value_rules([&ours, &theirs], &mut plan.counted);
+        self.take_whole_tables(&mut output)?;
+        for key in &order {
+            let &(part, _) = key;
+            let (Some(theirs), Some(ours), Some(shape)) =
+                (theirs.get(key), ours.get(key), self.shapes.get(&part))
+            else {
+                continue;
+            };
+            let row = SharedRow {
+                part,
+                shape,
+                theirs,
+                ours,
+            };
+            if self.rows_from(part) == RowsFrom::TheirsAndOurs {
+                self.merge_swapped(row, &mut output, &mut replayed);
+            } else {
+                self.merge_row(row, &mut output);
+            }
+        }
+        self.replay_unshared_changes(&theirs, &mut replayed)?;
+
+        // Translate the changesets to the rowids of the side that they are applied to.
         let names: HashMap<&str, Part> = self
             .shapes
             .iter()
@@ -360,7 +410,8 @@ impl<'m> Rows<'m> {
         Ok(())
     }
 
-    /// Tells the counters which rows both sides have changed, and returns the rules for those rows.
+    /// Reports to the counters which rows both sides have changed, and returns the rules for those
+    /// rows. `changes` are ours and theirs.
     fn value_rules(
         &self,
         changes: [&Keyed<'_>; 2],
@@ -375,49 +426,59 @@ impl<'m> Rows<'m> {
         } = *self.sides;
         let mut tables = HashMap::new();
         for key @ (part, _) in changes[1].keys() {
-            let (Some(merged), shape) = (&decisions[part.0].merged, &self.shapes[part]) else {
+            let shape = &self.shapes[part];
+            let Some(merged) = &decisions[part.lineage].merged else {
                 continue;
             };
-            tables.extend(shape.merges_by_column.then_some((*part, merged)));
+            if shape.merges_by_column {
+                tables.insert(*part, merged);
+            }
             if !counters.is_empty() {
                 let updated = [(0, &shape.ours), (1, &shape.theirs)]
                     .map(|(n, side)| shape.updated(side, &changes[n][key]));
                 counters.note_shared_row(&merged.table.name, &updated);
             }
         }
-        let context = Context {
+        let context = RuleContext {
             rules,
             counters,
             may_repeat,
         };
-        let of = |part: Part, merged| {
+        let rules_of = |part: Part, merged| {
             ValueRules::new(
                 merged,
-                &lineages[part.0],
+                &lineages[part.lineage],
                 self.shapes[&part].by_rowid,
                 &context,
             )
         };
         tables
             .into_iter()
-            .map(|(part, merged)| (part, of(part, merged)))
+            .map(|(part, merged)| (part, rules_of(part, merged)))
             .collect()
     }
 
     /// Writes a row that was merged by column. `current` is our row.
     fn write_merged(
         &self,
-        (part, shape): (Part, &Shape),
-        theirs: &[(TableHeader<'_>, Change<'_>)],
+        row: SharedRow<'_>,
         current: &[Field<'_>],
         merged: &MergedValues,
         output: &mut MergedRows,
     ) {
+        let SharedRow {
+            part,
+            shape,
+            theirs,
+            ..
+        } = row;
         let [kept, taken] = merged.rows();
         output.changes.update(shape, current, &kept);
         output.conflicting.update(shape, &kept, &taken);
+
+        // Describes a conflict by the key and by our values of these fields.
         let conflict = |fields: &[usize], reason| {
-            let shown = |n| {
+            let visible = |n| {
                 if shape.key[n] != 0 || fields.contains(&n) {
                     current[n]
                 } else {
@@ -428,7 +489,7 @@ impl<'m> Rows<'m> {
                 part,
                 shape,
                 Op::Update,
-                &bytes(&Vec::from_iter((0..current.len()).map(shown))),
+                &bytes(&Vec::from_iter((0..current.len()).map(visible))),
             );
             Conflict {
                 reason,
@@ -462,197 +523,106 @@ impl<'m> Rows<'m> {
     /// are swapped: our change is applied on top of theirs.
     fn merge_swapped(
         &self,
-        part: Part,
-        shape: &Shape,
-        theirs: &[(TableHeader<'_>, Change<'_>)],
-        ours: &[(TableHeader<'_>, Change<'_>)],
+        row: SharedRow<'_>,
         output: &mut MergedRows,
         replayed: &mut MergedRows,
     ) {
+        let SharedRow {
+            part,
+            shape,
+            theirs,
+            ours,
+        } = row;
+        // Merge once in the usual roles, only to describe the conflicts from our side.
         let mut report = MergedRows::beside(self.sides.whole);
-        self.both(part, shape, theirs, ours, &mut report);
+        self.merge_row(row, &mut report);
+
         // Our deletion of a row whose column a revert restores is replayed under every policy.
         if let ([(_, deletion)], [(_, update)]) = (ours, theirs)
             && (deletion.op, update.op) == (Op::Delete, Op::Update)
             && report.conflicts.is_empty()
         {
-            return take(shape, &shape.ours, deletion, &mut replayed.changes);
+            take(shape, &shape.ours, deletion, &mut replayed.changes);
+            return;
         }
+
         output.conflicts.append(&mut report.conflicts);
         output.superseded.append(&mut report.superseded);
         output.collisions.append(&mut report.collisions);
-        self.both(part, &shape.swapped(), ours, theirs, replayed);
+        let swapped = SharedRow {
+            part,
+            shape: &shape.swapped(),
+            theirs: ours,
+            ours: theirs,
+        };
+        self.merge_row(swapped, replayed);
     }
 
     /// Merges our and their values of one row that both sides have inserted. Its key is no
     /// collision, so the children of both stay with it.
     fn merge_same_row(
         &self,
-        (part, shape): (Part, &Shape),
-        theirs: &[(TableHeader<'_>, Change<'_>)],
+        row: SharedRow<'_>,
         [current, new]: [&[Field<'_>]; 2],
         sameness: Sameness,
         output: &mut MergedRows,
     ) {
-        let listed = output.conflicts.len();
-        match (sameness, self.values.get(&part)) {
+        let conflicts_before = output.conflicts.len();
+        match (sameness, self.values.get(&row.part)) {
             (Sameness::Identified, Some(rules)) => {
-                let merged = rules.merge(shape, None, current, new);
-                self.write_merged((part, shape), theirs, current, &merged, output);
+                let merged = rules.merge(row.shape, None, current, new);
+                self.write_merged(row, current, &merged, output);
             }
             // Rules cannot merge a restored row, because a sum would count its old value twice.
             _ if current != new => {
-                let (op, record) = output.conflicting.write_difference(shape, current, new);
-                let ours = self.our_values(part, shape, op, &record);
-                output
-                    .conflicts
-                    .push(Conflict::of_change(Kind::Both, self.describe(theirs), ours));
+                let ours = output.conflicting.write_difference(row.shape, current, new);
+                self.add_conflict(row, Some(ours), output);
             }
             _ => {}
         }
+
         let reason = match sameness {
             Sameness::Identified => "the rule 'identified by' unites two rows whose values differ",
             Sameness::Restored => "both sides have restored the row, and its values differ",
         };
-        for conflict in &mut output.conflicts[listed..] {
+        for conflict in &mut output.conflicts[conflicts_before..] {
             conflict.op = Some(Op::Update);
             conflict.reason.get_or_insert_with(|| reason.into());
         }
     }
 
     /// Merges a row that both sides changed.
-    fn both(
-        &self,
-        part: Part,
-        shape: &Shape,
-        theirs: &[(TableHeader<'_>, Change<'_>)],
-        ours: &[(TableHeader<'_>, Change<'_>)],
-        output: &mut MergedRows,
-    ) {
-        let (
-            Some(Step {
-                old: their_old,
-                new: their_new,
-            }),
-            Some(Step {
-                old: our_old,
-                new: our_new,
-            }),
-        ) = (
-            shape.step(&shape.theirs, theirs),
-            shape.step(&shape.ours, ours),
-        )
-        else {
-            // Several distinct rows have the same key in the merged table.
-            for (_, change) in theirs.iter() {
-                take(shape, &shape.theirs, change, &mut output.conflicting)
+    fn merge_row(&self, row: SharedRow<'_>, output: &mut MergedRows) {
+        let shape = row.shape;
+        let theirs = shape.net_change(&shape.theirs, row.theirs);
+        let ours = shape.net_change(&shape.ours, row.ours);
+        let (Some(theirs), Some(ours)) = (theirs, ours) else {
+            // Several distinct rows have the same key in the merged table, so they conflict.
+            for (_, change) in row.theirs {
+                take(shape, &shape.theirs, change, &mut output.conflicting);
             }
-            output
-                .conflicts
-                .push(Conflict::of_change(Kind::Both, self.describe(theirs), None));
+            self.add_conflict(row, None, output);
             return;
         };
-        // Our values of the differing columns, as a record.
-        let here = match (their_old, their_new, our_old, our_new) {
-            (Some(_), None, Some(_), None) => return,
-            (None, Some(new), None, Some(here)) => {
-                let (header, insert) = &theirs[0];
-                let id = integer_key(header, insert);
-                if let Some(sameness) = id.and_then(|id| self.sides.same_rows.get(header.name, id))
-                {
-                    return self.merge_same_row(
-                        (part, shape),
-                        theirs,
-                        [&here, &new],
-                        sameness,
-                        output,
-                    );
-                }
-                if let Some(merged) = self
-                    .values
-                    .get(&part)
-                    .and_then(|rules| rules.merge_inserts(shape, &here, &new))
-                {
-                    output.collisions.extend(
-                        merged.conflicting.first().map(|_| {
-                            collision(&self.sides.lineages[part.0], &ours[0].0, &theirs[0])
-                        }),
-                    );
-                    return self.write_merged((part, shape), theirs, &here, &merged, output);
-                }
-                let keeps_both = |constraints: &Constraints| {
-                    constraints.keeps_equal_rows(&self.sides.lineages[part.0])
-                };
-                if here == new && !(shape.by_rowid && self.sides.renumber.is_some_and(keeps_both)) {
-                    return;
-                }
-                if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, &new) {
-                    return output.appended.whole(shape, Op::Insert, &new);
-                }
-                output.collisions.extend(
-                    (!shape.by_rowid)
-                        .then(|| collision(&self.sides.lineages[part.0], &ours[0].0, &theirs[0])),
-                );
-                Some(output.conflicting.write_difference(shape, &here, &new))
+        match (theirs.old, theirs.new, ours.old, ours.new) {
+            // Both have deleted the row.
+            (Some(_), None, Some(_), None) => {}
+            (None, Some(their_new), None, Some(our_new)) => {
+                self.merge_inserts(row, &our_new, &their_new, output)
             }
             (Some(their_old), Some(their_new), Some(our_old), Some(our_new)) => {
-                let before = overlaid(&their_old, &our_old);
-                let old = overlaid(&before, &our_new);
-                let shared = |n: usize| shape.ours[n].is_some() && shape.theirs[n].is_some();
-                let touched = |fields: &[Field<'_>]| {
-                    (0..fields.len()).any(|n| shared(n) && fields[n].is_defined())
-                };
-                // A key that was spelled differently may belong to a row that has replaced the old
-                // one.
-                let is_respelled = |n: usize| {
-                    shape.key[n] != 0 && (their_new[n].is_defined() || our_new[n].is_defined())
-                };
-                if let Some(rules) = self
-                    .values
-                    .get(&part)
-                    .filter(|_| !(0..old.len()).any(is_respelled))
-                {
-                    let merged = rules.merge(shape, Some(&before), &our_new, &their_new);
-                    return self.write_merged((part, shape), theirs, &old, &merged, output);
-                }
-                let conflicting = touched(&their_new) && touched(&our_new);
-                // A column that only one side has takes that side's value.
-                let with_theirs: Vec<Field<'_>> = (0..old.len())
-                    .map(|n| {
-                        if !shared(n) && their_new[n].is_defined() {
-                            their_new[n]
-                        } else {
-                            old[n]
-                        }
-                    })
-                    .collect();
-                // In a conflict, all shared columns take their values.
-                // Otherwise only the columns that they changed do.
-                let theirs_at =
-                    |n: usize| match (shared(n) && conflicting, their_new[n].is_defined()) {
-                        (true, false) => before[n],
-                        (_, true) => their_new[n],
-                        (false, false) => old[n],
-                    };
-                let new: Vec<Field<'_>> = (0..old.len()).map(theirs_at).collect();
-                if !conflicting || !(0..old.len()).any(|n| shared(n) && old[n] != new[n]) {
-                    output.changes.write_difference(shape, &old, &new);
-                    return;
-                }
-                output.changes.update(shape, &old, &with_theirs);
-                Some(
-                    output
-                        .conflicting
-                        .write_difference(shape, &with_theirs, &new),
-                )
+                let base = overlaid(&their_old, &our_old);
+                self.merge_updates(row, &base, &our_new, &their_new, output);
             }
-            (Some(before), None, Some(_), Some(our_new)) => {
-                let old = overlaid(&before, &our_new);
-                output.conflicting.whole(shape, Op::Delete, &old);
-                Some((Op::Delete, bytes(&old)))
+            // They have deleted a row that we have updated.
+            (Some(base), None, Some(_), Some(our_new)) => {
+                let current = overlaid(&base, &our_new);
+                output.conflicting.whole(shape, Op::Delete, &current);
+                self.add_conflict(row, Some((Op::Delete, bytes(&current))), output);
             }
-            (Some(_), Some(their_new), Some(before), None) => {
-                // A restored column needs no value for a deleted row.
+            // They have updated a row that we have deleted.
+            (Some(_), Some(their_new), Some(base), None) => {
+                // A restored column needs no value for a deleted row, so that is no conflict.
                 let mut columns = their_new.iter().zip(&shape.ours);
                 if self.sides.is_revert
                     && columns.all(|(new, ours)| !new.is_defined() || ours.is_none())
@@ -661,21 +631,145 @@ impl<'m> Rows<'m> {
                 }
                 output
                     .conflicting
-                    .whole(shape, Op::Insert, &overlaid(&before, &their_new));
-                None
+                    .whole(shape, Op::Insert, &overlaid(&base, &their_new));
+                self.add_conflict(row, None, output);
             }
             // Only one side's row comes from the ancestor, so these are different rows.
             _ => {
-                let taken = |(_, change): &(_, Change<'_>)| {
-                    take(shape, &shape.theirs, change, &mut output.changes)
-                };
-                return theirs.iter().for_each(taken);
+                for (_, change) in row.theirs {
+                    take(shape, &shape.theirs, change, &mut output.changes);
+                }
             }
+        }
+    }
+
+    /// Merges two inserts of one key.
+    fn merge_inserts(
+        &self,
+        row: SharedRow<'_>,
+        ours: &[Field<'_>],
+        theirs: &[Field<'_>],
+        output: &mut MergedRows,
+    ) {
+        let SharedRow { part, shape, .. } = row;
+        let lineage = &self.sides.lineages[part.lineage];
+
+        // The history, or the rule 'identified by', may show that the two are one row.
+        let (header, insert) = &row.theirs[0];
+        if let Some(id) = integer_key(header, insert)
+            && let Some(sameness) = self.sides.same_rows.get(header.name, id)
+        {
+            self.merge_same_row(row, [ours, theirs], sameness, output);
+            return;
+        }
+
+        // The table's rules may be able to merge their values.
+        if let Some(rules) = self.values.get(&part)
+            && let Some(merged) = rules.merge_inserts(shape, ours, theirs)
+        {
+            if !merged.conflicting.is_empty() {
+                output.collisions.push(collision(lineage, row));
+            }
+            self.write_merged(row, ours, &merged, output);
+            return;
+        }
+
+        // Equal rows are one row, unless the table has no key and renumbering keeps both.
+        let keeps_both = |constraints: &Constraints| constraints.keeps_equal_rows(lineage);
+        if ours == theirs && !(shape.by_rowid && self.sides.renumber.is_some_and(keeps_both)) {
+            return;
+        }
+
+        // Without a key, only the rowids collide, so their row gets a new one.
+        if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, theirs) {
+            output.appended.whole(shape, Op::Insert, theirs);
+            return;
+        }
+
+        if !shape.by_rowid {
+            output.collisions.push(collision(lineage, row));
+        }
+        let our_values = output.conflicting.write_difference(shape, ours, theirs);
+        self.add_conflict(row, Some(our_values), output);
+    }
+
+    /// Merges two updates of one row. `base` has the old values that either update knows.
+    fn merge_updates<'c>(
+        &self,
+        row: SharedRow<'_>,
+        base: &[Field<'c>],
+        our_new: &[Field<'c>],
+        their_new: &[Field<'c>],
+        output: &mut MergedRows,
+    ) {
+        let shape = row.shape;
+        let current = overlaid(base, our_new);
+        let columns = || 0..current.len();
+
+        // A key that was spelled differently may belong to a row that has replaced the old one, so
+        // such a row is not merged by column.
+        let is_respelled =
+            |n: usize| shape.key[n] != 0 && (their_new[n].is_defined() || our_new[n].is_defined());
+        if let Some(rules) = self.values.get(&row.part)
+            && !columns().any(is_respelled)
+        {
+            let merged = rules.merge(shape, Some(base), our_new, their_new);
+            self.write_merged(row, &current, &merged, output);
+            return;
+        }
+
+        // If both have changed columns that both have, all those take their side's values.
+        // Otherwise only the columns that they changed do.
+        let is_shared = |n: usize| shape.ours[n].is_some() && shape.theirs[n].is_some();
+        let changes_shared = |fields: &[Field<'_>]| {
+            (0..fields.len()).any(|n| is_shared(n) && fields[n].is_defined())
         };
-        let ours = here.and_then(|(op, record)| self.our_values(part, shape, op, &record));
-        output
-            .conflicts
-            .push(Conflict::of_change(Kind::Both, self.describe(theirs), ours));
+        let both_changed = changes_shared(their_new) && changes_shared(our_new);
+        let if_they_win = Vec::from_iter(columns().map(|n| {
+            if their_new[n].is_defined() {
+                their_new[n]
+            } else if both_changed && is_shared(n) {
+                base[n]
+            } else {
+                current[n]
+            }
+        }));
+        if !both_changed || !columns().any(|n| is_shared(n) && current[n] != if_they_win[n]) {
+            output
+                .changes
+                .write_difference(shape, &current, &if_they_win);
+            return;
+        }
+
+        // The row conflicts. A column that only their side has takes its value under every policy.
+        let if_we_win = Vec::from_iter(columns().map(|n| {
+            if !is_shared(n) && their_new[n].is_defined() {
+                their_new[n]
+            } else {
+                current[n]
+            }
+        }));
+        output.changes.update(shape, &current, &if_we_win);
+        let our_values = output
+            .conflicting
+            .write_difference(shape, &if_we_win, &if_they_win);
+        self.add_conflict(row, Some(our_values), output);
+    }
+
+    /// Lists a row as a conflict. `ours` has our values of the differing columns, as the operation
+    /// and the old record of a change.
+    fn add_conflict(
+        &self,
+        row: SharedRow<'_>,
+        ours: Option<(Op, Vec<u8>)>,
+        output: &mut MergedRows,
+    ) {
+        let ours = ours.and_then(|(op, record)| self.our_values(row.part, row.shape, op, &record));
+        output.conflicts.push(Conflict::of_change(
+            Kind::Both,
+            self.describe(row.theirs),
+            ours,
+        ));
     }
 
     /// Converts their changes of one row for the conflict report.
@@ -689,6 +783,7 @@ impl<'m> Rows<'m> {
             )
         });
         let first = report.next().expect("a row is here for its change");
+        // A DELETE and an INSERT are shown as one UPDATE.
         report.fold(first, |one, other| {
             let (old, new) = if one.op == Op::Delete {
                 (one, other)
@@ -705,7 +800,7 @@ impl<'m> Rows<'m> {
 
     /// Returns our values of a conflicting row as JSON.
     fn our_values(&self, part: Part, shape: &Shape, op: Op, record: &[u8]) -> Option<String> {
-        let merged = self.sides.decisions.get(part.0)?.merged.as_ref()?;
+        let merged = self.sides.decisions.get(part.lineage)?.merged.as_ref()?;
         let old = Record::parse(record, shape.key.len()).ok()?;
         let rowid = shape
             .by_rowid
@@ -716,17 +811,12 @@ impl<'m> Rows<'m> {
             .map(|(_, column)| column.name.clone());
         let names: Vec<String> = rowid.into_iter().chain(declared).collect();
         let header = shape.header();
-        row(
-            Target::of(&header).table,
-            &names,
-            &header,
-            &Change {
-                op,
-                indirect: false,
-                old: Some(old),
-                new: None,
-            },
-        )
-        .old
+        let change = Change {
+            op,
+            indirect: false,
+            old: Some(old),
+            new: None,
+        };
+        row(Target::of(&header).table, &names, &header, &change).old
     }
 }

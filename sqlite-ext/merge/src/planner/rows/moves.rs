@@ -35,8 +35,28 @@ use crate::error::MergeError;
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::{Spool, each};
 
-/// Identifies a set of rows: the index of a lineage, and true for the rows with NULL in their key.
-pub(crate) type Part = (usize, bool);
+/// Identifies a set of rows of one table that are keyed in the same way.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Part {
+    /// The index of the table's lineage.
+    pub lineage: usize,
+    /// True for the rows with NULL in their key, which are keyed by their rowids.
+    pub null_key: bool,
+}
+
+/// The kinds of row images that a side's changes of a part have.
+#[derive(Clone, Copy, Default)]
+struct RowImages {
+    has_old: bool,
+    has_new: bool,
+}
+
+impl RowImages {
+    /// Any move has both an old and a new row image.
+    fn may_be_moves(self) -> bool {
+        self.has_old && self.has_new
+    }
+}
 
 /// Maps the ancestor's rowids to the current ones.
 type Moved = HashMap<i64, i64>;
@@ -62,7 +82,7 @@ pub(crate) enum AppliedTo {
 }
 
 /// One side of the merge.
-pub(crate) struct Side<'m> {
+pub(crate) struct MergeSide<'m> {
     pub snapshot: &'m Snapshot,
     pub changeset: Spool,
     pub present: fn(&Lineage) -> Option<&SideTable>,
@@ -88,16 +108,23 @@ type Changes<'c> = BTreeMap<i64, Change<'c>>;
 struct Edits {
     moved: Moved,
     columns: usize,
-    updates: Vec<(i64, Vec<u8>, Vec<u8>)>,
-    deletes: Vec<(i64, Vec<u8>)>,
+    updates: Vec<RowUpdate>,
+    deletes: Rows,
     inserts: Rows,
+}
+
+/// An update of the row that had `rowid` in the ancestor.
+struct RowUpdate {
+    rowid: i64,
+    old: Vec<u8>,
+    new: Vec<u8>,
 }
 
 /// Takes the moves out of both sides' changes.
 pub(crate) fn extract(
     lineages: &[Lineage],
-    here: Side<'_>,
-    there: Side<'_>,
+    here: MergeSide<'_>,
+    there: MergeSide<'_>,
 ) -> Result<Moves, MergeError> {
     let mut moved_here = HashMap::new();
     let mut moved_there = HashMap::new();
@@ -108,30 +135,32 @@ pub(crate) fn extract(
     let edited_here = here.edited(lineages);
     let edited_there = there.edited(lineages);
     for (part, images) in edited_here {
-        // Any move has both an old and a new row image.
-        if !edited_there
-            .get(&part)
-            .is_some_and(|there| [images, *there].contains(&[true; 2]))
-        {
+        let Some(their_images) = edited_there.get(&part) else {
+            continue;
+        };
+        if !images.may_be_moves() && !their_images.may_be_moves() {
             continue;
         }
+
         let selected = [here.select(lineages, part)?, there.select(lineages, part)?];
-        let lineage = &lineages[part.0];
+        let lineage = &lineages[part.lineage];
         let our_changes = by_rowid(&selected[0])?;
         let their_changes = &by_rowid(&selected[1])?;
-        let mut one = here.separate_moves(lineages, part.0, &our_changes)?;
-        let mut other = there.separate_moves(lineages, part.0, their_changes)?;
-        if one.moved.is_empty() && other.moved.is_empty() {
+        let mut our_edits = here.separate_moves(lineages, part.lineage, &our_changes)?;
+        let mut their_edits = there.separate_moves(lineages, part.lineage, their_changes)?;
+        if our_edits.moved.is_empty() && their_edits.moved.is_empty() {
             continue;
         }
-        let known = our_changes
+
+        // New rows get rowids above all that are in use. Leave the table alone if too few remain.
+        let last_changed = our_changes
             .keys()
             .chain(their_changes.keys())
             .copied()
             .max();
-        let last = known
-            .max(here.last_rowid(lineages, part.0)?)
-            .max(there.last_rowid(lineages, part.0)?)
+        let last = last_changed
+            .max(here.last_rowid(lineages, part.lineage)?)
+            .max(there.last_rowid(lineages, part.lineage)?)
             .unwrap_or_default();
         let count = i64::try_from(our_changes.len() + their_changes.len()).unwrap_or(i64::MAX);
         if last
@@ -141,23 +170,26 @@ pub(crate) fn extract(
         {
             continue;
         }
+
         if here.names(lineage) == there.names(lineage) {
             // Equal rows that both sides inserted under the same rowid are one row.
-            one.inserts.retain(|rowid, row| {
-                if other.inserts.get(rowid) == Some(row) {
-                    other.inserts.remove(rowid).is_none()
-                } else {
-                    true
+            our_edits.inserts.retain(|rowid, row| {
+                let is_shared = their_edits.inserts.get(rowid) == Some(row);
+                if is_shared {
+                    their_edits.inserts.remove(rowid);
                 }
+                !is_shared
             });
         }
-        unmatched
-            .extend((one.may_have_moved(&other) || other.may_have_moved(&one)).then_some(part.0));
+        if our_edits.may_have_moved(&their_edits) || their_edits.may_have_moved(&our_edits) {
+            unmatched.insert(part.lineage);
+        }
+
         let mut next = last + 1;
-        our_parts.insert(part, one.encode(&mut next));
-        their_parts.insert(part, other.encode(&mut next));
-        moved_here.insert(part, one.moved);
-        moved_there.insert(part, other.moved);
+        our_parts.insert(part, our_edits.encode(&mut next));
+        their_parts.insert(part, their_edits.encode(&mut next));
+        moved_here.insert(part, our_edits.moved);
+        moved_there.insert(part, their_edits.moved);
         free.insert(part, next);
     }
     Ok(Moves {
@@ -175,7 +207,7 @@ impl Moves {
     pub(crate) fn has(&self, lineage: usize) -> bool {
         [false, true]
             .into_iter()
-            .any(|null_key| self.ours.contains_key(&(lineage, null_key)))
+            .any(|null_key| self.ours.contains_key(&Part { lineage, null_key }))
     }
 
     /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
@@ -196,35 +228,27 @@ impl Moves {
         }
         let mut free = self.free.clone();
         changeset.rewritten(&mut |out, header, change| {
-            let at = names
-                .get(header.name)
-                .and_then(|part| Some((part, moved.get(part)?)));
-            match (at, rowid(&change)) {
-                (Some((part, _)), _) if change.op == Op::Insert && reinserts => {
-                    let next = free.entry(*part).or_default();
-                    let new = with_rowid(*next, change.keyed());
-                    *next += 1;
-                    out.push(
-                        &header,
-                        &Change {
-                            new: Record::parse(&new, header.columns()).ok(),
-                            ..change
-                        },
-                    );
-                }
-                (Some((_, moved)), Some(before))
-                    if change.op != Op::Insert && moved.contains_key(&before) =>
-                {
-                    let old = with_rowid(moved[&before], change.keyed());
-                    out.push(
-                        &header,
-                        &Change {
-                            old: Record::parse(&old, header.columns()).ok(),
-                            ..change
-                        },
-                    );
-                }
-                _ => out.push(&header, &change),
+            let Some(part) = names.get(header.name) else {
+                return out.push(&header, &change);
+            };
+            let Some(moved) = moved.get(part) else {
+                return out.push(&header, &change);
+            };
+            if change.op == Op::Insert && reinserts {
+                let next = free.entry(*part).or_default();
+                let record = with_rowid(*next, change.keyed());
+                *next += 1;
+                let new = Record::parse(&record, header.columns()).ok();
+                out.push(&header, &Change { new, ..change });
+            } else if change.op != Op::Insert
+                && let Some(before) = rowid(&change)
+                && let Some(&now) = moved.get(&before)
+            {
+                let record = with_rowid(now, change.keyed());
+                let old = Record::parse(&record, header.columns()).ok();
+                out.push(&header, &Change { old, ..change });
+            } else {
+                out.push(&header, &change);
             }
         })
     }
@@ -245,7 +269,8 @@ fn with_rowid(rowid: i64, record: Record<'_>) -> Vec<u8> {
 }
 
 fn record_of(rowid: i64, content: &[u8]) -> Vec<u8> {
-    let mut record = Vec::with_capacity(content.len() + 9);
+    // An integer field takes one byte for its type, and eight for its value.
+    let mut record = Vec::with_capacity(content.len() + 1 + size_of::<i64>());
     push_value(&mut record, &Value::Integer(rowid));
     record.extend_from_slice(content);
     record
@@ -263,7 +288,9 @@ fn content<'c>(fields: impl Iterator<Item = Field<'c>>) -> Vec<u8> {
 fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
     let mut changes = Changes::new();
     each(changeset, |_, change| {
-        changes.extend(rowid(&change).map(|rowid| (rowid, change)))
+        if let Some(rowid) = rowid(&change) {
+            changes.insert(rowid, change);
+        }
     })?;
     Ok(changes)
 }
@@ -271,14 +298,16 @@ fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
 /// Pairs the rows of `before` and `after` that have identical contents.
 fn moves(before: &Rows, after: &Rows) -> Moved {
     let mut rowids: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
-    for (rowid, row) in before.iter() {
+    for (rowid, row) in before {
         rowids.entry(row).or_default().push_back(*rowid);
     }
-    let mut from = |row: &[u8]| rowids.get_mut(row).and_then(VecDeque::pop_front);
-    after
-        .iter()
-        .filter_map(|(rowid, row)| Some((from(row)?, *rowid)))
-        .collect()
+    let mut moved = Moved::new();
+    for (&rowid, row) in after {
+        if let Some(earlier) = rowids.get_mut(&row[..]).and_then(VecDeque::pop_front) {
+            moved.insert(earlier, rowid);
+        }
+    }
+    moved
 }
 
 impl Edits {
@@ -287,30 +316,28 @@ impl Edits {
         let Some(first) = self.moved.values().min() else {
             return false;
         };
-        let updated = Vec::from_iter(
-            self.updates
-                .iter()
-                .map(|row| row.0)
-                .filter(|rowid| rowid > first),
-        );
-        let deleted = self
-            .deletes
-            .iter()
-            .map(|row| row.0)
-            .filter(|_| !self.inserts.is_empty() || !self.updates.is_empty());
-        let doubtful: HashSet<i64> = deleted.chain(updated).collect();
+        let mut doubtful: HashSet<i64> = self
+            .updated_rowids()
+            .filter(|rowid| rowid > first)
+            .collect();
+        // A row that has both moved and changed looks deleted, beside an insert or an update.
+        if !self.inserts.is_empty() || !self.updates.is_empty() {
+            doubtful.extend(self.deletes.keys());
+        }
         other
-            .updates
-            .iter()
-            .map(|row| row.0)
-            .chain(other.deletes.iter().map(|row| row.0))
+            .updated_rowids()
+            .chain(other.deletes.keys().copied())
             .any(|rowid| doubtful.contains(&rowid))
+    }
+
+    fn updated_rowids(&self) -> impl Iterator<Item = i64> {
+        self.updates.iter().map(|update| update.rowid)
     }
 
     /// Encodes the changes. Inserted rows get rowids from `next` on.
     fn encode(&self, next: &mut i64) -> Vec<u8> {
         let mut out = Writer::new();
-        for (rowid, row) in self.deletes.iter() {
+        for (rowid, row) in &self.deletes {
             out.whole_row(Op::Delete, &record_of(*rowid, row));
         }
         let mut key = vec![0; self.columns + 1];
@@ -319,7 +346,7 @@ impl Edits {
             name: "",
             key: &key,
         };
-        for (rowid, old, new) in &self.updates {
+        for RowUpdate { rowid, old, new } in &self.updates {
             let old = record_of(*rowid, old);
             let new = record_of(*rowid, new);
             if let (Ok(old), Ok(new)) = (
@@ -337,7 +364,7 @@ impl Edits {
     }
 }
 
-impl Side<'_> {
+impl MergeSide<'_> {
     fn unreadable(&self, source: FormatError) -> HistoryError {
         HistoryError::Schema {
             version: self.snapshot.version(),
@@ -376,20 +403,24 @@ impl Side<'_> {
         let n = lineages.iter().position(named)?;
         let table = self.table(&lineages[n])?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
-        let is_known =
+        let is_inherited =
             (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
         let is_movable = (by_rowid && table.kind == TableKind::Ordinary)
             || self.documents.content.contains_key(&n);
-        (is_movable && is_known).then_some((n, target.null_key))
+        (is_movable && is_inherited).then_some(Part {
+            lineage: n,
+            null_key: target.null_key,
+        })
     }
 
     /// Returns the changed parts, and whether their changes have old and new row images.
-    fn edited(&self, lineages: &[Lineage]) -> HashMap<Part, [bool; 2]> {
-        let mut parts = HashMap::<Part, [bool; 2]>::new();
+    fn edited(&self, lineages: &[Lineage]) -> HashMap<Part, RowImages> {
+        let mut parts = HashMap::<Part, RowImages>::new();
         for section in self.changeset.sections() {
             if let Some(part) = self.part(lineages, &section.header()) {
                 let images = parts.entry(part).or_default();
-                *images = [images[0] || section.has_old, images[1] || section.has_new];
+                images.has_old |= section.has_old;
+                images.has_new |= section.has_new;
             }
         }
         parts
@@ -404,30 +435,32 @@ impl Side<'_> {
         headers.find(|header| self.part(lineages, header) == Some(part))
     }
 
+    /// Returns the changes of one part, as a changeset.
     fn select(&self, lineages: &[Lineage], part: Part) -> Result<Vec<u8>, MergeError> {
-        let wanted = self.header(lineages, part);
+        let part_header = self.header(lineages, part);
         self.changeset
-            .select(&mut |header, _| wanted == Some(*header))
+            .select(&mut |header, _| part_header == Some(*header))
     }
 
     fn last_rowid(&self, lineages: &[Lineage], n: usize) -> Result<Option<i64>, HistoryError> {
         let Some(table) = self.storage(lineages, n) else {
             return Ok(None);
         };
-        let database = Database::open(self.snapshot).map_err(|source| self.unreadable(source))?;
-        let last = database
-            .map(|database| database.last_rowid(table.root))
-            .transpose();
-        last.map(Option::flatten)
-            .map_err(|source| self.unreadable(source))
+        let unreadable = |source| self.unreadable(source);
+        match Database::open(self.snapshot).map_err(unreadable)? {
+            Some(database) => database.last_rowid(table.root).map_err(unreadable),
+            None => Ok(None),
+        }
     }
 
+    /// Splits the changes of lineage `n` into moves and real edits.
     fn separate_moves(
         &self,
         lineages: &[Lineage],
         n: usize,
         changes: &Changes<'_>,
     ) -> Result<Edits, HistoryError> {
+        // Collect the whole rows at the changed rowids, as they were and as they are.
         let mut before = Rows::new();
         let mut after = Rows::new();
         let columns = self.names(&lineages[n]).len();
@@ -443,7 +476,9 @@ impl Side<'_> {
             if change.op == Op::Update {
                 // The columns that an update omits are taken from the current row.
                 new = row;
-                old = old.filter(|_| row.is_some());
+                if row.is_none() {
+                    old = None;
+                }
             }
             let whole = |record: Record<'_>| {
                 let below = row.unwrap_or(record);
@@ -454,9 +489,14 @@ impl Side<'_> {
                         .map(|(one, below)| if one.is_defined() { one } else { below }),
                 )
             };
-            before.extend(old.map(|old| (rowid, whole(old))));
-            after.extend(new.map(|new| (rowid, whole(new))));
+            if let Some(old) = old {
+                before.insert(rowid, whole(old));
+            }
+            if let Some(new) = new {
+                after.insert(rowid, whole(new));
+            }
         }
+
         let may_have_moved =
             self.documents.may_have_moved || !self.documents.content.contains_key(&n);
         let moved = if may_have_moved {
@@ -465,21 +505,24 @@ impl Side<'_> {
             Moved::new()
         };
 
+        // Follow each old row to its new rowid. The new rows that remain are inserts.
         let taken: HashSet<i64> = moved.values().copied().collect();
         let mut edits = Edits {
             columns,
             ..Edits::default()
         };
         for (rowid, old) in before {
-            let at = moved.get(&rowid).copied();
-            let at = at.or_else(|| {
-                (!taken.contains(&rowid) && after.contains_key(&rowid)).then_some(rowid)
-            });
-            match at.and_then(|at| after.remove(&at)) {
-                Some(new) => edits
-                    .updates
-                    .extend((old != new).then_some((rowid, old, new))),
-                None => edits.deletes.push((rowid, old)),
+            let new = match moved.get(&rowid) {
+                Some(new_rowid) => after.remove(new_rowid),
+                None if taken.contains(&rowid) => None,
+                None => after.remove(&rowid),
+            };
+            match new {
+                Some(new) if new == old => {}
+                Some(new) => edits.updates.push(RowUpdate { rowid, old, new }),
+                None => {
+                    edits.deletes.insert(rowid, old);
+                }
             }
         }
         edits.inserts = after;
@@ -499,11 +542,10 @@ impl Side<'_> {
         };
         let layout = RowLayout::new(table, database.header().encoding, Selection::Changeset);
         let mut fields = RecordFields::default();
-        for &rowid in changes
-            .iter()
-            .filter(|(_, change)| change.op == Op::Update)
-            .map(|(rowid, _)| rowid)
-        {
+        for (&rowid, change) in changes {
+            if change.op != Op::Update {
+                continue;
+            }
             let Some((page, index)) = database.seek(table.root, rowid)? else {
                 continue;
             };
@@ -513,7 +555,7 @@ impl Side<'_> {
                 .parse(&payload)
                 .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
             let mut record = Vec::new();
-            // The first column of a content table is the rowid.
+            // The first column of a content table is the rowid, so only other tables need it.
             if table.kind == TableKind::Ordinary {
                 push_value(&mut record, &Value::Integer(rowid));
             }
@@ -540,7 +582,7 @@ impl Side<'_> {
                 .filter_map(|(part, changes)| Some((self.header(lineages, *part)?, changes))),
         );
         let mut out = self.changeset.rewritten(&mut |out, header, change| {
-            if replaced.iter().all(|(known, _)| *known != header) {
+            if replaced.iter().all(|(other, _)| *other != header) {
                 out.push(&header, &change);
             }
         })?;

@@ -55,7 +55,9 @@ impl Constraints {
         let mut next = 0;
         while let Some(parent) = columns.get(next).cloned() {
             for key in self.foreign_keys.iter().filter(|key| key.parent == parent) {
-                columns.extend((!columns.contains(&key.child)).then(|| key.child.clone()));
+                if !columns.contains(&key.child) {
+                    columns.push(key.child.clone());
+                }
             }
             next += 1;
         }
@@ -111,59 +113,49 @@ impl Renumbering {
         (out != record.bytes()).then_some(out)
     }
 
+    /// Replaces the old ids in the new values of a changeset.
     pub(crate) fn rewrite(&self, changeset: &Spool) -> Result<Rewritten> {
         let mut correction = changeset.sibling();
         let changes = changeset.rewritten(&mut |changes, header, change| {
-            let Some((written, bytes)) = change
-                .new
-                .and_then(|new| Some((new, self.record(&header, new)?)))
-            else {
+            let Some(written) = change.new else {
+                return changes.push(&header, &change);
+            };
+            let Some(bytes) = self.record(&header, written) else {
                 return changes.push(&header, &change);
             };
             let new = Record::parse(&bytes, header.columns()).expect("only values were replaced");
-            changes.push(
-                &header,
-                &Change {
-                    new: Some(new),
+            let renumbered = Change {
+                new: Some(new),
+                ..change
+            };
+            changes.push(&header, &renumbered);
+
+            if let Some(old) = change.old {
+                // Correct an update by another one, which starts from the values that it wrote.
+                let mut current = Vec::new();
+                for (n, (key, value)) in old.fields().zip(written.fields()).enumerate() {
+                    let field = if header.is_key(n) { key } else { value };
+                    current.extend_from_slice(field.bytes());
+                }
+                let current =
+                    Record::parse(&current, header.columns()).expect("the fields of two records");
+                correction.push(
+                    &header,
+                    &Change {
+                        old: Some(current),
+                        ..renumbered
+                    },
+                );
+            } else {
+                // Correct an insert by deleting its row and inserting it again.
+                let deletion = Change {
+                    op: Op::Delete,
+                    old: Some(written),
+                    new: None,
                     ..change
-                },
-            );
-            match change.old {
-                Some(old) => {
-                    let fields = old.fields().zip(written.fields()).enumerate();
-                    let now = fields.flat_map(|(n, (key, value))| {
-                        if header.is_key(n) { key } else { value }.bytes()
-                    });
-                    let now: Vec<u8> = now.copied().collect();
-                    let now =
-                        Record::parse(&now, header.columns()).expect("the fields of two records");
-                    correction.push(
-                        &header,
-                        &Change {
-                            old: Some(now),
-                            new: Some(new),
-                            ..change
-                        },
-                    );
-                }
-                None => {
-                    correction.push(
-                        &header,
-                        &Change {
-                            op: Op::Delete,
-                            old: Some(written),
-                            new: None,
-                            ..change
-                        },
-                    );
-                    correction.push(
-                        &header,
-                        &Change {
-                            new: Some(new),
-                            ..change
-                        },
-                    );
-                }
+                };
+                correction.push(&header, &deletion);
+                correction.push(&header, &renumbered);
             }
         })?;
         Ok(Rewritten {
@@ -187,6 +179,7 @@ pub(crate) fn new_id(ids: &Ids, value: &Value<'_>) -> Option<Value<'static>> {
     }
 }
 
+/// What is needed to choose the new ids.
 pub(crate) struct Inputs<'i> {
     pub constraints: &'i Constraints,
     pub same_rows: &'i SameRows,
@@ -204,9 +197,17 @@ pub(crate) struct Inputs<'i> {
 struct Collisions<'i> {
     table: &'i Table,
     last_id: i64,
-    /// The id, our row with its header, and their row.
-    rows: Vec<(i64, (TableHeader<'i>, Record<'i>), Record<'i>)>,
+    /// The rows that have no new id so far.
+    rows: Vec<CollidingRow<'i>>,
     ids: Ids,
+}
+
+/// An id under which each side has inserted a row.
+struct CollidingRow<'i> {
+    id: i64,
+    our_header: TableHeader<'i>,
+    ours: Record<'i>,
+    theirs: Record<'i>,
 }
 
 impl Inputs<'_> {
@@ -218,30 +219,34 @@ impl Inputs<'_> {
         for lineage in self.lineages {
             tables.extend(self.collisions(lineage, [&ours, &theirs])?);
         }
-        // Rows that are equal may differ once their parents have been renumbered.
+
+        // Rows that are equal may differ once their parents have been renumbered, so repeat until
+        // no further row gets a new id.
         let mut renumbering = Renumbering::default();
         loop {
             let before = plan.renumbered.len();
-            for Collisions {
-                table,
-                last_id,
-                rows,
-                ids,
-            } in &mut tables
-            {
-                rows.retain(|(old, (header, ours), theirs)| {
+            for collisions in &mut tables {
+                let Collisions {
+                    table,
+                    last_id,
+                    rows,
+                    ids,
+                } = collisions;
+                rows.retain(|row| {
                     let is_identical = plan.rules.identity(&table.name).is_some()
-                        && ours == theirs
-                        && renumbering.record(header, *ours).is_none();
-                    let is_same = is_identical || self.same_rows.get(&table.name, *old).is_some();
-                    let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else {
+                        && row.ours == row.theirs
+                        && renumbering.record(&row.our_header, row.ours).is_none();
+                    if is_identical || self.same_rows.get(&table.name, row.id).is_some() {
+                        return true;
+                    }
+                    let Some(new) = last_id.checked_add(1) else {
                         return true;
                     };
                     *last_id = new;
-                    ids.insert(*old, new);
+                    ids.insert(row.id, new);
                     plan.renumbered.push(Renumbered {
                         table: table.name.clone(),
-                        old: *old,
+                        old: row.id,
                         new,
                     });
                     false
@@ -252,9 +257,12 @@ impl Inputs<'_> {
             }
             renumbering = self.propagate(&tables, &plan.rules);
         }
+
         if !plan.renumbered.is_empty() {
             plan.renumbering = renumbering.rewrite(self.base_to_ours)?.correction;
         }
+
+        // An index with external content has the old ids, so it is rebuilt.
         for index in virtual_tables(self.schema).into_values() {
             if let Content::External { table, .. } = &index.content
                 && renumbering
@@ -283,6 +291,7 @@ impl Inputs<'_> {
         })
     }
 
+    /// Returns the ids of a table that both `changes` insert, if the table can be renumbered.
     fn collisions<'c>(
         &self,
         lineage: &'c Lineage,
@@ -299,7 +308,7 @@ impl Inputs<'_> {
         if is_recreated || lineage.is_shadow() || !self.constraints.assigns_ids(&ours.table) {
             return Ok(None);
         }
-        // A generated column cannot be given the new id.
+        // A generated column cannot be given the new id, so a reference in one prevents it.
         let is_generated = |(table, name): &(String, String)| {
             self.schema.table(table).is_some_and(|table| {
                 !table
@@ -310,36 +319,44 @@ impl Inputs<'_> {
         if self.constraints.referring(id).iter().any(is_generated) {
             return Ok(None);
         }
+
         let their_rows = inserts(changes[1], &theirs.table)?;
-        let rows = inserts(changes[0], &ours.table)?.into_iter();
-        let rows: Vec<_> = rows
-            .filter_map(|(id, row)| Some((id, row, their_rows.get(&id)?.1)))
-            .collect();
+        let mut rows = Vec::new();
+        for (id, (our_header, our_row)) in inserts(changes[0], &ours.table)? {
+            if let Some(&(_, their_row)) = their_rows.get(&id) {
+                rows.push(CollidingRow {
+                    id,
+                    our_header,
+                    ours: our_row,
+                    theirs: their_row,
+                });
+            }
+        }
         if rows.is_empty() {
             return Ok(None);
         }
+
+        // The new ids begin above all that any of the three versions has used.
         let mut last_id = 0;
-        for (table, snapshot) in [
+        let tables = [
             lineage.base.as_ref(),
             Some(&ours.table),
             Some(&theirs.table),
-        ]
-        .into_iter()
-        .zip(self.snapshots)
-        {
+        ];
+        for (table, snapshot) in tables.into_iter().zip(self.snapshots) {
             let Some(table) = table.filter(|table| !table.without_rowid) else {
                 continue;
             };
-            let last = Database::open(snapshot)
-                .and_then(|db| db.map_or(Ok(None), |db| db.last_rowid(table.root)));
-            let last = last.map_err(|source| HistoryError::Schema {
+            let unreadable = |source| HistoryError::Schema {
                 version: snapshot.version(),
                 source,
-            })?;
-            last_id = last_id.max(
-                last.max(self.settings.max_counter(&table.name))
-                    .unwrap_or(0),
-            );
+            };
+            let last_rowid = match Database::open(snapshot).map_err(unreadable)? {
+                Some(db) => db.last_rowid(table.root).map_err(unreadable)?,
+                None => None,
+            };
+            let counter = self.settings.max_counter(&table.name);
+            last_id = last_id.max(last_rowid.max(counter).unwrap_or(0));
         }
         Ok(Some(Collisions {
             table: &ours.table,
@@ -360,6 +377,7 @@ impl Inputs<'_> {
                 let Some(table) = self.schema.table(&column.0) else {
                     continue;
                 };
+                // The virtual tables that this table feeds have its ids as their rowids.
                 if id_column(table).as_ref() == Some(&column) {
                     pending.extend(
                         indexes
@@ -374,14 +392,15 @@ impl Inputs<'_> {
                     .iter()
                     .rev()
                     .position(|name| name.eq_ignore_ascii_case(&column.1));
-                let position = from_end
-                    .map(Position::FromEnd)
-                    .or(indexes.contains_key(&column.0).then_some(Position::First));
-                renumbering
-                    .columns
-                    .entry(column.0)
-                    .or_default()
-                    .extend(position.map(|position| (position, ids.clone())));
+                let position = match from_end {
+                    Some(count) => Some(Position::FromEnd(count)),
+                    None if indexes.contains_key(&column.0) => Some(Position::First),
+                    None => None,
+                };
+                let fields = renumbering.columns.entry(column.0).or_default();
+                if let Some(position) = position {
+                    fields.push((position, ids.clone()));
+                }
             }
         }
         renumbering
@@ -398,7 +417,7 @@ pub(crate) fn explain_collisions(
         let Some(SideTable { table, .. }) = &lineage.theirs else {
             continue;
         };
-        let is_renumbered = constraints.is_some_and(|known| known.renumbers(lineage));
+        let is_renumbered = constraints.is_some_and(|constraints| constraints.renumbers(lineage));
         let collides = |row: &Conflict| {
             row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name
         };
@@ -448,9 +467,11 @@ fn undeclared_references(schema: &Schema, rules: &Rules, parent: &str) -> Vec<St
 }
 
 fn inserted_id(header: &TableHeader<'_>, change: &Change<'_>) -> Option<i64> {
-    (change.op == Op::Insert)
-        .then(|| integer_key(header, change))
-        .flatten()
+    if change.op == Op::Insert {
+        integer_key(header, change)
+    } else {
+        None
+    }
 }
 
 /// Returns the rows that a changeset inserts into a table, by their ids.
@@ -460,8 +481,10 @@ fn inserts<'c>(
 ) -> Result<BTreeMap<i64, (TableHeader<'c>, Record<'c>)>> {
     let mut rows = BTreeMap::new();
     each(changeset, |header, change| {
-        if header.name == table.name {
-            rows.extend(inserted_id(&header, &change).map(|id| (id, (header, change.keyed()))));
+        if header.name == table.name
+            && let Some(id) = inserted_id(&header, &change)
+        {
+            rows.insert(id, (header, change.keyed()));
         }
     })?;
     Ok(rows)

@@ -16,11 +16,26 @@ use crate::rules::Rules;
 /// A table's name, and the encoded key of a row.
 pub(crate) type RowId = (String, Vec<u8>);
 
+/// Tracks which keys were deleted and then given to another row, and what refers to them.
 pub(crate) struct ReusedKeys {
-    /// For each table, its references to automatic ids: the field counted from the last, and the parent.
-    references: HashMap<String, Vec<(usize, String)>>,
-    /// The checksum of each deleted row, and the version that has put another row in its place.
-    deleted: HashMap<RowId, (u64, Option<Version>)>,
+    /// For each table, its references to automatic ids.
+    references: HashMap<String, Vec<IdReference>>,
+    deleted: HashMap<RowId, DeletedRow>,
+}
+
+/// A column that holds the INTEGER PRIMARY KEY of another table.
+struct IdReference {
+    /// The field, counted from the end of the record, where the last one is 1.
+    from_end: usize,
+    parent: String,
+}
+
+#[derive(Default)]
+struct DeletedRow {
+    /// The checksum of the row's values.
+    checksum: u64,
+    /// The version that has put another row in its place.
+    reused_by: Option<Version>,
 }
 
 impl ReusedKeys {
@@ -29,21 +44,23 @@ impl ReusedKeys {
             references: HashMap::new(),
             deleted: HashMap::new(),
         };
-        if rules.references(schema).next().is_none()
-            && !schema
+        // Avoid opening a connection if there can be no foreign key.
+        let may_have_keys = rules.references(schema).next().is_some()
+            || schema
                 .tables
                 .iter()
-                .any(|table| has_keyword(&table.sql, "references"))
-        {
+                .any(|table| has_keyword(&table.sql, "references"));
+        if !may_have_keys {
             return Ok(keys);
         }
-        for ForeignKey {
-            child,
-            parent,
-            columns,
-            ..
-        } in rules.foreign_keys(&to_snapshot(snapshot)?, schema)?
-        {
+
+        for key in rules.foreign_keys(&to_snapshot(snapshot)?, schema)? {
+            let ForeignKey {
+                child,
+                parent,
+                columns,
+                ..
+            } = key;
             if let ([(from, Some(to))], Some(child), Some(parent)) =
                 (&columns[..], schema.table(&child), schema.table(&parent))
                 && parent
@@ -53,10 +70,10 @@ impl ReusedKeys {
                     .changeset_columns()
                     .position(|(_, column)| column.name.eq_ignore_ascii_case(from))
             {
-                let reference = (
-                    child.changeset_columns().count() - field,
-                    parent.name.clone(),
-                );
+                let reference = IdReference {
+                    from_end: child.changeset_columns().count() - field,
+                    parent: parent.name.clone(),
+                };
                 keys.references
                     .entry(child.name.clone())
                     .or_default()
@@ -69,14 +86,17 @@ impl ReusedKeys {
     /// Adds the undeclared columns that are named like references. They can only cause conflicts.
     pub(crate) fn guess_references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
-            let known = self.references.entry(table.name.clone()).or_default();
+            let references = self.references.entry(table.name.clone()).or_default();
             let from_end = table.changeset_columns().count() - field;
-            known.extend(
-                known
-                    .iter()
-                    .all(|(at, _)| *at != from_end)
-                    .then(|| (from_end, parent.name.clone())),
-            );
+            if references
+                .iter()
+                .all(|reference| reference.from_end != from_end)
+            {
+                references.push(IdReference {
+                    from_end,
+                    parent: parent.name.clone(),
+                });
+            }
         }
     }
 
@@ -94,61 +114,65 @@ impl ReusedKeys {
             .get(header.name)
             .into_iter()
             .flatten()
-            .filter_map(|(from_end, parent)| {
-                let value = change
-                    .new?
-                    .values()
-                    .nth(header.columns().checked_sub(*from_end)?)??;
+            .filter_map(|reference| {
+                let field = header.columns().checked_sub(reference.from_end)?;
+                let value = change.new?.values().nth(field)??;
+                // A column without integer affinity may hold the id as text.
+                let id = match value.as_integer() {
+                    Some(id) => id,
+                    None => value.as_str()?.parse().ok()?,
+                };
                 let mut key = Vec::new();
-                push_value(
-                    &mut key,
-                    &Value::Integer(
-                        value
-                            .as_integer()
-                            .or_else(|| value.as_str()?.parse().ok())?,
-                    ),
-                );
-                Some((parent.clone(), key))
+                push_value(&mut key, &Value::Integer(id));
+                Some((reference.parent.clone(), key))
             })
     }
 
-    /// Returns a checksum of an inserted row without its id and its references to ids. Only the columns
-    /// that `table` has count, and `names` are those of the change.
+    /// Returns a checksum of an inserted row without its id and its references to ids. Only the
+    /// columns that `table` has count, and `names` are those of the change.
     pub(crate) fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
-        let references = self.references.get(&table.name);
+        let references = self
+            .references
+            .get(&table.name)
+            .map_or(&[][..], Vec::as_slice);
         let count = table.changeset_columns().count();
-        let own = table
-            .changeset_columns()
-            .enumerate()
-            .filter(|(field, (n, _))| {
-                table.rowid_alias != Some(*n)
-                    && !references
-                        .into_iter()
-                        .flatten()
-                        .any(|(from_end, _)| field + from_end == count)
-            });
-        let fields = own.filter_map(|(_, (_, column))| {
-            change
-                .keyed()
-                .fields()
-                .nth(names.iter().position(|name| *name == column.name)?)
-        });
-        checksum(&Vec::from_iter(
-            fields
-                .flat_map(|field| field.bytes())
-                .chain(table.name.as_bytes())
-                .copied(),
-        ))
+        let mut bytes = Vec::new();
+        for (field, (n, column)) in table.changeset_columns().enumerate() {
+            let is_reference = references
+                .iter()
+                .any(|reference| field + reference.from_end == count);
+            if table.rowid_alias == Some(n) || is_reference {
+                continue;
+            }
+            if let Some(position) = names.iter().position(|name| *name == column.name)
+                && let Some(value) = change.keyed().fields().nth(position)
+            {
+                bytes.extend_from_slice(value.bytes());
+            }
+        }
+        bytes.extend_from_slice(table.name.as_bytes());
+        checksum(&bytes)
     }
 
-    /// Records a change. A row that comes back with the same values, as by a revert, is the same row.
+    /// Records a change. A row that comes back with the same values, as by a revert, is the same
+    /// row.
     pub(crate) fn add(&mut self, row: &RowId, change: &Change<'_>, version: Version) {
-        let sum = checksum(change.keyed().bytes());
+        let checksum = checksum(change.keyed().bytes());
         match (change.op, self.deleted.get_mut(row)) {
-            (Op::Delete, None) => drop(self.deleted.insert(row.clone(), (sum, None))),
-            (Op::Delete, Some((_, reused))) => *reused = None,
-            (Op::Insert, Some((original, _))) if *original == sum => drop(self.deleted.remove(row)),
-            (Op::Insert, Some((_, reused))) => *reused = Some(version),
+            (Op::Delete, None) => {
+                self.deleted.insert(
+                    row.clone(),
+                    DeletedRow {
+                        checksum,
+                        reused_by: None,
+                    },
+                );
+            }
+            (Op::Delete, Some(deleted)) => deleted.reused_by = None,
+            (Op::Insert, Some(deleted)) if deleted.checksum == checksum => {
+                self.deleted.remove(row);
+            }
+            (Op::Insert, Some(deleted)) => deleted.reused_by = Some(version),
             _ => {}
         }
     }
@@ -157,16 +181,19 @@ impl ReusedKeys {
     pub(crate) fn reassign(&mut self, table: &str, id: i64, version: Version) {
         let mut key = Vec::new();
         push_value(&mut key, &Value::Integer(id));
-        let (_, reused) = self.deleted.entry((table.to_owned(), key)).or_default();
-        reused.get_or_insert(version);
+        let deleted = self.deleted.entry((table.to_owned(), key)).or_default();
+        deleted.reused_by.get_or_insert(version);
     }
 
     /// Returns the version since which the key belongs to another row.
     pub(crate) fn reused_by(&self, row: &RowId) -> Option<Version> {
-        self.deleted.get(row)?.1
+        self.deleted.get(row)?.reused_by
     }
 
+    /// Returns true if no key belongs to another row now.
     pub(crate) fn is_empty(&self) -> bool {
-        self.deleted.values().all(|(_, reused)| reused.is_none())
+        self.deleted
+            .values()
+            .all(|deleted| deleted.reused_by.is_none())
     }
 }

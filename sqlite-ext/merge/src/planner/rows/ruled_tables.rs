@@ -24,8 +24,9 @@ pub(crate) struct LocalTables {
 }
 
 impl LocalTables {
-    /// Removes their changes of local tables. If a table is no longer local, both sides' rows count
-    /// as new, because the base's rows were never common to them.
+    /// Removes the source branch's changes to tables that are marked `local`. If a table is no
+    /// longer local, both sides' rows count as new, because the base's rows were never common to
+    /// them.
     pub(crate) fn separate(
         rules: &Rules,
         lineages: &[Lineage],
@@ -55,10 +56,12 @@ impl LocalTables {
             }
         }
         remove(their_changes, &local.names)?;
-        for (snapshot, changes) in [(ours, our_changes), (theirs, their_changes)]
-            .into_iter()
-            .filter(|_| !published.is_empty())
-        {
+        if published.is_empty() {
+            return Ok(local);
+        }
+
+        // Replace the changes of each table that is no longer local by inserts of all its rows.
+        for (snapshot, changes) in [(ours, our_changes), (theirs, their_changes)] {
             remove(changes, &published)?;
             for table in &schema_of(snapshot)?.tables {
                 if published.contains(&table.name.to_ascii_lowercase()) {
@@ -93,6 +96,7 @@ impl LocalTables {
     }
 }
 
+/// Removes the changes of the tables with these lower-case names.
 fn remove(changes: &mut Spool, tables: &HashSet<String>) -> Result<()> {
     if !changes.tables().is_disjoint(tables) {
         *changes = changes.rewritten(&mut |kept, header, change| {
@@ -111,7 +115,7 @@ pub(crate) fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy)
         return Ok(());
     }
     for (rule @ (table, column, _), reason) in plan.rules.mismatches(&plan.tables) {
-        if Rules::read(ours)?.iter().any(|own| own == rule) {
+        if Rules::read(ours)?.iter().any(|our_rule| our_rule == rule) {
             return Err(bad_rule(table, column, reason));
         }
         let name = [table, column].join(".");

@@ -10,8 +10,9 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Draft, Snapshot};
 use rusqlite::Connection;
 
-use crate::conflict::Conflict;
+use crate::conflict::{Conflict, THEIRS};
 use crate::error::Result;
+use crate::planner::TEMP_TRIGGERS_VERSION;
 use crate::planner::diff::Schemas;
 use crate::planner::matching::lineages::Lineage;
 use crate::planner::plan::MergePlan;
@@ -22,13 +23,13 @@ use crate::spool::Spool;
 use crate::trigger::Trigger;
 use crate::virtual_tables::content::{Content, VirtualTable, virtual_tables};
 use crate::virtual_tables::index_step::IndexStep;
-use crate::virtual_tables::search::index::{Link, ROWID, SearchIndex, Storage, Version};
+use crate::virtual_tables::search::index::{
+    BASE_VERSION, Link, OUR_VERSION, ROWID, SearchIndex, Storage, THEIR_VERSION, Version,
+};
 use crate::virtual_tables::search::reader::{Reader, shadow_table};
 use crate::virtual_tables::search::triggers::{Insert, canonical, inserts};
 
-/// Before this version, SQLite disables TEMP triggers together with the others.
-const TEMP_TRIGGERS_SINCE: i32 = 3_035_000;
-
+/// What is needed to find the indexes.
 pub(crate) struct SearchInputs<'i> {
     pub schemas: &'i Schemas,
     /// The base, our side and their side.
@@ -42,6 +43,7 @@ pub(crate) struct SearchInputs<'i> {
     pub is_upgraded: bool,
 }
 
+/// The indexes that were found.
 #[derive(Default)]
 pub(crate) struct Searches {
     indexes: Vec<SearchIndex>,
@@ -54,6 +56,7 @@ struct Definition<'d> {
     index: &'d VirtualTable,
     columns: Vec<String>,
     storage: Storage,
+    /// That side: [`OUR_VERSION`] or [`THEIR_VERSION`].
     side: usize,
     schema: &'d Schema,
     db: &'d Connection,
@@ -61,6 +64,7 @@ struct Definition<'d> {
     versions: [Option<&'d Rc<Connection>>; 3],
 }
 
+/// Returns the table in the base, on our side and on their side.
 fn tables(lineage: &Lineage) -> [Option<&Table>; 3] {
     let [ours, theirs] =
         [&lineage.ours, &lineage.theirs].map(|side| side.as_ref().map(|side| &*side.table));
@@ -84,8 +88,10 @@ fn layout(index: &VirtualTable) -> Option<(Vec<String>, Storage)> {
     let is_plain = call.module == "fts5"
         && call.option("locale").is_none()
         && index.shadow("content").is_none();
-    (is_plain && index.shadow("docsize").is_some())
-        .then(|| (columns.map(|column| column.name.clone()).collect(), storage))
+    if !is_plain || index.shadow("docsize").is_none() {
+        return None;
+    }
+    Some((columns.map(|column| column.name.clone()).collect(), storage))
 }
 
 /// Returns the columns that identify a table's rows on their own, and [`ROWID`].
@@ -95,12 +101,14 @@ fn unique_columns(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>>
          WHERE i.\"unique\" AND NOT i.partial GROUP BY i.name HAVING count(*) = 1 AND c.name NOTNULL \
          ORDER BY i.origin <> 'pk'",
     )?;
-    [Ok(ROWID.to_owned())]
-        .into_iter()
-        .chain(names.query_map([table], |row| row.get(0))?)
-        .collect()
+    let mut columns = vec![ROWID.to_owned()];
+    for name in names.query_map([table], |row| row.get(0))? {
+        columns.push(name?);
+    }
+    Ok(columns)
 }
 
+/// Returns the name of a key column, which is [`ROWID`] for the rowid and for its alias.
 fn key_name(table: &Table, column: &str) -> String {
     let is_alias = table
         .rowid_alias
@@ -113,6 +121,7 @@ fn key_name(table: &Table, column: &str) -> String {
 }
 
 impl SearchInputs<'_> {
+    /// Finds each index whose documents can be tied to the rows of tables.
     pub(crate) fn find(&self) -> Result<Searches> {
         let schemas = [
             &*self.schemas.base,
@@ -120,32 +129,36 @@ impl SearchInputs<'_> {
             &*self.schemas.theirs,
         ];
         let all = schemas.map(virtual_tables);
-        let mut found = Searches::default();
+        let mut result = Searches::default();
         if all
             .iter()
             .flat_map(|indexes| indexes.values())
             .all(|index| layout(index).is_none())
         {
-            return Ok(found);
+            return Ok(result);
         }
-        // A draft can be read even if its version is older than the retention.
+
+        // Open each version as a draft, which can be read even if it is older than the retention.
         let [base, ours, theirs] = self
             .snapshots
             .map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
         let connections = [base?, ours?, theirs?].map(Rc::new);
-        for db in connections.iter() {
+        for db in &connections {
             db.execute_batch("BEGIN")?;
         }
+
         for decision in self.decisions.iter().filter(|decision| !decision.resolved) {
-            let Some(name) = decision
-                .merged
-                .as_ref()
-                .map(|merged| merged.table.name.to_ascii_lowercase())
-            else {
+            let Some(merged) = &decision.merged else {
                 continue;
             };
+            let name = merged.table.name.to_ascii_lowercase();
             let indexes = all.each_ref().map(|indexes| indexes.get(&name));
-            let Some(index) = indexes[1 + usize::from(decision.make)] else {
+            let defining_side = if decision.make {
+                THEIR_VERSION
+            } else {
+                OUR_VERSION
+            };
+            let Some(index) = indexes[defining_side] else {
                 continue;
             };
             let Some((columns, storage)) = layout(index) else {
@@ -154,8 +167,10 @@ impl SearchInputs<'_> {
             let is_same = |other: &VirtualTable| {
                 other.content == index.content && layout(other) == layout(index)
             };
-            let versions = [0, 1, 2]
-                .map(|n| Some(&connections[n]).filter(|_| indexes[n].is_some_and(is_same)));
+            let versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION]
+                .map(|n| indexes[n].is_some_and(is_same).then_some(&connections[n]));
+
+            // Read the triggers from their side, if the index is theirs or we have not changed ours.
             let triggers = schemas.map(|schema| {
                 HashSet::<_>::from_iter(
                     Trigger::writers(schema, &name)
@@ -163,10 +178,11 @@ impl SearchInputs<'_> {
                         .map(|(row, _)| &row.sql),
                 )
             });
-            let side = if decision.make || (triggers[0] == triggers[1] && versions[2].is_some()) {
-                2
+            let has_old_triggers = triggers[BASE_VERSION] == triggers[OUR_VERSION];
+            let side = if decision.make || (has_old_triggers && versions[THEIR_VERSION].is_some()) {
+                THEIR_VERSION
             } else {
-                1
+                OUR_VERSION
             };
             let Some(db) = versions[side] else { continue };
             let definition = Definition {
@@ -178,9 +194,10 @@ impl SearchInputs<'_> {
                 db,
                 versions,
             };
+
             let (links, related) = match storage {
                 Storage::Own => definition.links_of_documents(self.rules)?,
-                _ if decision.make || triggers[1] != triggers[2] => continue,
+                _ if decision.make || triggers[OUR_VERSION] != triggers[THEIR_VERSION] => continue,
                 _ => (Vec::from_iter(definition.link_of_words()?), Vec::new()),
             };
             let searches = links
@@ -190,16 +207,14 @@ impl SearchInputs<'_> {
                 .collect::<Result<Option<Vec<_>>>>()?
                 .unwrap_or_default();
             if searches.is_empty() || !definition.is_covered_by(&searches)? {
-                found.unlinked.extend(
-                    related
-                        .into_iter()
-                        .map(|table| (index.table.name.clone(), table)),
-                );
+                for table in related {
+                    result.unlinked.push((index.table.name.clone(), table));
+                }
             } else {
-                found.indexes.extend(searches);
+                result.indexes.extend(searches);
             }
         }
-        Ok(found)
+        Ok(result)
     }
 
     /// Returns `None` if the link does not hold in all versions.
@@ -211,14 +226,12 @@ impl SearchInputs<'_> {
     ) -> Result<Option<SearchIndex>> {
         let is_linked = |table: &Table| table.name.eq_ignore_ascii_case(&link.table);
         let mut all = self.lineages.iter().map(tables).zip(self.decisions);
-        let Some((
-            tables,
-            decision @ Decision {
-                merged: Some(merged),
-                ..
-            },
-        )) = all.find(|(tables, _)| tables[definition.side].is_some_and(is_linked))
+        let Some((tables, decision)) =
+            all.find(|(tables, _)| tables[definition.side].is_some_and(is_linked))
         else {
+            return Ok(None);
+        };
+        let Some(merged) = &decision.merged else {
             return Ok(None);
         };
         let merged = &merged.table;
@@ -230,30 +243,41 @@ impl SearchInputs<'_> {
                 .iter()
                 .map(|column| column.name.to_ascii_lowercase()),
         );
-        // The two sides' changes of another table add up, even in a document that only we changed.
+
+        // Collect their changed documents. If a formula reads another table, collect ours too: the
+        // two sides' changes of that table add up, even in a document that only we changed.
         let reads_tables = link
             .formulas
             .iter()
             .flatten()
             .any(|formula| has_keyword(formula, "from"));
         let shadow = format!("{name}_{}", storage.shadow());
-        let mut changed_documents = self.changes[1].sibling();
-        for changes in &self.changes[usize::from(!reads_tables)..] {
+        let mut changed_documents = self.changes[THEIRS].sibling();
+        let examined = if reads_tables {
+            &self.changes[..]
+        } else {
+            &self.changes[THEIRS..]
+        };
+        for changes in examined {
             changes.for_each(&mut |header, change| {
                 if header.name.eq_ignore_ascii_case(&shadow) {
                     changed_documents.push(&header, &change);
                 }
             })?;
         }
-        let mut versions = [0, 1, 2].map(|n| {
+
+        let mut versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION].map(|n| {
             Some(Version {
                 db: definition.versions[n]?.clone(),
                 table: tables[n]?.name.clone(),
             })
         });
         let has_local_keys = link.key == ROWID && has_hidden_rowid(merged);
-        versions[0].take_if(|_| self.is_upgraded && has_local_keys);
-        let is_altered = decision.make || tables[1].is_none_or(|ours| ours.sql != merged.sql);
+        if self.is_upgraded && has_local_keys {
+            versions[BASE_VERSION] = None;
+        }
+        let is_altered =
+            decision.make || tables[OUR_VERSION].is_none_or(|ours| ours.sql != merged.sql);
         let index = SearchIndex {
             identity: if has_local_keys {
                 merged
@@ -266,8 +290,8 @@ impl SearchInputs<'_> {
             },
             examines_all: is_new
                 || is_altered
-                || versions[0].is_none()
-                || rusqlite::version_number() < TEMP_TRIGGERS_SINCE,
+                || versions[BASE_VERSION].is_none()
+                || rusqlite::version_number() < TEMP_TRIGGERS_VERSION,
             link: Link {
                 table: merged.name.clone(),
                 ..link
@@ -280,6 +304,8 @@ impl SearchInputs<'_> {
             versions,
             changed_documents,
         };
+
+        // Check that each version can be read through the link.
         for version in index.versions.iter().flatten() {
             match Reader::new(&version.db, &version.table, &index) {
                 Ok(reader) if storage == Storage::Own || reader.knows_formulas() => {}
@@ -303,19 +329,17 @@ impl Definition<'_> {
 
     /// Returns the statements of all triggers that insert documents, those for new rows first.
     fn inserts(&self) -> Vec<(&Table, Insert)> {
-        let mut found = Vec::new();
+        let mut statements = Vec::new();
         for (row, trigger) in Trigger::writers(self.schema, self.name()) {
             let Some(table) = self.schema.table(&row.table_name) else {
                 continue;
             };
-            found.extend(
-                inserts(&trigger, self.name(), &self.columns)
-                    .into_iter()
-                    .map(|insert| (&**table, insert)),
-            );
+            for insert in inserts(&trigger, self.name(), &self.columns) {
+                statements.push((&**table, insert));
+            }
         }
-        found.sort_by_key(|(_, insert)| !insert.is_on_insert);
-        found
+        statements.sort_by_key(|(_, insert)| !insert.is_on_insert);
+        statements
     }
 
     fn with_formulas(&self, link: Link, insert: &Insert) -> Link {
@@ -334,9 +358,13 @@ impl Definition<'_> {
     /// Returns the link of a statement that copies a key of the new row into the document.
     fn link(&self, table: &Table, insert: &Insert) -> Result<Option<Link>> {
         let keys = unique_columns(self.db, &table.name)?;
-        let columns = (0..self.columns.len())
-            .map(Some)
-            .filter(|_| insert.value(ROWID).is_none());
+        // A statement that sets the document's rowid can only link by that, which is `None` here.
+        let searched_columns = if insert.value(ROWID).is_some() {
+            0
+        } else {
+            self.columns.len()
+        };
+        let columns = (0..searched_columns).map(Some);
         let copies = [None].into_iter().chain(columns).filter_map(|column| {
             let value = insert.value(column.map_or(ROWID, |n| &self.columns[n]))?;
             let key = key_name(table, value.copied_column.as_ref()?);
@@ -369,9 +397,8 @@ impl Definition<'_> {
                 .columns
                 .iter()
                 .any(|column| has_keyword(&first.formula(column), "from"));
-        Ok(self
-            .link(table, first)?
-            .filter(|link| is_exact && link.column.is_none()))
+        let link = self.link(table, first)?;
+        Ok(link.filter(|link| is_exact && link.column.is_none()))
     }
 
     /// Returns the links of an index that stores its documents, and all tables whose text it has.
@@ -380,83 +407,90 @@ impl Definition<'_> {
         let mut links = Vec::<(Link, &Insert)>::new();
         let mut related = Vec::from_iter(inserts.iter().map(|(table, _)| table.name.clone()));
         for (table, insert) in &inserts {
-            if links.iter().all(|(link, _)| link.table != table.name) {
-                links.extend(self.link(table, insert)?.map(|link| (link, insert)));
+            if links.iter().all(|(link, _)| link.table != table.name)
+                && let Some(link) = self.link(table, insert)?
+            {
+                links.push((link, insert));
             }
         }
-        match &links[..] {
-            [] => {}
-            [(link, _)] => return Ok((vec![link.clone()], related)),
-            _ => {
-                return Ok((
-                    (0..self.columns.len())
-                        .find_map(|n| self.by_kind(&links, n))
-                        .unwrap_or_default(),
-                    related,
-                ));
+        let links = match &links[..] {
+            // No trigger ties the documents to a table, so only a rule can.
+            [] => {
+                let link = self.declared_link(rules, &inserts);
+                if let Some(link) = &link {
+                    related.push(link.table.clone());
+                }
+                Vec::from_iter(link)
             }
+            [(link, _)] => vec![link.clone()],
+            // Several tables share the index, so one of its columns must distinguish them.
+            _ => (0..self.columns.len())
+                .find_map(|n| self.by_kind(&links, n))
+                .unwrap_or_default(),
+        };
+        Ok((links, related))
+    }
+
+    /// Returns the link of the rule 'indexed by', with the formulas of a trigger if there is one.
+    fn declared_link(&self, rules: &Rules, inserts: &[(&Table, Insert)]) -> Option<Link> {
+        let (table, key, column) = rules.indexed_by(self.name())?;
+        let table = self.schema.table(table)?;
+        let key = if key.is_empty() {
+            ROWID.to_owned()
+        } else {
+            key_name(table, key)
+        };
+        let column = column.and_then(|name| {
+            self.columns
+                .iter()
+                .position(|column| column.eq_ignore_ascii_case(name))
+        });
+        let link = Link {
+            table: table.name.clone(),
+            key,
+            column,
+            formulas: vec![None; self.columns.len()],
+            ..Link::default()
+        };
+        match inserts.iter().find(|(source, _)| source.name == table.name) {
+            Some((_, insert)) => Some(self.with_formulas(link, insert)),
+            None => Some(link),
         }
-        let link = rules
-            .indexed_by(self.name())
-            .and_then(|(table, key, column)| {
-                let table = self.schema.table(table)?;
-                let key = if key.is_empty() {
-                    ROWID.to_owned()
-                } else {
-                    key_name(table, key)
-                };
-                let column = column.and_then(|name| {
-                    self.columns
-                        .iter()
-                        .position(|known| known.eq_ignore_ascii_case(name))
-                });
-                let link = Link {
-                    table: table.name.clone(),
-                    key,
-                    column,
-                    formulas: vec![None; self.columns.len()],
-                    ..Link::default()
-                };
-                Some(
-                    inserts
-                        .iter()
-                        .find(|(of, _)| of.name == table.name)
-                        .map_or(link.clone(), |(_, insert)| self.with_formulas(link, insert)),
-                )
-            });
-        related.extend(link.iter().map(|link| link.table.clone()));
-        Ok((Vec::from_iter(link), related))
     }
 
     /// Returns the links of several tables, if each writes a literal of its own to `column`.
     fn by_kind(&self, links: &[(Link, &Insert)], column: usize) -> Option<Vec<Link>> {
         let mut seen = HashSet::new();
-        let links = links.iter().map(|(link, insert)| {
-            let kind = &insert
-                .value(&self.columns[column])
-                .filter(|value| value.is_literal)?
-                .sql;
-            (link.column.is_some() && seen.insert(kind)).then(|| Link {
-                kind: Some((column, kind.clone())),
+        let mut distinct = Vec::new();
+        for (link, insert) in links {
+            let value = insert.value(&self.columns[column])?;
+            if !value.is_literal || link.column.is_none() || !seen.insert(&value.sql) {
+                return None;
+            }
+            distinct.push(Link {
+                kind: Some((column, value.sql.clone())),
                 ..link.clone()
-            })
-        });
-        links.collect()
+            });
+        }
+        Some(distinct)
     }
 
     /// Returns false if their side has documents of a kind that belongs to none of the tables.
     fn is_covered_by(&self, searches: &[SearchIndex]) -> Result<bool> {
-        let Some(db) = self.versions[2].filter(|_| searches.len() > 1) else {
+        if searches.len() <= 1 {
+            return Ok(true);
+        }
+        let Some(db) = self.versions[THEIR_VERSION] else {
             return Ok(true);
         };
         let mut sql = format!(
             "SELECT (SELECT count(*) FROM {}) = 0",
             shadow_table(self.name(), "content")
         );
-        for (search, theirs) in searches
-            .iter()
-            .filter_map(|search| Some((search, search.versions[2].as_ref()?)))
-        {
+        for search in searches {
+            let Some(theirs) = &search.versions[THEIR_VERSION] else {
+                continue;
+            };
             sql += &format!(
                 " + (SELECT count(*) FROM ({}))",
                 Reader::new(db, &theirs.table, search)?.documents_sql
@@ -475,6 +509,7 @@ impl Searches {
 
     /// Adds the indexes to a plan whose rows have been renumbered.
     pub(crate) fn add_to(mut self, plan: &mut MergePlan) {
+        // An index needs only one treatment: its own triggers, this update, or a rebuild.
         self.indexes.retain(|index| {
             !plan
                 .index_triggers
@@ -483,17 +518,19 @@ impl Searches {
         });
         plan.indexes
             .retain(|index| index.step != IndexStep::Rebuild || !self.contains(&index.table));
+
         for index in self
             .indexes
             .iter_mut()
             .filter(|index| index.link.key == ROWID)
         {
-            let Some(ours) = &index.versions[1] else {
+            let Some(ours) = &index.versions[OUR_VERSION] else {
                 continue;
             };
             let rows = plan.renumbered.iter().filter(|row| row.table == ours.table);
             index.old_keys = rows.map(|row| (row.new, row.old)).collect();
         }
+
         self.unlinked
             .retain(|(_, table)| plan.renumbered.iter().any(|row| row.table == *table));
         self.unlinked.dedup_by(|one, other| one.0 == other.0);

@@ -38,14 +38,20 @@ impl Sides {
                 side.as_ref()
                     .is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
             };
-            let merged_counter = match (here == base, there == base) {
-                _ if plan.rules.is_local(&merged.table.name) => here,
+            let merged_counter = if plan.rules.is_local(&merged.table.name) {
+                here
+            } else if !counts(&lineage.ours) || !counts(&lineage.theirs) {
                 // Dropping the table or its AUTOINCREMENT does not reset the other side's counter.
-                _ if !counts(&lineage.ours) || !counts(&lineage.theirs) => here.max(there),
-                (_, true) => here,
-                (true, false) => there,
-                (false, false) => here.max(there),
+                here.max(there)
+            } else if there == base {
+                here
+            } else if here == base {
+                there
+            } else {
+                here.max(there)
             };
+
+            // The counter must also cover the new ids of renumbered rows.
             let is_here = |row: &&Renumbered| {
                 lineage
                     .ours

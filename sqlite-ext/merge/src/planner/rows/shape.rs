@@ -19,9 +19,13 @@ pub(crate) struct Shape {
     /// The table's name in a changeset header.
     pub name: String,
     pub key: Vec<u8>,
-    /// The values of missing columns in an old row, and in a new one, which has the rule 'default'.
-    defaults: [Vec<u8>; 2],
+    /// The values of missing columns in an old row, as a record.
+    old_defaults: Vec<u8>,
+    /// The same for a new row, in which the rule 'default' applies.
+    new_defaults: Vec<u8>,
+    /// True if `ours` and `theirs` have been exchanged. See [`Shape::swapped`].
     pub is_swapped: bool,
+    /// For each merged field, its index in a record of our side, and in one of theirs.
     pub ours: Vec<Option<usize>>,
     pub theirs: Vec<Option<usize>>,
     /// True if rows are identified only by their rowids.
@@ -40,36 +44,39 @@ impl Shape {
         let table = &merged.table;
         let by_rowid = null_key || table.key_form() == KeyForm::Rowid;
         let mut key: Vec<u8> = Vec::new();
-        let mut defaults = [Vec::new(), Vec::new()];
+        let mut old_defaults = Vec::new();
+        let mut new_defaults = Vec::new();
+        if by_rowid {
+            // The rowid is the first field, and the whole key.
+            key.push(1);
+            old_defaults.push(NULL_VALUE);
+            new_defaults.push(NULL_VALUE);
+        }
         for (i, column) in table.changeset_columns() {
             key.push(if by_rowid { 0 } else { table.key_position(i) });
-            push_value(&mut defaults[0], &column.default_value());
+            push_value(&mut old_defaults, &column.default_value());
+            let by_rule = rules.default_of(&table.name, &column.name);
             push_value(
-                &mut defaults[1],
-                &rules
-                    .default_of(&table.name, &column.name)
-                    .unwrap_or_else(|| column.default_value()),
+                &mut new_defaults,
+                &by_rule.unwrap_or_else(|| column.default_value()),
             );
         }
-        if by_rowid {
-            key.insert(0, 1);
-            for row in defaults.iter_mut() {
-                row.insert(0, NULL_VALUE);
-            }
-        }
+
         let sources = |side: Option<&Table>, from: &[Option<usize>]| {
             let index_of = |column: usize| {
                 let at = side?.changeset_columns().position(|(i, _)| i == column)?;
                 Some(at + usize::from(by_rowid))
             };
-            let columns = table
-                .changeset_columns()
-                .map(|(i, _)| from[i].and_then(index_of));
-            by_rowid
-                .then_some(Some(0))
-                .into_iter()
-                .chain(columns)
-                .collect()
+            let mut sources = Vec::new();
+            if by_rowid {
+                sources.push(Some(0));
+            }
+            sources.extend(
+                table
+                    .changeset_columns()
+                    .map(|(i, _)| from[i].and_then(index_of)),
+            );
+            sources
         };
         let name = if null_key {
             format!("{NULL_KEY_PREFIX}{}", table.name)
@@ -81,7 +88,8 @@ impl Shape {
             null_key,
             name,
             key,
-            defaults,
+            old_defaults,
+            new_defaults,
             is_swapped: false,
             ours: sources(
                 lineage.ours.as_ref().map(|ours| &*ours.table),
@@ -137,13 +145,15 @@ impl Shape {
         op: Op,
     ) -> Vec<Field<'c>> {
         let mut fields = self.fields(sources, record);
-        let defaults = Record::parse(
-            &self.defaults[usize::from(op == Op::Insert)],
-            self.key.len(),
-        )
-        .into_iter()
-        .flat_map(|record| record.fields());
-        for (field, default) in fields.iter_mut().zip(defaults) {
+        let defaults = if op == Op::Insert {
+            &self.new_defaults
+        } else {
+            &self.old_defaults
+        };
+        let Ok(defaults) = Record::parse(defaults, self.key.len()) else {
+            return fields;
+        };
+        for (field, default) in fields.iter_mut().zip(defaults.fields()) {
             if !field.is_defined() {
                 *field = default;
             }
@@ -151,6 +161,7 @@ impl Shape {
         fields
     }
 
+    /// Returns the normalized key that a side's change has in the merged table.
     pub(crate) fn key_of(&self, sources: &[Option<usize>], change: &Change<'_>) -> Vec<u8> {
         let table = (!self.null_key).then_some(&*self.table);
         normalized_key(&self.header(), &self.fields(sources, change.keyed()), table)
@@ -163,29 +174,31 @@ impl Shape {
         side: &[Option<usize>],
         changes: &[(TableHeader<'_>, Change<'_>)],
     ) -> Option<Vec<String>> {
-        let new = self
-            .step(side, changes)
-            .filter(|step| step.old.is_some())?
-            .new?;
+        let NetChange {
+            old: Some(_),
+            new: Some(new),
+        } = self.net_change(side, changes)?
+        else {
+            return None;
+        };
+        // A record has no fields for generated columns.
         let mut fields = new[usize::from(self.by_rowid)..].iter();
-        let columns = self.table.columns.iter();
-        let updated = columns.filter(|column| {
-            column.generated != Generated::No || fields.next().is_some_and(Field::is_defined)
-        });
-        Some(
-            updated
-                .map(|column| column.name.to_ascii_lowercase())
-                .collect(),
-        )
+        let mut updated = Vec::new();
+        for column in &self.table.columns {
+            if column.generated != Generated::No || fields.next().is_some_and(Field::is_defined) {
+                updated.push(column.name.to_ascii_lowercase());
+            }
+        }
+        Some(updated)
     }
 
     /// Returns a side's row before and after its changes, or `None` if they concern several rows.
     /// Unchanged columns are undefined in `new`, and may be undefined in `old`.
-    pub(crate) fn step<'c>(
+    pub(crate) fn net_change<'c>(
         &'c self,
         side: &[Option<usize>],
         changes: &[(TableHeader<'c>, Change<'c>)],
-    ) -> Option<Step<'c>> {
+    ) -> Option<NetChange<'c>> {
         let (_, first) = changes.first()?;
         let (old, new) = match changes {
             [_] => (first.old, first.new),
@@ -207,14 +220,18 @@ impl Shape {
         let old = old.map(row);
         let mut new = new.map(row);
         if let (Some(old), Some(new)) = (&old, &mut new) {
-            let same = old.iter().zip(new).filter(|(old, new)| old == new);
-            same.for_each(|(_, new)| *new = Field::UNDEFINED);
+            for (old, new) in old.iter().zip(new) {
+                if old == new {
+                    *new = Field::UNDEFINED;
+                }
+            }
         }
-        Some(Step { old, new })
+        Some(NetChange { old, new })
     }
 }
 
-pub(crate) struct Step<'c> {
+/// A row before and after one side's changes, in the merged layout. `None` means that it is absent.
+pub(crate) struct NetChange<'c> {
     pub old: Option<Vec<Field<'c>>>,
     pub new: Option<Vec<Field<'c>>>,
 }
@@ -226,6 +243,7 @@ const NULL_VALUE: u8 = 5;
 pub(crate) struct ChangeWriter(pub Spool);
 
 impl ChangeWriter {
+    /// Writes an INSERT or a DELETE.
     pub(crate) fn whole(&mut self, shape: &Shape, op: Op, fields: &[Field<'_>]) {
         let bytes = bytes(fields);
         let row = Some(Record::parse(&bytes, shape.key.len()).expect("a field for each column"));
@@ -282,10 +300,12 @@ impl ChangeWriter {
             return (Op::Delete, bytes(old));
         }
         self.update(shape, old, new);
-        (Op::Update, update(&header, old, new).0)
+        let (old_record, _) = update(&header, old, new);
+        (Op::Update, old_record)
     }
 }
 
+/// Encodes fields as a record.
 pub(crate) fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
     fields
         .iter()
@@ -298,22 +318,20 @@ pub(crate) fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
 fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Vec<u8>, Vec<u8>) {
     let buffer =
         |row: &[Field<'_>]| Vec::with_capacity(row.iter().map(|field| field.bytes().len()).sum());
-    let mut records = (buffer(old), buffer(new));
+    let mut old_record = buffer(old);
+    let mut new_record = buffer(new);
     for (n, (old, new)) in old.iter().zip(new).enumerate() {
-        let differs = !header.is_key(n) && old.is_defined() && new.is_defined() && old != new;
-        records.0.extend_from_slice(
-            if differs || header.is_key(n) {
-                old
-            } else {
-                &Field::UNDEFINED
-            }
-            .bytes(),
-        );
-        records
-            .1
-            .extend_from_slice(if differs { new } else { &Field::UNDEFINED }.bytes());
+        let (old, new) = if header.is_key(n) {
+            (*old, Field::UNDEFINED)
+        } else if old.is_defined() && new.is_defined() && old != new {
+            (*old, *new)
+        } else {
+            (Field::UNDEFINED, Field::UNDEFINED)
+        };
+        old_record.extend_from_slice(old.bytes());
+        new_record.extend_from_slice(new.bytes());
     }
-    records
+    (old_record, new_record)
 }
 
 /// Writes a side's change in the merged layout.

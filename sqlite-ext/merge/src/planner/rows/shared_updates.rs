@@ -8,6 +8,7 @@ use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{row_values, sql_value};
 use maniac_store::Snapshot;
+use rusqlite::Connection;
 
 use super::reused_keys::{ReusedKeys, RowId};
 use crate::conflict::{Conflict, Kind};
@@ -22,7 +23,7 @@ use crate::spool::Spool;
 use crate::virtual_tables::search::reader::prepare_if_valid;
 
 /// The changes of a side, its snapshot and its schema.
-type Side<'s> = (&'s Spool, &'s Snapshot, &'s Schema);
+type ChangedSide<'s> = (&'s Spool, &'s Snapshot, &'s Schema);
 type IdsByTable = BTreeMap<String, BTreeSet<i64>>;
 
 fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
@@ -30,7 +31,7 @@ fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
 }
 
 /// Returns the tables with integer ids in which a side has updated rows.
-fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
+fn updated_tables((changes, _, schema): ChangedSide<'_>) -> BTreeSet<&str> {
     let has_ids = |name: &&str| {
         schema
             .table(name)
@@ -48,7 +49,7 @@ fn updated_tables((changes, _, schema): Side<'_>) -> BTreeSet<&str> {
 
 /// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
 /// takes away their new parent.
-pub(crate) fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2]> {
+pub(crate) fn find(rules: &Rules, sides: [ChangedSide<'_>; 2]) -> Result<[IdsByTable; 2]> {
     let [(here, ours, our_schema), (there, theirs, their_schema)] = sides;
     let tables = sides.map(updated_tables);
     if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
@@ -68,32 +69,36 @@ pub(crate) fn find(rules: &Rules, sides: [Side<'_>; 2]) -> Result<[IdsByTable; 2
     ])
 }
 
+/// Runs [`find`] for the side that has made the changes `updater`, in its `tables`.
 fn of_side(
     tables: &BTreeSet<&str>,
-    (own, own_keys): (&Spool, &ReusedKeys),
+    (updater, updater_keys): (&Spool, &ReusedKeys),
     (other, other_keys): (&Spool, &ReusedKeys),
 ) -> Result<IdsByTable> {
     let mut shared = IdsByTable::new();
     if tables.is_empty() {
         return Ok(shared);
     }
-    let mut filter = KeyFilter::with_capacity(own.rows());
-    let mut changed = HashMap::new();
-    let mut referenced = HashSet::new();
-    own.for_each(&mut |header, change| {
+
+    // Note the rows that this side has updated or deleted, and the parents that it has given them.
+    let mut filter = KeyFilter::with_capacity(updater.rows());
+    updater.for_each(&mut |header, change| {
         if change.op != Op::Insert {
-            for row in own_keys
-                .parents(&header, &change)
-                .chain([row_id(&header, &change)])
-            {
-                filter.insert(&row);
+            for parent in updater_keys.parents(&header, &change) {
+                filter.insert(&parent);
             }
+            filter.insert(&row_id(&header, &change));
         }
     })?;
+
+    // Find those of them that the other side changes or refers to.
+    let mut changed = HashMap::new();
+    let mut referenced = HashSet::new();
     other.for_each(&mut |header, change| {
-        changed.extend(
-            Some((row_id(&header, &change), change.op)).filter(|(row, _)| filter.may_contain(row)),
-        );
+        let row = row_id(&header, &change);
+        if filter.may_contain(&row) {
+            changed.insert(row, change.op);
+        }
         referenced.extend(
             other_keys
                 .parents(&header, &change)
@@ -103,26 +108,26 @@ fn of_side(
     if changed.is_empty() && referenced.is_empty() {
         return Ok(shared);
     }
-    // A policy may restore a deleted row, with its references.
-    own.for_each(&mut |header, change| {
+
+    // A policy may restore a deleted row, so its references count too.
+    updater.for_each(&mut |header, change| {
         if change.op == Op::Delete && changed.get(&row_id(&header, &change)) == Some(&Op::Update) {
-            referenced.extend(own_keys.parents(
-                &header,
-                &Change {
-                    new: change.old,
-                    ..change
-                },
-            ));
+            let restored = Change {
+                new: change.old,
+                ..change
+            };
+            referenced.extend(updater_keys.parents(&header, &restored));
         }
     })?;
-    own.for_each(&mut |header, change| {
+
+    updater.for_each(&mut |header, change| {
         let row = row_id(&header, &change);
         let is_lost = |parent| changed.get(&parent).is_some_and(|op| *op != Op::Update);
         if change.op == Op::Update
             && tables.contains(header.name)
             && (changed.contains_key(&row)
                 || referenced.contains(&row)
-                || own_keys.parents(&header, &change).any(is_lost))
+                || updater_keys.parents(&header, &change).any(is_lost))
         {
             shared
                 .entry(row.0)
@@ -141,43 +146,24 @@ pub(crate) fn exchanged_ids(
 ) -> Result<Vec<Conflict>> {
     let schema = schema_of(base)?;
     let mut conflicts = Vec::new();
-    for (side, tables) in [ours, theirs]
-        .into_iter()
-        .zip(shared)
-        .filter(|(_, tables)| tables.keys().any(|table| has_unique_key(&schema, table)))
-    {
+    for (side, tables) in [ours, theirs].into_iter().zip(shared) {
+        if !tables.keys().any(|table| has_unique_key(&schema, table)) {
+            continue;
+        }
         let before = to_snapshot(base)?;
         let after = to_snapshot(side)?;
         let keys = constraints::read(&before, base, &Rules::default())?.unique_keys;
-        for ((table, ids), (of, key)) in tables
+        for ((table, ids), (key_table, key)) in tables
             .iter()
             .flat_map(|table| keys.iter().map(move |key| (table, key)))
         {
-            let ([column], true) = (&key[..], table.eq_ignore_ascii_case(of)) else {
+            let [column] = &key[..] else {
                 continue;
             };
-            let from = quote_identifier(table);
-            let name = format!("t.{}", quote_identifier(column));
-            let queries = [
-                format!(
-                    "SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'"
-                ),
-                format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?"),
-            ];
-            let mut moved = BTreeSet::<&i64>::new();
-            for (one, other) in [(&before, &after), (&after, &before)] {
-                let (Some(mut read), Some(mut find)) = (
-                    prepare_if_valid(one, &queries[0])?,
-                    prepare_if_valid(other, &queries[1])?,
-                ) else {
-                    continue;
-                };
-                for id in ids {
-                    for row in read.query_map([id], |row| Ok(row_values(row)))? {
-                        moved.extend(find.exists((id, sql_value(&row?[0])))?.then_some(id));
-                    }
-                }
+            if !table.eq_ignore_ascii_case(key_table) {
+                continue;
             }
+            let moved = ids_with_moved_value([&before, &after], table, column, ids)?;
             let reason = format!(
                 "a value of the unique key {table}.{column} has moved to another id, so the other side's edits of this \
                  id and its references to it may reach another row"
@@ -193,4 +179,34 @@ pub(crate) fn exchanged_ids(
         }
     }
     Ok(conflicts)
+}
+
+/// Returns those `ids` whose text in a unique column belongs to another id in the other version.
+fn ids_with_moved_value(
+    [before, after]: [&Connection; 2],
+    table: &str,
+    column: &str,
+    ids: &BTreeSet<i64>,
+) -> Result<BTreeSet<i64>> {
+    let from = quote_identifier(table);
+    let name = format!("t.{}", quote_identifier(column));
+    let read_sql =
+        format!("SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'");
+    let find_sql = format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?");
+    let mut moved = BTreeSet::new();
+    for (one, other) in [(before, after), (after, before)] {
+        let read = prepare_if_valid(one, &read_sql)?;
+        let find = prepare_if_valid(other, &find_sql)?;
+        let (Some(mut read), Some(mut find)) = (read, find) else {
+            continue;
+        };
+        for &id in ids {
+            for row in read.query_map([id], |row| Ok(row_values(row)))? {
+                if find.exists((id, sql_value(&row?[0])))? {
+                    moved.insert(id);
+                }
+            }
+        }
+    }
+    Ok(moved)
 }

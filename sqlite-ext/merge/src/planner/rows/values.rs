@@ -7,7 +7,7 @@ use maniac_changeset::{Field, Record, push_value};
 use maniac_sqlite_format::{Collation, Column, Table};
 
 use super::shape::Shape;
-use crate::conflict::{Policy, Resolution};
+use crate::conflict::{OURS, Policy, Resolution, THEIRS};
 use crate::counters::Counters;
 use crate::number::Number;
 use crate::planner::key::normalize;
@@ -27,8 +27,8 @@ enum Method {
     Extreme(Ordering),
     /// The side with the larger value in this field wins.
     NewestBy(usize),
-    /// Our value wins if this is true, and otherwise theirs.
-    Prefer(bool),
+    PreferOurs,
+    PreferTheirs,
 }
 
 /// The rules for the fields of a merged table.
@@ -66,10 +66,46 @@ impl MergedValues {
                 .collect()
         })
     }
+
+    /// Appends field `n`, which has no rule or which at most one side has changed. Only the
+    /// different values of two inserts, which have no `base`, conflict.
+    fn push_without_rule(
+        &mut self,
+        n: usize,
+        base: Option<&Field<'_>>,
+        ours: &Field<'_>,
+        theirs: &Field<'_>,
+    ) {
+        let value = if theirs.is_defined() {
+            Some(theirs.bytes())
+        } else if ours.is_defined() {
+            Some(ours.bytes())
+        } else {
+            base.filter(|base| base.is_defined())
+                .map(|base| base.bytes())
+        };
+        if base.is_none() && ours != theirs {
+            self.conflicting.push(n);
+            self.ours.extend(ours.bytes());
+        } else {
+            self.ours.extend(value.unwrap_or(ours.bytes()));
+        }
+        self.theirs.extend(value.unwrap_or(theirs.bytes()));
+    }
+
+    /// Notes that a rule has chosen one side's value of field `n`.
+    fn supersede(&mut self, n: usize, ours_wins: bool) {
+        let resolution = if ours_wins {
+            Resolution::Omitted
+        } else {
+            Resolution::Replaced
+        };
+        self.superseded.push((n, resolution));
+    }
 }
 
 /// What the rules of all tables depend on.
-pub(crate) struct Context<'c> {
+pub(crate) struct RuleContext<'c> {
     pub rules: &'c Rules,
     pub counters: &'c Counters,
     /// See `MergeOptions::may_repeat`.
@@ -81,9 +117,9 @@ impl<'t> ValueRules<'t> {
         merged: &'t MergedTable,
         lineage: &Lineage,
         by_rowid: bool,
-        context: &Context<'_>,
+        context: &RuleContext<'_>,
     ) -> ValueRules<'t> {
-        let Context {
+        let RuleContext {
             rules,
             counters,
             may_repeat,
@@ -92,7 +128,7 @@ impl<'t> ValueRules<'t> {
         let columns = || merged.table.changeset_columns();
         let time_of = |column: &Column| match rules.of_column(table, &column.name) {
             Some(Rule::NewestBy(time)) => {
-                columns().position(|(_, known)| known.name.eq_ignore_ascii_case(time))
+                columns().position(|(_, other)| other.name.eq_ignore_ascii_case(time))
             }
             _ => None,
         };
@@ -100,21 +136,28 @@ impl<'t> ValueRules<'t> {
             .filter_map(|(_, column)| time_of(column))
             .collect();
         let fields = columns().enumerate().map(|(at, (n, column))| {
-            let (here, _) = merged.from_ours[n].zip(merged.from_theirs[n])?;
-            // Both sides may have filled a new column with the same migration.
+            let here = merged.from_ours[n]?;
+            merged.from_theirs[n]?;
+            // Both sides may have filled a new column with the same migration, so it is not summed.
             let is_new = lineage
                 .ours
                 .as_ref()
                 .and_then(|ours| *ours.columns.as_ref()?.get(here)?)
                 .is_none();
             let method = match rules.own(table, &column.name) {
+                // A column of the primary key follows no rule.
+                _ if merged.table.key_position(n) != 0 => Method::Plain,
                 Some(Rule::Sum) if is_new => Method::Plain,
                 Some(Rule::Sum) if *may_repeat => Method::Counted,
                 Some(Rule::Sum) => Method::Sum,
                 Some(Rule::Max) => Method::Extreme(Ordering::Greater),
                 Some(Rule::Min) => Method::Extreme(Ordering::Less),
                 _ if let Some(Rule::Prefer(side)) = rules.of_column(table, &column.name) => {
-                    Method::Prefer(*side == Policy::Ours)
+                    if *side == Policy::Ours {
+                        Method::PreferOurs
+                    } else {
+                        Method::PreferTheirs
+                    }
                 }
                 _ if times.contains(&at) => Method::Extreme(Ordering::Greater),
                 None if !is_new && counters.has(table, &column.name) => Method::Counted,
@@ -122,18 +165,12 @@ impl<'t> ValueRules<'t> {
                     Method::NewestBy(time + usize::from(by_rowid))
                 }),
             };
-            Some((
-                column,
-                if merged.table.key_position(n) == 0 {
-                    method
-                } else {
-                    Method::Plain
-                },
-            ))
+            Some((column, method))
         });
+        let rowid = if by_rowid { Some(None) } else { None };
         ValueRules {
             table: &merged.table,
-            fields: by_rowid.then_some(None).into_iter().chain(fields).collect(),
+            fields: rowid.into_iter().chain(fields).collect(),
         }
     }
 
@@ -145,7 +182,10 @@ impl<'t> ValueRules<'t> {
         ours: &[Field<'_>],
         theirs: &[Field<'_>],
     ) -> Option<MergedValues> {
-        let merged = (!shape.by_rowid).then(|| self.merge(shape, None, ours, theirs))?;
+        if shape.by_rowid {
+            return None;
+        }
+        let merged = self.merge(shape, None, ours, theirs);
         let mut lost = merged
             .conflicting
             .iter()
@@ -175,6 +215,7 @@ impl<'t> ValueRules<'t> {
                 .or_else(|| base?[n].value())
                 .map(Value::into_owned)
         };
+        // Compares our value of a field with theirs.
         let order = |n: usize| {
             compare(
                 value(ours, n)?,
@@ -183,31 +224,22 @@ impl<'t> ValueRules<'t> {
             )
         };
         for (n, (here, there)) in ours.iter().zip(theirs).enumerate() {
-            let Some((column, method)) =
-                self.fields[n].filter(|_| here.is_defined() && there.is_defined())
-            else {
-                let field = [there, here]
-                    .into_iter()
-                    .chain(base.map(|base| &base[n]))
-                    .find(|field| field.is_defined());
-                let is_conflict = base.is_none() && here != there;
-                merged.conflicting.extend(is_conflict.then_some(n));
-                merged.ours.extend(
-                    if is_conflict {
-                        here
-                    } else {
-                        field.unwrap_or(here)
-                    }
-                    .bytes(),
-                );
-                merged.theirs.extend(field.unwrap_or(there).bytes());
-                continue;
+            let (column, method) = match self.fields[n] {
+                Some(rule) if here.is_defined() && there.is_defined() => rule,
+                _ => {
+                    merged.push_without_rule(n, base.map(|base| &base[n]), here, there);
+                    continue;
+                }
             };
+
             let start = base
                 .and_then(|base| base[n].value())
                 .unwrap_or(Value::Integer(0));
-            let winner =
-                |order: Ordering, wanted| if order == wanted { here } else { there }.value();
+            let winner = |order: Ordering, winning: Ordering| {
+                let field = if order == winning { here } else { there };
+                field.value()
+            };
+            // The result is `None` if the method cannot decide.
             let result = match method {
                 Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
                 Method::Sum => sum(&start, here, there),
@@ -216,35 +248,26 @@ impl<'t> ValueRules<'t> {
                     .filter(|value| here == there && *value == start),
                 _ if here == there => here.value(),
                 Method::Plain => None,
-                Method::Prefer(is_ours) => {
-                    merged.superseded.push((
-                        n,
-                        if is_ours {
-                            Resolution::Omitted
-                        } else {
-                            Resolution::Replaced
-                        },
-                    ));
-                    if is_ours == shape.is_swapped {
-                        there
+                Method::PreferOurs | Method::PreferTheirs => {
+                    let ours_wins = method == Method::PreferOurs;
+                    merged.supersede(n, ours_wins);
+                    // In a swapped merge, `there` is our value.
+                    if ours_wins == shape.is_swapped {
+                        there.value()
                     } else {
-                        here
+                        here.value()
                     }
-                    .value()
                 }
-                Method::Extreme(wanted) => order(n).and_then(|order| winner(order, wanted)),
-                Method::NewestBy(time) => order(time).and_then(|order| {
-                    merged.superseded.push((
-                        n,
-                        if order.is_gt() {
-                            Resolution::Omitted
-                        } else {
-                            Resolution::Replaced
-                        },
-                    ));
-                    winner(order, Ordering::Greater)
-                }),
+                Method::Extreme(winning) => order(n).and_then(|order| winner(order, winning)),
+                Method::NewestBy(time) => match order(time) {
+                    Some(order) => {
+                        merged.supersede(n, order.is_gt());
+                        winner(order, Ordering::Greater)
+                    }
+                    None => None,
+                },
             };
+
             if let Some(result) = result {
                 push_value(&mut merged.ours, &result);
                 push_value(&mut merged.theirs, &result);
@@ -252,20 +275,24 @@ impl<'t> ValueRules<'t> {
                 merged.ours.extend(here.bytes());
                 merged.theirs.extend(there.bytes());
                 merged.conflicting.push(n);
-                merged.rules.extend(
-                    (method == Method::Counted)
-                        .then(|| format!("{}.{}=sum", self.table.name, column.name)),
-                );
-                merged.reason = merged.reason.or_else(|| self.reason(&column.name, method));
+                if method == Method::Counted {
+                    merged
+                        .rules
+                        .push(format!("{}.{}=sum", self.table.name, column.name));
+                }
+                if merged.reason.is_none() {
+                    merged.reason = self.reason(&column.name, method);
+                }
             }
         }
         merged
     }
 
+    /// Explains why a method has not decided a column.
     fn reason(&self, column: &str, method: Method) -> Option<String> {
         let name = format!("{}.{column}", self.table.name);
         Some(match method {
-            Method::Plain | Method::Prefer(_) => return None,
+            Method::Plain | Method::PreferOurs | Method::PreferTheirs => return None,
             Method::Counted => {
                 format!(
                     "{name} is a counter; maniac_merge_rule('{name}', 'sum') adds independent changes"
@@ -278,8 +305,11 @@ impl<'t> ValueRules<'t> {
     }
 }
 
+/// Applies both sides' differences to the base. Returns `None` for an overflow or a non-number.
 fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'static>> {
-    (Number::of(&ours.value()?)? + Number::of(&theirs.value()?)? - Number::or_zero(base)?).value()
+    let ours = Number::of(&ours.value()?)?;
+    let theirs = Number::of(&theirs.value()?)?;
+    (ours + theirs - Number::or_zero(base)?).value()
 }
 
 /// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
@@ -292,12 +322,13 @@ pub(crate) fn winner(
         compare(ours.clone(), theirs.clone(), collation)
             .or((ours == theirs).then_some(Ordering::Equal))
     };
-    Some(usize::from(match rule {
+    let theirs_wins = match rule {
         Rule::Prefer(side) => *side == Policy::Theirs,
         Rule::Max => order()?.is_lt(),
         Rule::Min => order()?.is_gt(),
         _ => return None,
-    }))
+    };
+    Some(if theirs_wins { THEIRS } else { OURS })
 }
 
 /// Orders two values of one kind. Returns `None` for a tie, for NULL, and for an unknown collation.

@@ -98,7 +98,7 @@ impl Merge<'_> {
                     .as_ref()
                     .map(|present| present.table.name.to_ascii_lowercase())
             };
-            let trio = Versions {
+            let versions = Versions {
                 base: lineage
                     .base
                     .as_ref()
@@ -106,32 +106,28 @@ impl Merge<'_> {
                 ours: side(&lineage.ours).and_then(|name| ours.get(&name)),
                 theirs: side(&lineage.theirs).and_then(|name| theirs.get(&name)),
             };
-            if trio.each().next().is_some() {
-                self.decide(n, &trio, &mut replaced)?;
-                self.rebuild_after_conflicts(n, trio.ours)?;
+            if versions.each().next().is_some() {
+                self.decide(n, &versions, &mut replaced)?;
+                self.rebuild_after_conflicts(n, versions.ours)?;
             }
         }
         Ok(replaced)
     }
 
+    /// Plans to rebuild an external-content index if resolving conflicts changes its table.
     fn rebuild_after_conflicts(&mut self, n: usize, ours: Option<&VirtualTable>) -> Result<()> {
-        if let Some(
-            ours @ VirtualTable {
-                content: Content::External { .. },
-                table,
-                ..
-            },
-        ) = ours
+        if let Some(ours) = ours
+            && matches!(ours.content, Content::External { .. })
             && self.may_resolve
             && !self.decisions[n].drop
-            && !self.searches.contains(&table.name)
+            && !self.searches.contains(&ours.table.name)
             && !self.plan.indexes.contains(&Index {
-                table: table.name.clone(),
+                table: ours.table.name.clone(),
                 step: IndexStep::Rebuild,
             })
             && self.is_complete(ours, self.ours)?
         {
-            self.then(ours, IndexStep::RebuildAfterConflicts);
+            self.add_step(ours, IndexStep::RebuildAfterConflicts);
         }
         Ok(())
     }
@@ -145,16 +141,24 @@ impl Merge<'_> {
             .push(Conflict::of_virtual_table(&table.table.name, &reason));
     }
 
-    fn then(&mut self, table: &VirtualTable, step: IndexStep) {
+    /// Adds a step that runs after all rows are merged.
+    fn add_step(&mut self, table: &VirtualTable, step: IndexStep) {
         self.plan.indexes.push(Index {
             table: table.table.name.clone(),
             step,
         });
     }
 
-    fn decide(&mut self, n: usize, trio: &Versions<'_>, replaced: &mut Replacements) -> Result<()> {
-        if trio.each().all(|table| table.known) {
-            for table in trio.each().flat_map(|table| &table.storage) {
+    /// Decides how to merge the virtual table of lineage `n`.
+    fn decide(
+        &mut self,
+        n: usize,
+        versions: &Versions<'_>,
+        replaced: &mut Replacements,
+    ) -> Result<()> {
+        // By default, the changes of a known module's shadow tables are left out.
+        if versions.each().all(|table| table.known) {
+            for table in versions.each().flat_map(|table| &table.storage) {
                 replaced
                     .rules
                     .insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
@@ -163,22 +167,24 @@ impl Merge<'_> {
         let Decision {
             make, drop, rows, ..
         } = self.decisions[n];
-        if let Some(ours) = trio.ours.filter(|_| !make && !drop)
+        if !make
+            && !drop
+            && let Some(ours) = versions.ours
             && self.leave_to_triggers(ours)
         {
             return Ok(());
         }
-        match (trio.ours, trio.theirs) {
+        match (versions.ours, versions.theirs) {
             (_, Some(theirs)) if make => self.take_over(n, theirs, replaced),
             (Some(ours), _) if self.searches.contains(&ours.table.name) => {
                 self.take_settings(ours, replaced);
-                if trio.touched(self.changed_there) {
-                    self.then(ours, IndexStep::Write);
+                if versions.touched(self.changed_there) {
+                    self.add_step(ours, IndexStep::Write);
                 }
                 Ok(())
             }
             (Some(ours), Some(theirs)) if rows == RowsFrom::Both || !ours.known => {
-                self.merge_existing(n, trio, ours, theirs, replaced)
+                self.merge_existing(n, versions, ours, theirs, replaced)
             }
             (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
             _ => Ok(()),
@@ -195,7 +201,8 @@ impl Merge<'_> {
         let is_source = |maintained: &str| match &index.content {
             Content::External { table, .. } => table.eq_ignore_ascii_case(maintained),
             Content::Opaque => index.known,
-            // A row that was deleted and inserted again keeps its new rowid, unlike its old entry.
+            // A row that was deleted and inserted again keeps its new rowid, unlike its old entry,
+            // so the triggers must run for a table with hidden rowids.
             Content::Documents { .. } | Content::Entries { .. } => {
                 self.omitted.has(maintained)
                     || schema
@@ -203,16 +210,17 @@ impl Merge<'_> {
                         .is_some_and(|table| has_hidden_rowid(table))
             }
         };
+        let is_in_base = |trigger: &SchemaRow| {
+            self.schemas
+                .base
+                .rows
+                .iter()
+                .any(|row| row.sql == trigger.sql)
+        };
         if self.plan.allows_temp_triggers
             && triggers::maintained_table(&writers, name)
                 .is_some_and(|table| is_changed(table) && is_source(table))
-            && writers.iter().all(|(trigger, _)| {
-                self.schemas
-                    .base
-                    .rows
-                    .iter()
-                    .any(|row| row.sql == trigger.sql)
-            })
+            && writers.iter().all(|(trigger, _)| is_in_base(trigger))
             && !index
                 .shadow("config")
                 .is_some_and(|settings| is_changed(&settings.name))
@@ -220,9 +228,11 @@ impl Merge<'_> {
             self.plan
                 .index_triggers
                 .extend(writers.iter().filter_map(|(row, _)| SchemaObject::of(row)));
-            self.then(index, IndexStep::Write);
+            self.add_step(index, IndexStep::Write);
             return true;
         }
+
+        // Without its triggers, the index cannot follow a selection that leaves it out.
         let is_torn = !self.searches.contains(name)
             && !matches!(index.content, Content::External { .. })
             && index.storage.iter().any(|table| {
@@ -258,16 +268,16 @@ impl Merge<'_> {
                 if let Some(stored) = theirs.shadow("content") {
                     read::inserts(self.theirs, stored, name, &mut out)?;
                 }
-                self.then(theirs, IndexStep::Write);
+                self.add_step(theirs, IndexStep::Write);
             }
             Content::Entries { columns, .. } => {
                 self.set_columns(n, columns, true);
                 let entries = read::entries(self.theirs, theirs)?;
                 read::changes(name, columns.len(), &Default::default(), &entries, &mut out);
-                self.then(theirs, IndexStep::Write);
+                self.add_step(theirs, IndexStep::Write);
             }
             Content::External { .. } if self.is_complete(theirs, self.theirs)? => {
-                self.then(theirs, IndexStep::Rebuild);
+                self.add_step(theirs, IndexStep::Rebuild);
             }
             Content::External { table, .. }
                 if self.changed_here.contains(&table.to_ascii_lowercase()) =>
@@ -293,16 +303,16 @@ impl Merge<'_> {
                     }
                 }
                 self.keep_hidden_rowids(None, theirs, replaced)?;
-                self.then(theirs, IndexStep::Reread);
+                self.add_step(theirs, IndexStep::Reread);
             }
         }
         replaced.whole.append(&mut out.take());
-        if let Some(settings) = theirs.shadow("config").filter(|_| has_settings) {
+        if has_settings && let Some(settings) = theirs.shadow("config") {
             replaced
                 .rules
                 .insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
             self.whole_from_source(&settings.name);
-            self.then(theirs, IndexStep::Configure);
+            self.add_step(theirs, IndexStep::Configure);
         }
         Ok(())
     }
@@ -321,11 +331,9 @@ impl Merge<'_> {
             .zip(&mut *self.decisions)
             .find(|(lineage, _)| named(lineage));
         if let Some((lineage, decision)) = decision {
-            Decision {
-                merged: decision.merged,
-                rows: decision.rows,
-                ..
-            } = Decision::theirs(lineage, RowsFrom::Theirs);
+            let whole = Decision::theirs(lineage, RowsFrom::Theirs);
+            decision.merged = whole.merged;
+            decision.rows = whole.rows;
         }
     }
 
@@ -350,10 +358,12 @@ impl Merge<'_> {
             };
             Arc::new(Table {
                 columns: columns.iter().map(column).collect(),
-                key: has_key.then_some(key).into_iter().collect(),
+                key: if has_key { vec![key] } else { Vec::new() },
                 ..(**table).clone()
             })
         };
+
+        // Replace the table in their schema, in its lineage and in its decision.
         let lineage = &mut self.lineages[n];
         if let Some(theirs) = &lineage.theirs {
             let mut schema: Schema = (*self.schemas.theirs).clone();
@@ -391,18 +401,19 @@ impl Merge<'_> {
         });
     }
 
+    /// Merges a virtual table that both sides have.
     fn merge_existing(
         &mut self,
         n: usize,
-        trio: &Versions<'_>,
+        versions: &Versions<'_>,
         ours: &VirtualTable,
         theirs: &VirtualTable,
         replaced: &mut Replacements,
     ) -> Result<()> {
         let name = &ours.table.name;
-        let here = trio.touched(self.changed_here);
-        let there = trio.touched(self.changed_there);
-        if !there {
+        let changed_here = versions.touched(self.changed_here);
+        let changed_there = versions.touched(self.changed_there);
+        if !changed_there {
             return self.index_of_other_table(ours, Some(theirs), false);
         }
         if ours.content != Content::Opaque {
@@ -411,13 +422,13 @@ impl Merge<'_> {
         match &ours.content {
             Content::Documents { columns } => {
                 self.set_columns(n, columns, false);
-                for table in trio.each() {
-                    let content = table
-                        .shadow("content")
-                        .map(|table| table.name.to_ascii_lowercase());
-                    replaced.rules.extend(
-                        content.map(|content| (content, ShadowRule::Documents(name.clone()))),
-                    );
+                for table in versions.each() {
+                    if let Some(content) = table.shadow("content") {
+                        replaced.rules.insert(
+                            content.name.to_ascii_lowercase(),
+                            ShadowRule::Documents(name.clone()),
+                        );
+                    }
                 }
                 // If a trigger writes to the table, assume that its rowids are another table's
                 // keys.
@@ -425,19 +436,22 @@ impl Merge<'_> {
                     .into_iter()
                     .any(|schema| !Trigger::writers(schema, name).is_empty());
                 replaced.documents.insert(n);
-                replaced.keyed.extend(keyed.then_some(n));
-                self.then(ours, IndexStep::Write);
+                if keyed {
+                    replaced.keyed.insert(n);
+                }
+                self.add_step(ours, IndexStep::Write);
             }
             Content::Entries { columns, .. } => {
                 self.set_columns(n, columns, true);
                 // If both sides recreated the table differently from the ancestor, it starts empty.
-                let base = trio.base.filter(|base| base.content == ours.content);
-                let before = base
-                    .map(|table| read::entries(self.base, table))
-                    .transpose()?
-                    .unwrap_or_default();
-                let one = read::entries(self.ours, ours)?;
-                let mut other = read::entries(self.theirs, theirs)?;
+                let before = match versions.base {
+                    Some(base) if base.content == ours.content => read::entries(self.base, base)?,
+                    _ => Default::default(),
+                };
+                let our_entries = read::entries(self.ours, ours)?;
+                let mut their_entries = read::entries(self.theirs, theirs)?;
+
+                // The entry of a row that an undo leaves out stays as it is in the base.
                 let sources = self
                     .schemas
                     .ours
@@ -448,24 +462,27 @@ impl Merge<'_> {
                     .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
                     .flatten()
                 {
-                    other.remove(id);
-                    other.extend(before.get(id).map(|entry| (*id, entry.clone())));
+                    their_entries.remove(id);
+                    if let Some(entry) = before.get(id) {
+                        their_entries.insert(*id, entry.clone());
+                    }
                 }
+
                 for (added, after) in [
-                    (&mut replaced.base_to_ours, &one),
-                    (&mut replaced.base_to_theirs, &other),
+                    (&mut replaced.base_to_ours, &our_entries),
+                    (&mut replaced.base_to_theirs, &their_entries),
                 ] {
                     let mut out = Writer::new();
                     read::changes(name, columns.len(), &before, after, &mut out);
                     added.append(&mut out.take());
                 }
-                self.then(ours, IndexStep::Write);
+                self.add_step(ours, IndexStep::Write);
             }
             Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
                 let may_copy = !self.omitted.has(table) && !self.is_script;
                 if may_copy
-                    && !here
+                    && !changed_here
                     && !content_changed
                     && !self.is_view(table)
                     && !self.is_renumbered(theirs)
@@ -475,14 +492,15 @@ impl Merge<'_> {
                     self.index_of_other_table(ours, Some(theirs), true)?;
                 }
             }
-            Content::Opaque if !here => {
+            Content::Opaque if !changed_here => {
                 self.take_rows(ours, theirs, replaced);
                 self.keep_hidden_rowids(Some(ours), theirs, replaced)?;
             }
             Content::Opaque => {
-                // Identical changes on both sides do not conflict.
-                let differing = scan::changes(self.ours, self.theirs)?.0.tables();
-                if trio.touched(&differing) {
+                // Identical changes on both sides do not conflict, so compare the sides themselves.
+                let (difference, _) = scan::changes(self.ours, self.theirs)?;
+                let differing = difference.tables();
+                if versions.touched(&differing) {
                     self.refuse(
                         ours,
                         "both branches changed it, and its content can't be merged",
@@ -493,13 +511,14 @@ impl Merge<'_> {
         Ok(())
     }
 
+    /// Takes their changes of an index's settings, if they have made any.
     fn take_settings(&mut self, ours: &VirtualTable, replaced: &mut Replacements) {
         let settings = ours
             .shadow("config")
             .map(|settings| settings.name.to_ascii_lowercase());
         if let Some(settings) = settings.filter(|settings| self.changed_there.contains(settings)) {
             replaced.rules.insert(settings, ShadowRule::Settings);
-            self.then(ours, IndexStep::Configure);
+            self.add_step(ours, IndexStep::Configure);
         }
     }
 
@@ -516,7 +535,7 @@ impl Merge<'_> {
         self.plan
             .indexes
             .retain(|index| index.table != ours.table.name);
-        self.then(ours, IndexStep::Reread);
+        self.add_step(ours, IndexStep::Reread);
     }
 
     /// Replaces the changes of shadow tables with hidden rowids by changes that carry those rowids.
@@ -540,10 +559,11 @@ impl Merge<'_> {
             if old.is_none() {
                 self.plan.push_for_table("DELETE FROM", &table.name);
             }
-            let columns = identity(table)
-                .into_iter()
-                .map(|column| old.and(column))
-                .collect();
+            let columns = if old.is_some() {
+                identity(table)
+            } else {
+                vec![None; table.columns.len()]
+            };
             let pair = TableMatch {
                 old: old.map(by_rowid),
                 new: Some(by_rowid(table)),
@@ -562,13 +582,13 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Plans to rebuild our external-content index if the merge makes it stale. `there` is true if
-    /// their side has changed the index.
+    /// Plans to rebuild our external-content index if the merge makes it stale. `changed_there` is
+    /// true if their side has changed the index.
     fn index_of_other_table(
         &mut self,
         ours: &VirtualTable,
         theirs: Option<&VirtualTable>,
-        there: bool,
+        changed_there: bool,
     ) -> Result<()> {
         let Content::External { table, .. } = &ours.content else {
             return Ok(());
@@ -576,17 +596,17 @@ impl Merge<'_> {
         // If the reverted versions have left the index of a view alone, so does their revert.
         let content_changed = (self.is_view(table) && !self.is_revert)
             || self.changed_there.contains(&table.to_ascii_lowercase());
-        if !there && !content_changed {
+        if !changed_there && !content_changed {
             return Ok(());
         }
-        let complete = self.is_complete(ours, self.ours)?
-            && theirs
-                .map(|theirs| self.is_complete(theirs, self.theirs))
-                .transpose()?
-                .unwrap_or(true);
-        if complete {
-            self.then(ours, IndexStep::Rebuild);
-        } else if there
+        let is_complete = self.is_complete(ours, self.ours)?
+            && match theirs {
+                Some(theirs) => self.is_complete(theirs, self.theirs)?,
+                None => true,
+            };
+        if is_complete {
+            self.add_step(ours, IndexStep::Rebuild);
+        } else if changed_there
             && self.is_pull
             && unmaintained_indexes(&self.schemas.ours).contains(&ours.table.name)
         {
@@ -596,10 +616,10 @@ impl Merge<'_> {
                 INCOMPLETE,
                 Policy::Abort,
             ));
-            self.then(ours, IndexStep::Rebuild);
-        } else if there && theirs.is_some_and(|theirs| self.is_renumbered(theirs)) {
+            self.add_step(ours, IndexStep::Rebuild);
+        } else if changed_there && theirs.is_some_and(|theirs| self.is_renumbered(theirs)) {
             self.refuse(ours, RENUMBERED);
-        } else if there {
+        } else if changed_there {
             self.refuse(
                 ours,
                 "both branches changed it, and it indexes some of another table's rows",
@@ -619,9 +639,9 @@ impl Merge<'_> {
 
     /// Returns true if `name` is a view, whose rows may change with any table.
     fn is_view(&self, name: &str) -> bool {
-        let is_it =
+        let is_the_view =
             |row: &Arc<SchemaRow>| row.kind == "view" && row.name.eq_ignore_ascii_case(name);
-        self.schemas.ours.rows.iter().any(is_it)
+        self.schemas.ours.rows.iter().any(is_the_view)
     }
 
     /// Returns false if an external-content index is known not to cover exactly its table's rows.
@@ -637,10 +657,8 @@ impl Merge<'_> {
             .rowid_alias
             .map(|column| table.columns[column].name.as_str());
         let by_rowid = rowid.as_deref().is_none_or(|name| {
-            let names = alias.into_iter().chain(ROWID_NAMES);
-            names
-                .into_iter()
-                .any(|known| known.eq_ignore_ascii_case(name))
+            let mut rowid_names = alias.into_iter().chain(ROWID_NAMES);
+            rowid_names.any(|rowid_name| rowid_name.eq_ignore_ascii_case(name))
         });
         if !table.is_tracked() || table.without_rowid || !by_rowid {
             return Ok(true);

@@ -34,9 +34,18 @@ pub(crate) fn merge(
         return Err("changed on both branches, and its key on one".into());
     };
     let columns = Columns {
-        base: (base, &before),
-        ours: (&ours.table, &here, our_columns),
-        theirs: (&theirs.table, &there, their_columns),
+        base,
+        base_text: &before,
+        ours: SideColumns {
+            table: &ours.table,
+            text: &here,
+            origins: our_columns,
+        },
+        theirs: SideColumns {
+            table: &theirs.table,
+            text: &there,
+            origins: their_columns,
+        },
         merged: Vec::new(),
     };
     let columns = columns.merge()?;
@@ -84,11 +93,12 @@ pub(crate) fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
         return false;
     }
     let same_column = |at: usize| match columns[at] {
-        Some(known) => same_statement(
-            before.columns[known].definition,
+        Some(origin) => same_statement(
+            before.columns[origin].definition,
             after.columns[at].definition,
         ),
-        // Copying the rows would re-evaluate a default such as CURRENT_TIMESTAMP.
+        // Copying the rows would re-evaluate a default such as CURRENT_TIMESTAMP, so a new column
+        // needs a constant default, or NULL.
         None => {
             let column = &other.table.columns[at];
             column.default.is_some() || (!column.not_null && column.default_sql.is_none())
@@ -114,16 +124,19 @@ fn chosen<'t>(base: &str, ours: &'t str, theirs: &'t str) -> Option<Cow<'t, str>
     merged_statement(base, ours, theirs).map(Cow::Owned)
 }
 
+/// Merges the three names of a table.
 fn name(base: &Table, ours: &Table, theirs: &Table) -> Result<String, String> {
     let base = &base.name;
     let ours = &ours.name;
     let theirs = &theirs.name;
-    match (ours == theirs || base == theirs, base == ours) {
-        (true, _) => Ok(ours.clone()),
-        (false, true) => Ok(theirs.clone()),
-        (false, false) => Err(format!(
+    if ours == theirs || base == theirs {
+        Ok(ours.clone())
+    } else if base == ours {
+        Ok(theirs.clone())
+    } else {
+        Err(format!(
             "renamed to \"{ours}\" on this branch, to \"{theirs}\" on the other"
-        )),
+        ))
     }
 }
 
@@ -134,15 +147,15 @@ fn constraints<'t>(
     ours: &[&'t str],
     theirs: &[&'t str],
 ) -> Result<Vec<Cow<'t, str>>, String> {
+    // If all three lists are equally long, first try to merge them position by position.
     if base.len() == ours.len() && base.len() == theirs.len() {
-        let each = base.iter().zip(ours).zip(theirs);
-        if let Some(all) = each
-            .map(|((base, ours), theirs)| chosen(base, ours, theirs))
-            .collect()
-        {
-            return Ok(all);
+        let versions = base.iter().zip(ours).zip(theirs);
+        let merged = versions.map(|((base, ours), theirs)| chosen(base, ours, theirs));
+        if let Some(merged) = merged.collect() {
+            return Ok(merged);
         }
     }
+
     let has = |list: &[&str], sought: &str| list.iter().any(|one| same_statement(one, sought));
     let added = |side: &[&'t str], other: &[&str]| -> Vec<&'t str> {
         side.iter()
@@ -171,29 +184,39 @@ struct Column {
     theirs: Option<usize>,
 }
 
-/// A side's table, its parsed SQL text, and the ancestor's index of each of its columns.
-type Side<'t> = (&'t Table, &'t TableText<'t>, &'t [Option<usize>]);
+/// The columns of one side's table.
+#[derive(Clone, Copy)]
+struct SideColumns<'t> {
+    table: &'t Table,
+    text: &'t TableText<'t>,
+    /// The ancestor's index of each column.
+    origins: &'t [Option<usize>],
+}
 
+/// The merge of a table's columns.
 struct Columns<'t> {
-    base: (&'t Table, &'t TableText<'t>),
-    ours: Side<'t>,
-    theirs: Side<'t>,
+    base: &'t Table,
+    base_text: &'t TableText<'t>,
+    ours: SideColumns<'t>,
+    theirs: SideColumns<'t>,
     merged: Vec<Column>,
 }
 
 impl Columns<'_> {
     fn merge(mut self) -> Result<Vec<Column>, String> {
-        for at in 0..self.ours.2.len() {
-            match self.ours.2[at] {
-                Some(known) => self.known(known, at)?,
-                None => self.added_here(at)?,
+        for (at, origin) in self.ours.origins.iter().enumerate() {
+            match *origin {
+                Some(origin) => self.merge_inherited(origin, at)?,
+                None => self.merge_added(at)?,
             }
         }
-        for at in 0..self.theirs.2.len() {
-            match self.theirs.2[at] {
-                Some(known) if self.ours.2.contains(&Some(known)) => {}
-                Some(known) => self.same(
-                    known,
+
+        // What remains of their columns is what we have dropped, and what only they have added.
+        for (at, origin) in self.theirs.origins.iter().enumerate() {
+            match *origin {
+                Some(origin) if self.ours.origins.contains(&Some(origin)) => {}
+                Some(origin) => self.check_unchanged(
+                    origin,
                     self.theirs,
                     at,
                     "dropped on this branch, changed on the other",
@@ -202,6 +225,7 @@ impl Columns<'_> {
                 None => self.push(self.theirs, at, None, Some(at)),
             }
         }
+
         let mut names: Vec<String> = self
             .merged
             .iter()
@@ -214,11 +238,18 @@ impl Columns<'_> {
         }
     }
 
-    fn push(&mut self, side: Side<'_>, at: usize, ours: Option<usize>, theirs: Option<usize>) {
-        let ColumnText { name, definition } = &side.1.columns[at];
+    /// Appends a column as one side has it.
+    fn push(
+        &mut self,
+        side: SideColumns<'_>,
+        at: usize,
+        ours: Option<usize>,
+        theirs: Option<usize>,
+    ) {
+        let ColumnText { name, definition } = &side.text.columns[at];
         let text = format!("{name} {definition}").trim_end().to_owned();
         self.merged.push(Column {
-            name: side.0.columns[at].name.clone(),
+            name: side.table.columns[at].name.clone(),
             text,
             ours,
             theirs,
@@ -226,14 +257,20 @@ impl Columns<'_> {
     }
 
     /// Fails with `reason` unless a side's column is unchanged from the ancestor.
-    fn same(&self, known: usize, side: Side<'_>, at: usize, reason: &str) -> Result<(), String> {
-        let name = &self.base.0.columns[known].name;
-        let same = side.0.columns[at].name == *name
+    fn check_unchanged(
+        &self,
+        origin: usize,
+        side: SideColumns<'_>,
+        at: usize,
+        reason: &str,
+    ) -> Result<(), String> {
+        let name = &self.base.columns[origin].name;
+        let is_unchanged = side.table.columns[at].name == *name
             && same_statement(
-                self.base.1.columns[known].definition,
-                side.1.columns[at].definition,
+                self.base_text.columns[origin].definition,
+                side.text.columns[at].definition,
             );
-        if same {
+        if is_unchanged {
             Ok(())
         } else {
             Err(format!("column \"{name}\" {reason}"))
@@ -241,41 +278,43 @@ impl Columns<'_> {
     }
 
     /// Merges a column of the ancestor that our side still has.
-    fn known(&mut self, known: usize, here: usize) -> Result<(), String> {
+    fn merge_inherited(&mut self, origin: usize, here: usize) -> Result<(), String> {
         let Some(there) = self
             .theirs
-            .2
+            .origins
             .iter()
-            .position(|column| *column == Some(known))
+            .position(|column| *column == Some(origin))
         else {
-            return self.same(
-                known,
+            return self.check_unchanged(
+                origin,
                 self.ours,
                 here,
                 "changed on this branch, dropped on the other",
             );
         };
-        let base = &self.base.1.columns[known];
-        let ours = &self.ours.1.columns[here];
-        let theirs = &self.theirs.1.columns[there];
-        let name = |table: &Table, at: usize| table.columns[at].name.clone();
-        let old = name(self.base.0, known);
-        let own = name(self.ours.0, here);
-        let other = name(self.theirs.0, there);
-        let (name, written) = match (own == other || old == other, old == own) {
-            (true, _) => (own, ours.name),
-            (false, true) => (other, theirs.name),
-            (false, false) => {
-                return Err(format!(
-                    "column \"{old}\" renamed to \"{own}\" on this branch, to \"{other}\" on the other"
-                ));
-            }
+        let base = &self.base_text.columns[origin];
+        let ours = &self.ours.text.columns[here];
+        let theirs = &self.theirs.text.columns[there];
+
+        // `written` is the name as the statement spells it.
+        let old_name = &self.base.columns[origin].name;
+        let our_name = &self.ours.table.columns[here].name;
+        let their_name = &self.theirs.table.columns[there].name;
+        let (name, written) = if our_name == their_name || old_name == their_name {
+            (our_name, ours.name)
+        } else if old_name == our_name {
+            (their_name, theirs.name)
+        } else {
+            return Err(format!(
+                "column \"{old_name}\" renamed to \"{our_name}\" on this branch, to \"{their_name}\" on the other"
+            ));
         };
+
         let definition = chosen(base.definition, ours.definition, theirs.definition)
-            .ok_or_else(|| format!("column \"{old}\" changed differently on both branches"))?;
+            .ok_or_else(|| format!("column \"{old_name}\" changed differently on both branches"))?;
         let text = format!("{written} {definition}").trim_end().to_owned();
         self.merged.push(Column {
-            name,
+            name: name.clone(),
             text,
             ours: Some(here),
             theirs: Some(there),
@@ -283,16 +322,20 @@ impl Columns<'_> {
         Ok(())
     }
 
-    fn added_here(&mut self, here: usize) -> Result<(), String> {
-        let name = &self.ours.0.columns[here].name;
-        let twin = |&at: &usize| {
-            self.theirs.2[at].is_none() && self.theirs.0.columns[at].name.eq_ignore_ascii_case(name)
+    /// Merges a column that we have added, with their new column of that name if there is one.
+    fn merge_added(&mut self, here: usize) -> Result<(), String> {
+        let name = &self.ours.table.columns[here].name;
+        let is_twin = |&at: &usize| {
+            self.theirs.origins[at].is_none()
+                && self.theirs.table.columns[at]
+                    .name
+                    .eq_ignore_ascii_case(name)
         };
-        let there = (0..self.theirs.2.len()).find(twin);
+        let there = (0..self.theirs.origins.len()).find(is_twin);
         if let Some(there) = there
             && !same_statement(
-                self.ours.1.columns[here].definition,
-                self.theirs.1.columns[there].definition,
+                self.ours.text.columns[here].definition,
+                self.theirs.text.columns[there].definition,
             )
         {
             return Err(format!(

@@ -15,25 +15,30 @@ pub(crate) fn has_equal_constraints(
     lineages: &[Lineage],
     plan: &MergePlan,
 ) -> bool {
-    let here = definitions(ours, theirs, plan);
-    let there = definitions(theirs, ours, plan);
+    if plan.replayed.rows() > 0 {
+        return false;
+    }
+
     let mut shared = lineages
         .iter()
         .filter_map(|lineage| lineage.ours.as_ref().zip(lineage.theirs.as_ref()));
+    if shared.any(|(ours, theirs)| ours.table.name != theirs.table.name) {
+        return false;
+    }
+
     let mut dropped = ours
         .tables
         .iter()
         .chain(&theirs.tables)
         .filter(|table| plan.tables.table(&table.name).is_none());
-    plan.replayed.rows() == 0
-        && shared.all(|(ours, theirs)| ours.table.name == theirs.table.name)
-        && !dropped.any(|parent| {
-            plan.tables
-                .tables
-                .iter()
-                .any(|child| child.refers_to(&parent.name))
-        })
-        && here.keys().eq(there.keys())
+    let is_referenced = |name: &str| plan.tables.tables.iter().any(|child| child.refers_to(name));
+    if dropped.any(|table| is_referenced(&table.name)) {
+        return false;
+    }
+
+    let here = definitions(ours, theirs, plan);
+    let there = definitions(theirs, ours, plan);
+    here.keys().eq(there.keys())
         && here
             .values()
             .zip(there.values())

@@ -19,7 +19,7 @@ use crate::schema_version::Stamp;
 
 /// One branch's side of a table.
 #[derive(Clone, Copy)]
-pub(crate) struct Side<'m> {
+pub(crate) struct TableOnSide<'m> {
     pub snapshot: &'m Snapshot,
     pub schema: &'m Schema,
     pub table: &'m SideTable,
@@ -38,8 +38,8 @@ impl Ancestor<'_> {
     /// Describes a migration of either side that has missed rows of the other.
     pub(crate) fn incomplete_migration(
         &self,
-        ours: Side<'_>,
-        theirs: Side<'_>,
+        ours: TableOnSide<'_>,
+        theirs: TableOnSide<'_>,
     ) -> Result<Option<String>, HistoryError> {
         for (migrated, other, here, there) in [
             (theirs, ours, "the other branch", "this one"),
@@ -50,9 +50,9 @@ impl Ancestor<'_> {
                 continue;
             }
             let missed = format!("on {here}, without the rows written on {there}");
-            if let Some(name) = self
-                .renamed_to(migrated)
-                .filter(|name| self.renamed_to(other) != Some(name))
+
+            if let Some(name) = self.renamed_to(migrated)
+                && self.renamed_to(other) != Some(name)
             {
                 return Ok(Some(format!(
                     "renamed to \"{name}\" and its name reused {missed} (a policy leaves these rows under the old name)"
@@ -61,23 +61,29 @@ impl Ancestor<'_> {
             if !has_rows {
                 continue;
             }
+
+            // A backfill misses no rows if the other side has made it too, or has added the column
+            // itself.
             let repeated = self.backfilled(other, false)?;
-            let is_own = |column: &&str| {
-                !repeated
+            let is_missed = |column: &&str| {
+                let is_repeated = repeated
                     .iter()
-                    .any(|known| known.eq_ignore_ascii_case(column))
+                    .any(|name| name.eq_ignore_ascii_case(column));
+                let is_also_added = self.is_added(migrated, column) && self.is_added(other, column);
+                !is_repeated && !is_also_added
             };
-            let is_also_added =
-                |column: &&str| self.is_added(migrated, column) && self.is_added(other, column);
-            let mut backfilled = self.backfilled(migrated, false)?.into_iter().filter(is_own);
-            if let Some(column) = backfilled.find(|column| !is_also_added(column)) {
+            if let Some(column) = self
+                .backfilled(migrated, false)?
+                .into_iter()
+                .find(is_missed)
+            {
                 return Ok(Some(format!(
                     "column \"{column}\" backfilled {missed} (a policy leaves the column unfilled in these rows)"
                 )));
             }
-            if let Some((one, two)) = self
-                .exchanged(migrated)
-                .filter(|pair| self.exchanged(other) != Some(*pair))
+
+            if let Some((one, two)) = self.exchanged(migrated)
+                && self.exchanged(other) != Some((one, two))
                 && count_rows(self.snapshot, self.table, 1)? == 0
             {
                 return Ok(Some(format!(
@@ -92,8 +98,8 @@ impl Ancestor<'_> {
     /// Describes a migration after a mistake that has missed the values which its undo restores.
     pub(crate) fn later_migration(
         &self,
-        later: Side<'_>,
-        undo: Side<'_>,
+        later: TableOnSide<'_>,
+        undo: TableOnSide<'_>,
     ) -> Result<Option<String>, MergeError> {
         if !undo.written.has_rows_of(undo.table) {
             return Ok(None);
@@ -116,13 +122,14 @@ impl Ancestor<'_> {
     /// Returns the new name of the table, if it was renamed and another table has taken its name.
     /// A rename keeps the table's row in `sqlite_schema` and its root page. A merge performs it as
     /// a copy, which leaves a new table with the same columns, and deletions in the old one.
-    fn renamed_to<'s>(&self, side: Side<'s>) -> Option<&'s str> {
+    fn renamed_to<'s>(&self, side: TableOnSide<'s>) -> Option<&'s str> {
         let has_deletes = side.written.has_deletes_of(side.table);
         let is_renamed = |table: &Table| {
             let columns = self.table.columns.iter().zip(&table.columns);
             let shared = columns.filter(|(old, new)| old.name == new.name).count();
             let is_copy = || has_deletes && self.schema.table(&table.name).is_none();
             if (table.schema_rowid, table.root) == (self.table.schema_rowid, self.table.root) {
+                // The storage is the same, so it suffices that most columns have kept their names.
                 2 * shared > self.table.columns.len()
             } else {
                 shared == self.table.columns.len().max(table.columns.len()) && is_copy()
@@ -142,9 +149,10 @@ impl Ancestor<'_> {
     /// and it is new, has another affinity, or has moved towards the end. A column that was
     /// replaced under its old name may show none of this, so a column also counts if the side has
     /// changed the schema and updated it in most rows.
+    /// `is_recorded` counts as such a change of the schema.
     fn backfilled<'s>(
         &self,
-        side: Side<'s>,
+        side: TableOnSide<'s>,
         is_recorded: bool,
     ) -> Result<Vec<&'s str>, HistoryError> {
         let Some(origins) = &side.table.columns else {
@@ -160,17 +168,20 @@ impl Ancestor<'_> {
                         .iter()
                         .any(|earlier| *earlier > Some(origin))
             });
-            if updates > 1
-                && (is_replaced
-                    || (has_migrated
-                        && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates))
+            if updates <= 1 {
+                continue;
+            }
+            let is_backfilled = is_replaced
+                || (has_migrated
+                    && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates);
+            // The rule 'default' gives the missed rows a value.
+            if is_backfilled
+                && self
+                    .rules
+                    .default_of(&side.table.table.name, &column.name)
+                    .is_none()
             {
-                names.extend(
-                    self.rules
-                        .default_of(&side.table.table.name, &column.name)
-                        .is_none()
-                        .then_some(&*column.name),
-                );
+                names.push(&*column.name);
             }
         }
         Ok(names)
@@ -178,37 +189,45 @@ impl Ancestor<'_> {
 
     /// Returns true if a side has changed the schema. Each branch counts its own changes, so an
     /// ancestor on another branch is represented by the merge that has brought it here.
-    fn has_migrated(&self, side: Side<'_>) -> bool {
+    fn has_migrated(&self, side: TableOnSide<'_>) -> bool {
         let store = side.snapshot.store();
         let branch = side.snapshot.branch();
         let merge = side
             .snapshot
             .merge_of(self.snapshot)
             .map(|version| store.snapshot(branch, version).ok());
-        let has_same_objects = |is_own: bool| {
+        let has_same_objects = |of_maniac: bool| {
             let [before, after] = [self.schema, side.schema].map(|schema| {
                 let rows = schema
                     .rows
                     .iter()
-                    .filter(|row| row.table_name.starts_with("maniac_") == is_own);
+                    .filter(|row| row.table_name.starts_with("maniac_") == of_maniac);
                 BTreeSet::from_iter(rows.map(|row| &row.sql))
             });
             before == after
         };
-        // The cookie also counts Maniac's own tables, and says nothing about a draft or a pruned merge.
+
+        // The cookie also counts Maniac's own tables, and says nothing about a draft or a pruned
+        // merge. In those cases, compare the application's objects instead.
+        let is_merge_pruned = matches!(merge, Some(None));
         if !has_same_objects(true)
             || self.snapshot.is_draft()
             || side.snapshot.is_draft()
-            || matches!(merge, Some(None))
+            || is_merge_pruned
         {
             return !has_same_objects(false);
         }
+
         let is_unchanged = |since: &Snapshot| schema_cookie(since) == schema_cookie(side.snapshot);
-        !(is_unchanged(self.snapshot)
-            || (merge.flatten().as_ref().is_some_and(is_unchanged) && has_same_objects(false)))
+        if is_unchanged(self.snapshot) {
+            return false;
+        }
+        let is_unchanged_since_merge = merge.flatten().as_ref().is_some_and(is_unchanged);
+        !(is_unchanged_since_merge && has_same_objects(false))
     }
 
-    fn is_added(&self, side: Side<'_>, name: &str) -> bool {
+    /// Returns true if a side has added a column of this name.
+    fn is_added(&self, side: TableOnSide<'_>, name: &str) -> bool {
         let mut columns = side
             .table
             .table
@@ -220,7 +239,7 @@ impl Ancestor<'_> {
 
     /// Returns two columns of one type that have exchanged their positions and kept their names.
     /// Without rows, that is indistinguishable from an exchange of their names.
-    fn exchanged(&self, side: Side<'_>) -> Option<(&str, &str)> {
+    fn exchanged(&self, side: TableOnSide<'_>) -> Option<(&str, &str)> {
         let origins = side.table.columns.as_ref()?;
         let moved = origins
             .iter()
@@ -229,17 +248,14 @@ impl Ancestor<'_> {
         let [(one, _), (two, _)] = moved.collect::<Vec<_>>()[..] else {
             return None;
         };
-        let (first, second) = self
-            .table
-            .columns
-            .get(one)
-            .zip(self.table.columns.get(two))?;
-        (origins[one] == Some(two)
+        let first = self.table.columns.get(one)?;
+        let second = self.table.columns.get(two)?;
+        let is_exchange = origins[one] == Some(two)
             && origins[two] == Some(one)
             && side.table.table.columns[one].name == second.name
             && first
                 .declared_type
-                .eq_ignore_ascii_case(&second.declared_type))
-        .then_some((&first.name, &second.name))
+                .eq_ignore_ascii_case(&second.declared_type);
+        is_exchange.then_some((&first.name, &second.name))
     }
 }

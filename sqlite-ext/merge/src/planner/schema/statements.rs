@@ -53,7 +53,7 @@ pub(crate) fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
     alone.map(|(_, index)| index.name.clone()).collect()
 }
 
-/// Fills in statements, objects and conflicts.
+/// Adds the statements, the objects and the conflicts of the merged schema to the plan.
 pub(crate) fn plan(
     schemas: &Schemas,
     lineages: &[Lineage],
@@ -66,7 +66,9 @@ pub(crate) fn plan(
     let theirs = objects(&schemas.theirs);
     plan.ours = texts(&schemas.ours);
     plan.theirs = texts(&schemas.theirs);
-    let resolved = ResolvedTables::of(lineages, decisions, policy);
+
+    // Choose the definition of each index, view and trigger.
+    let resolved = ResolvedTables::of(lineages, decisions);
     let mut merged = Objects::new();
     let keys: BTreeSet<_> = base
         .keys()
@@ -83,12 +85,13 @@ pub(crate) fn plan(
             (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
             (one, other) => one.is_none() && other.is_none(),
         };
-        let chosen = if let Some(policy) = resolved.choice(here, there) {
-            if policy == Policy::Theirs {
-                there
-            } else {
-                here
-            }
+        let preferred = if policy == Policy::Theirs {
+            there
+        } else {
+            here
+        };
+        let chosen = if resolved.includes(here, there) {
+            preferred
         } else if exactly(there, before) || alike(here, there) {
             here
         } else if exactly(here, before) || alike(here, before) {
@@ -99,12 +102,12 @@ pub(crate) fn plan(
             merged.insert(key.clone(), object);
             continue;
         } else {
-            let Some(any) = here.or(there).or(before) else {
+            let Some(object) = here.or(there).or(before) else {
                 continue;
             };
             let conflict = Conflict::of_object(
                 &key.0,
-                &any.name,
+                &object.name,
                 reason(here.is_some(), there.is_some()),
                 policy,
             );
@@ -115,14 +118,14 @@ pub(crate) fn plan(
                 omits_change_of: policy.loser(),
                 ..conflict
             });
-            if policy == Policy::Theirs {
-                there
-            } else {
-                here
-            }
+            preferred
         };
-        merged.extend(chosen.map(|object| (key.clone(), object.clone())));
+        if let Some(object) = chosen {
+            merged.insert(key.clone(), object.clone());
+        }
     }
+
+    // Drop those of ours that are not kept as they are.
     for (key, object) in &ours {
         if merged.get(key).map(|object| &object.sql) != Some(&object.sql) {
             let kind = ["index", "view", "trigger"]
@@ -137,8 +140,9 @@ pub(crate) fn plan(
             );
         }
     }
+
     check_duplicate_names(lineages, decisions, &merged, plan);
-    tables(lineages, decisions, schemas, plan);
+    plan_tables(lineages, decisions, schemas, plan);
     for kind in ["index", "view", "trigger"] {
         let of_kind = merged.iter().filter(|(key, _)| key.0 == kind);
         plan.objects
@@ -168,8 +172,8 @@ fn merge_object(
     })
 }
 
-fn reason(here: bool, there: bool) -> &'static str {
-    match (here, there) {
+fn reason(exists_here: bool, exists_there: bool) -> &'static str {
+    match (exists_here, exists_there) {
         (true, true) => "changed differently on both branches",
         (true, false) => "changed on this branch, dropped on the other",
         (false, _) => "dropped on this branch, changed on the other",
@@ -179,47 +183,36 @@ fn reason(here: bool, there: bool) -> &'static str {
 /// The conflicting tables for which one side wins entirely. That side also decides their indexes
 /// and triggers.
 struct ResolvedTables {
-    policy: Policy,
     here: BTreeSet<String>,
     there: BTreeSet<String>,
 }
 
 impl ResolvedTables {
-    fn of(lineages: &[Lineage], decisions: &[Decision], policy: Policy) -> ResolvedTables {
+    fn of(lineages: &[Lineage], decisions: &[Decision]) -> ResolvedTables {
         let mut resolved = ResolvedTables {
-            policy,
             here: BTreeSet::new(),
             there: BTreeSet::new(),
         };
-        let whole = |decision: &Decision| {
-            decision.resolved && matches!(decision.rows, RowsFrom::Ours | RowsFrom::Theirs)
-        };
-        for (lineage, _) in lineages
-            .iter()
-            .zip(decisions)
-            .filter(|(_, decision)| whole(decision))
-        {
-            resolved.here.extend(
-                lineage
-                    .ours
-                    .iter()
-                    .map(|present| present.table.name.to_ascii_lowercase()),
-            );
-            resolved.there.extend(
-                lineage
-                    .theirs
-                    .iter()
-                    .map(|present| present.table.name.to_ascii_lowercase()),
-            );
+        for (lineage, decision) in lineages.iter().zip(decisions) {
+            if !decision.resolved || !matches!(decision.rows, RowsFrom::Ours | RowsFrom::Theirs) {
+                continue;
+            }
+            if let Some(ours) = &lineage.ours {
+                resolved.here.insert(ours.table.name.to_ascii_lowercase());
+            }
+            if let Some(theirs) = &lineage.theirs {
+                resolved
+                    .there
+                    .insert(theirs.table.name.to_ascii_lowercase());
+            }
         }
         resolved
     }
 
-    fn choice(&self, here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> Option<Policy> {
-        let found = here
-            .is_some_and(|object| self.here.contains(&object.table.to_ascii_lowercase()))
-            || there.is_some_and(|object| self.there.contains(&object.table.to_ascii_lowercase()));
-        found.then_some(self.policy)
+    /// Returns true if either side's version of an object belongs to one of the tables.
+    fn includes(&self, here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> bool {
+        here.is_some_and(|object| self.here.contains(&object.table.to_ascii_lowercase()))
+            || there.is_some_and(|object| self.there.contains(&object.table.to_ascii_lowercase()))
     }
 }
 
@@ -253,7 +246,13 @@ fn check_duplicate_names(
     }
 }
 
-fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan: &mut MergePlan) {
+/// Adds the statements that drop, create and rebuild tables.
+fn plan_tables(
+    lineages: &[Lineage],
+    decisions: &[Decision],
+    schemas: &Schemas,
+    plan: &mut MergePlan,
+) {
     // Virtual tables go first: an unknown module creates and drops tables that look ordinary.
     let of_kind = |is_virtual| {
         lineages
@@ -261,7 +260,7 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
             .zip(decisions)
             .filter(move |(lineage, _)| lineage.is_virtual() == is_virtual)
     };
-    let both = || of_kind(true).chain(of_kind(false));
+    let in_order = || of_kind(true).chain(of_kind(false));
     let names = schemas
         .ours
         .rows
@@ -269,21 +268,23 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
         .chain(&schemas.theirs.rows)
         .map(|row| row.name.to_ascii_lowercase());
     let names: BTreeSet<String> = names.collect();
+
+    // Drop tables, and choose an unused temporary name for each one that is rebuilt.
     let mut moves = Vec::new();
-    for (lineage, decision) in both() {
+    for (lineage, decision) in in_order() {
         let Some(ours) = &lineage.ours else { continue };
-        if let Some(merged) = decision
-            .merged
-            .as_ref()
-            .filter(|merged| merged.table.name != ours.table.name)
+        if let Some(merged) = &decision.merged
+            && merged.table.name != ours.table.name
         {
             plan.renamed
                 .push((ours.table.name.clone(), merged.table.name.clone()));
         }
         if decision.drop && !lineage.is_shadow() {
-            // Dropping a virtual table also drops its shadow tables.
+            // Dropping a virtual table also drops its shadow tables, so they need no statement.
             plan.push_for_table("DROP TABLE IF EXISTS", &ours.table.name);
-        } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged)
+        } else if decision.make
+            && !decision.drop
+            && let Some(merged) = &decision.merged
         {
             let mut temporary = format!("maniac_merge_{}", ours.table.name);
             while names.contains(&temporary.to_ascii_lowercase()) {
@@ -292,6 +293,8 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
             moves.push((lineage, merged, temporary));
         }
     }
+
+    // Move the tables that are rebuilt out of the way.
     for (lineage, _, temporary) in &moves {
         let Some(ours) = &lineage.ours else { continue };
         let table = &*ours.table;
@@ -310,9 +313,11 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
             otherwise,
         });
     }
-    let made = || both().filter(|(_, decision)| decision.make);
-    let is_made = |name: &str| {
-        made().any(|(_, decision)| {
+
+    // Create the new tables. If an unknown module has already created one, replace that.
+    let created = || in_order().filter(|(_, decision)| decision.make);
+    let is_created = |name: &str| {
+        created().any(|(_, decision)| {
             decision
                 .merged
                 .as_ref()
@@ -321,9 +326,9 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
     };
     let modules = virtual_tables(&schemas.theirs)
         .into_values()
-        .filter(|module| !module.known && is_made(&module.table.name));
+        .filter(|module| !module.known && is_created(&module.table.name));
     let created_by_modules: Vec<_> = modules.flat_map(|module| module.storage).collect();
-    for (_, decision) in made().filter(|(lineage, _)| !lineage.is_shadow()) {
+    for (_, decision) in created().filter(|(lineage, _)| !lineage.is_shadow()) {
         let Some(MergedTable { table, .. }) = &decision.merged else {
             continue;
         };
@@ -340,6 +345,7 @@ fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan:
         }
         plan.push("table", &table.name, in_main(&table.sql));
     }
+
     for (lineage, merged, temporary) in &moves {
         copy(lineage, merged, temporary, plan);
     }
@@ -350,10 +356,10 @@ fn moved_by_copy(table: &Table, temporary: &str) -> Vec<String> {
     let columns = column_list(table.changeset_columns().map(|(_, column)| &column.name));
     let name = quote_identifier(&table.name);
     let temporary = quote_identifier(temporary);
-    let rowid = rowid_name([table])
-        .filter(|_| !table.without_rowid)
-        .map(|name| format!("{name}, "))
-        .unwrap_or_default();
+    let rowid = match rowid_name([table]) {
+        Some(rowid) if !table.without_rowid => format!("{rowid}, "),
+        _ => String::new(),
+    };
     vec![
         format!("CREATE TABLE main.{temporary} AS SELECT {columns} FROM main.{name} WHERE 0"),
         format!(
@@ -365,11 +371,13 @@ fn moved_by_copy(table: &Table, temporary: &str) -> Vec<String> {
 
 /// Plans the copy of our rows into a rebuilt table, as SQLite's manual describes for ALTER TABLE.
 fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut MergePlan) {
-    let (Some(ours), new, temporary) = (&lineage.ours, &merged.table, quote_identifier(temporary))
-    else {
+    let Some(ours) = &lineage.ours else {
         return;
     };
     let old = &ours.table;
+    let new = &merged.table;
+    let temporary = quote_identifier(temporary);
+
     let mut to = Vec::new();
     let mut from = Vec::new();
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
@@ -378,23 +386,26 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
             from.push(quote_identifier(&old.columns[*before].name));
         }
     }
-    let rowid =
-        rowid_name([&**old, new]).filter(|_| !new.without_rowid && new.rowid_alias.is_none());
-    to.extend(rowid.map(str::to_owned));
-    from.extend(rowid.map(str::to_owned));
+    if !new.without_rowid
+        && new.rowid_alias.is_none()
+        && let Some(rowid) = rowid_name([&**old, new])
+    {
+        to.push(rowid.to_owned());
+        from.push(rowid.to_owned());
+    }
     debug_assert!(matches!(
         new.kind,
         TableKind::Ordinary | TableKind::Shadow { .. }
     ));
+
     let name = quote_identifier(&new.name);
     let to = to.join(", ");
     let from = from.join(", ");
     let sql = format!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{temporary}");
-    let name = new.name.clone();
     plan.statements.push(Statement {
         sql,
         kind: "table",
-        name: name.clone(),
+        name: new.name.clone(),
         fills: true,
         otherwise: Vec::new(),
     });

@@ -64,24 +64,31 @@ pub(crate) struct Decision {
 }
 
 impl Decision {
-    /// Returns true if values of `ours` are discarded, or its rows cannot be copied to the new table.
+    /// Returns true if values of `ours` are discarded, or its rows cannot be copied to the new
+    /// table.
     pub(crate) fn overwrites(&self, ours: &Table) -> bool {
-        self.drop
-            || self.merged.as_ref().filter(|_| self.make).is_some_and(
-                |MergedTable {
-                     table, from_ours, ..
-                 }| {
-                    let mut added = table
-                        .changeset_columns()
-                        .filter(|(n, _)| from_ours[*n].is_none());
-                    added.any(|(_, column)| column.not_null && column.default_sql.is_none())
-                        || ours
-                            .changeset_columns()
-                            .any(|(n, _)| !from_ours.contains(&Some(n)))
-                },
-            )
+        if self.drop {
+            return true;
+        }
+        if !self.make {
+            return false;
+        }
+        let Some(MergedTable {
+            table, from_ours, ..
+        }) = &self.merged
+        else {
+            return false;
+        };
+        let adds_required_column = table.changeset_columns().any(|(n, column)| {
+            from_ours[n].is_none() && column.not_null && column.default_sql.is_none()
+        });
+        let drops_column = ours
+            .changeset_columns()
+            .any(|(n, _)| !from_ours.contains(&Some(n)));
+        adds_required_column || drops_column
     }
 
+    /// Keeps our table as it is.
     pub(crate) fn ours(lineage: &Lineage) -> Decision {
         let merged = lineage.ours.as_ref().map(|ours| MergedTable {
             table: ours.table.clone(),
@@ -97,6 +104,7 @@ impl Decision {
         }
     }
 
+    /// Replaces our table with theirs, or drops it if they have none.
     pub(crate) fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
         let merged = lineage.theirs.as_ref().map(|theirs| MergedTable {
             table: theirs.table.clone(),
@@ -112,6 +120,7 @@ impl Decision {
         }
     }
 
+    /// Refills the table with their rows, and replays our changes on it.
     fn theirs_and_ours(lineage: &Lineage, merged: MergedTable) -> Decision {
         Decision {
             merged: Some(merged),
@@ -119,6 +128,7 @@ impl Decision {
         }
     }
 
+    /// Applies their changes to our rows. With `make`, the table is rebuilt first.
     fn both(merged: MergedTable, make: bool) -> Decision {
         Decision {
             drop: false,
@@ -134,6 +144,7 @@ pub(crate) fn is_virtual(table: &Table) -> bool {
     matches!(table.kind, TableKind::Virtual { .. })
 }
 
+/// Returns the mapping of a table's columns to themselves.
 pub(crate) fn identity(table: &Table) -> Vec<Option<usize>> {
     (0..table.columns.len()).map(Some).collect()
 }
@@ -162,20 +173,16 @@ pub(crate) fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
     edited
 }
 
+/// Returns true if a side has changed the table's rows or its definition.
 fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>) -> bool {
     match (&lineage.base, side) {
         (None, side) => side.is_some(),
-        (
-            Some(base),
-            Some(SideTable {
-                table,
-                columns: Some(_),
-            }),
-        ) => {
+        (Some(base), Some(SideTable { table, columns })) if columns.is_some() => {
             edited.contains(&table.name.to_ascii_lowercase())
                 || table.name != base.name
                 || table.sql != base.sql
         }
+        // The side has dropped or replaced the table.
         (Some(_), _) => true,
     }
 }
@@ -185,7 +192,8 @@ fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>
 pub(crate) fn decide(
     lineages: &[Lineage],
     edited: &Edited,
-    (policy, has_their_order): (Policy, bool),
+    policy: Policy,
+    has_their_order: bool,
     is_theirs_first: &dyn Fn(&MergedTable) -> bool,
     encoding: Encoding,
     conflicts: &mut Vec<Conflict>,
@@ -197,62 +205,79 @@ pub(crate) fn decide(
         .map(|table| table.name.to_ascii_lowercase())
         .collect();
     for lineage in lineages {
-        let ours = lineage.ours.as_ref();
-        let theirs = lineage.theirs.as_ref();
-        let here = changed(lineage, ours, &edited.here);
-        let there = changed(lineage, theirs, &edited.there);
-        let decided = match (here, there) {
-            (_, false) => Ok(Decision::ours(lineage)),
-            (false, true) => Ok(taken_over(lineage)),
-            // A reset may have dropped a log of Maniac's own, to which the other side has added.
-            (true, true) if is_own_log(lineage) && theirs.is_none() => Ok(Decision::ours(lineage)),
-            (true, true) if is_own_log(lineage) && ours.is_none() => {
-                Ok(Decision::theirs(lineage, RowsFrom::Theirs))
+        match decide_table(lineage, edited, policy, has_their_order, encoding) {
+            Ok(decision) => decisions.push(decision),
+            Err(reason) => {
+                // A shadow table needs no report if the conflict of its virtual table covers it.
+                let has_owner = lineage.owner().is_some_and(|owner| owners.contains(&owner));
+                if !has_owner || same_rows(lineage) {
+                    conflicts.push(Conflict {
+                        omits_change_of: policy.loser().filter(|side| is_redefined(lineage, *side)),
+                        ..conflict(lineage, reason, policy)
+                    });
+                }
+                decisions.push(resolve(lineage, policy));
             }
-            // `upgrade` reports a conflict if the two lists of migrations differ.
-            (true, true)
-                if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) =>
-            {
-                Ok(match policy {
-                    Policy::Ours => Decision::ours(lineage),
-                    Policy::Abort if edited.has_equal_migrations => Decision::ours(lineage),
-                    Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),
-                })
-            }
-            (true, true) => both(lineage, encoding, has_their_order)
-                .and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision)),
-        };
-        decisions.push(decided.unwrap_or_else(|reason| {
-            // A shadow table needs no report if the conflict of its virtual table covers it.
-            if !lineage.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(lineage) {
-                conflicts.push(Conflict {
-                    omits_change_of: policy.loser().filter(|side| is_redefined(lineage, *side)),
-                    ..conflict(lineage, reason, policy)
-                });
-            }
-            resolve(lineage, policy)
-        }));
+        }
     }
+
+    // Some tables that would be rebuilt with our rows must start from theirs instead.
     for (lineage, decision) in lineages.iter().zip(&mut decisions) {
-        let Decision {
-            drop: false,
-            make: true,
-            rows: RowsFrom::Both,
-            resolved,
-            merged: Some(merged),
-        } = &decision
-        else {
-            continue;
-        };
-        if is_theirs_first(merged) {
+        let copies_our_rows = decision.make && !decision.drop && decision.rows == RowsFrom::Both;
+        if copies_our_rows
+            && let Some(merged) = &decision.merged
+            && is_theirs_first(merged)
+        {
             *decision = Decision {
-                resolved: *resolved,
+                resolved: decision.resolved,
                 ..Decision::theirs_and_ours(lineage, merged.clone())
             };
         }
     }
+
     shadows(lineages, &mut decisions);
     decisions
+}
+
+/// Decides the outcome for one table. The error describes a conflict.
+fn decide_table(
+    lineage: &Lineage,
+    edited: &Edited,
+    policy: Policy,
+    has_their_order: bool,
+    encoding: Encoding,
+) -> Result<Decision, String> {
+    if !changed(lineage, lineage.theirs(), &edited.there) {
+        return Ok(Decision::ours(lineage));
+    }
+    if !changed(lineage, lineage.ours(), &edited.here) {
+        return Ok(taken_over(lineage));
+    }
+
+    // A reset may have dropped a log of Maniac's own, to which the other side has added. The side
+    // that still has the log wins.
+    if is_own_log(lineage) {
+        if lineage.theirs.is_none() {
+            return Ok(Decision::ours(lineage));
+        }
+        if lineage.ours.is_none() {
+            return Ok(Decision::theirs(lineage, RowsFrom::Theirs));
+        }
+    }
+
+    // A migration tool's table is taken whole from one side. `upgrade` reports a conflict if the
+    // two lists of migrations differ.
+    if !edited.is_undo && lineage.tables().all(|table| is_bookkeeping(table)) {
+        return Ok(match policy {
+            Policy::Ours => Decision::ours(lineage),
+            Policy::Abort if edited.has_equal_migrations => Decision::ours(lineage),
+            Policy::Abort | Policy::Theirs => Decision::theirs(lineage, RowsFrom::Theirs),
+        });
+    }
+
+    let decision = both(lineage, encoding, has_their_order)?;
+    check_dropped_columns(lineage, edited)?;
+    Ok(decision)
 }
 
 /// Returns true for the tables in which Maniac records changed ids and resolved conflicts.
@@ -277,7 +302,7 @@ fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), Strin
     let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else {
         return Ok(());
     };
-    // With equal definitions, the columns are merged by their names.
+    // With equal definitions, the columns are merged by their names, so none is lost.
     if same_statement(&ours.table.sql, &theirs.table.sql) {
         return Ok(());
     }
@@ -293,18 +318,24 @@ fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), Strin
             "dropped on this branch, written on the other",
         ),
     ];
-    let reasons = sides.into_iter().filter_map(|(names, dropper, what)| {
+    let mut reasons = Vec::new();
+    for (names, dropper, what) in sides {
+        let Some(names) = names else {
+            continue;
+        };
         let has_added = dropper.columns.iter().flatten().any(Option::is_none);
         let hint = if has_added {
             " (if it was renamed, give that in the third argument of maniac_merge, or with --rename)"
         } else {
             ""
         };
-        Some(format!("column {} {what}{hint}", names?))
-    });
-    reasons
-        .reduce(|one, other| format!("{one}; {other}"))
-        .map_or(Ok(()), Err)
+        reasons.push(format!("column {names} {what}{hint}"));
+    }
+    if reasons.is_empty() {
+        Ok(())
+    } else {
+        Err(reasons.join("; "))
+    }
 }
 
 /// Returns the merged names of the tables that get a definition other than the preferred side's.
@@ -313,27 +344,29 @@ pub(crate) fn redefined_by_loser(
     decisions: &[Decision],
     policy: Policy,
 ) -> Vec<String> {
-    let redefined = |(lineage, decision): (&Lineage, &Decision)| {
+    let mut names = Vec::new();
+    for (lineage, decision) in lineages.iter().zip(decisions) {
         let winner = match policy {
-            Policy::Abort => return None,
-            Policy::Ours => lineage.ours.as_ref()?,
-            Policy::Theirs => lineage.theirs.as_ref()?,
+            Policy::Abort => None,
+            Policy::Ours => lineage.ours(),
+            Policy::Theirs => lineage.theirs(),
         };
-        let merged = &decision.merged.as_ref()?.table;
-        (!same_statement(&merged.sql, &winner.table.sql)).then(|| merged.name.clone())
-    };
-    lineages
-        .iter()
-        .zip(decisions)
-        .filter_map(redefined)
-        .collect()
+        if let Some(winner) = winner
+            && let Some(merged) = &decision.merged
+            && !same_statement(&merged.table.sql, &winner.table.sql)
+        {
+            names.push(merged.table.name.clone());
+        }
+    }
+    names
 }
 
 /// Decides the outcome for a table that only their side changed.
 fn taken_over(lineage: &Lineage) -> Decision {
     match (&lineage.ours, &lineage.theirs) {
         (Some(ours), Some(theirs)) if same_rows(lineage) => {
-            // A rename changes the SQL text of a shadow table, but not its definition.
+            // A rename changes the SQL text of a shadow table, but not its definition, so ours
+            // is kept.
             if ours.table.sql == theirs.table.sql || lineage.is_shadow() {
                 return Decision::both(kept_shape(ours, theirs), false);
             }
@@ -344,7 +377,8 @@ fn taken_over(lineage: &Lineage) -> Decision {
             if copied {
                 return Decision::both(their_shape(ours, theirs), true);
             }
-            // Our rows may violate their definition until their changes are applied.
+            // Our rows may violate their definition until their changes are applied, so take their
+            // rows whole.
             Decision::theirs(lineage, RowsFrom::Theirs)
         }
         _ => Decision::theirs(lineage, RowsFrom::Changes),
@@ -354,17 +388,13 @@ fn taken_over(lineage: &Lineage) -> Decision {
 /// Returns true if both sides still have the ancestor's table with its key. A virtual table must
 /// also have the same definition on both sides.
 fn same_rows(lineage: &Lineage) -> bool {
-    let text = |side: &Option<SideTable>| side.as_ref().map(|present| present.table.sql.clone());
-    if lineage.is_virtual()
-        && !matches!((text(&lineage.ours), text(&lineage.theirs)), (Some(ours), Some(theirs)) if same_statement(&ours, &theirs))
-    {
+    let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else {
+        return false;
+    };
+    if lineage.is_virtual() && !same_statement(&ours.table.sql, &theirs.table.sql) {
         return false;
     }
-    let same = |side: &Option<SideTable>| {
-        side.as_ref()
-            .is_some_and(|present| present.columns.is_some())
-    };
-    lineage.base.is_some() && same(&lineage.ours) && same(&lineage.theirs)
+    lineage.base.is_some() && ours.columns.is_some() && theirs.columns.is_some()
 }
 
 /// Decides the outcome for a table that both sides changed. The error describes the conflict.
@@ -382,16 +412,17 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     };
     let alike = same_statement(&ours.table.sql, &theirs.table.sql);
     if !same_rows(lineage) {
-        return match (&lineage.base, alike) {
-            (_, true) if ours.columns.is_none() && theirs.columns.is_none() => {
-                Ok(Decision::both(side_by_side(ours), false))
-            }
-            (None, _) => Err("created differently on both branches".into()),
-            (Some(_), _) if lineage.is_virtual() => {
-                Err("changed on both branches, and its definition on one".into())
-            }
-            (Some(_), _) => Err("changed on both branches, and its key on one".into()),
+        if alike && ours.columns.is_none() && theirs.columns.is_none() {
+            return Ok(Decision::both(side_by_side(ours), false));
+        }
+        let reason = if lineage.base.is_none() {
+            "created differently on both branches"
+        } else if lineage.is_virtual() {
+            "changed on both branches, and its definition on one"
+        } else {
+            "changed on both branches, and its key on one"
         };
+        return Err(reason.into());
     }
     let Some(base) = &lineage.base else {
         return Ok(Decision::ours(lineage));
@@ -399,6 +430,8 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     if alike {
         return Ok(Decision::both(side_by_side(ours), false));
     }
+
+    // If only one side has changed the definition, take that side's.
     let here = &ours.table.sql;
     let there = &theirs.table.sql;
     if *there == base.sql
@@ -413,6 +446,8 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     if lineage.is_virtual() {
         return Err("changed differently on both branches".into());
     }
+
+    // Both have, so merge the two definitions.
     let mut merged = columns::merge(base, ours, theirs, encoding)?;
     if has_their_order {
         let MergedTable {
@@ -448,6 +483,7 @@ fn side_by_side(ours: &SideTable) -> MergedTable {
     }
 }
 
+/// Returns our definition as the merged one.
 fn kept_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
     MergedTable {
         table: ours.table.clone(),
@@ -456,6 +492,7 @@ fn kept_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
     }
 }
 
+/// Returns their definition as the merged one.
 fn their_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
     MergedTable {
         table: theirs.table.clone(),
@@ -470,10 +507,11 @@ fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
         return vec![None; one.table.columns.len()];
     };
     one.iter()
-        .map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base))))
+        .map(|base| base.and_then(|base| other.iter().position(|origin| *origin == Some(base))))
         .collect()
 }
 
+/// Returns a conflict about a table, with its three definitions.
 pub(crate) fn conflict(lineage: &Lineage, reason: String, policy: Policy) -> Conflict {
     let sql =
         |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
@@ -492,7 +530,7 @@ fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
     let decision = match (policy, &lineage.ours, &lineage.theirs) {
         (Policy::Theirs, Some(ours), Some(theirs)) if same_rows(lineage) => {
             let merged = their_shape(ours, theirs);
-            // Only their rows have the values of a column that we dropped.
+            // Only their rows have the values of a column that we dropped, so start from those.
             let lost = |(n, base): (usize, &Option<usize>)| {
                 base.is_some() && merged.from_ours[n].is_none()
             };
@@ -518,12 +556,11 @@ fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
 fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
     let mut owners: HashMap<String, Decision> = HashMap::new();
     for (lineage, decision) in lineages.iter().zip(&*decisions) {
-        if lineage.is_virtual() && (decision.drop || decision.make || decision.resolved) {
-            owners.extend(
-                lineage
-                    .lowercase_name()
-                    .map(|name| (name, decision.clone())),
-            );
+        if lineage.is_virtual()
+            && (decision.drop || decision.make || decision.resolved)
+            && let Some(name) = lineage.lowercase_name()
+        {
+            owners.insert(name, decision.clone());
         }
     }
     for (lineage, decision) in lineages.iter().zip(decisions) {

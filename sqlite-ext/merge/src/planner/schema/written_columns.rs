@@ -26,16 +26,16 @@ impl WrittenColumns {
             written: HashMap::new(),
             deleted: HashSet::new(),
         };
-        changes
-            .pieces()
-            .try_for_each(|piece| columns.add(&changes.read(piece)?, schema))?;
+        for piece in changes.pieces() {
+            columns.add(&changes.read(piece)?, schema)?;
+        }
         Ok(columns)
     }
 
     fn add(&mut self, changeset: &[u8], schema: &Schema) -> Result<()> {
         let WrittenColumns { written, deleted } = self;
-        // For each field of the current table but the rowid: its column and default.
         let mut writes = None;
+        // For each field of the current table: its column and default, or `None` for the rowid.
         let mut columns = Vec::new();
         let mut name = "";
         for item in Reader::new(changeset) {
@@ -63,16 +63,20 @@ impl WrittenColumns {
                     if change.op == Op::Delete && !columns.is_empty() && !deleted.contains(name) {
                         deleted.insert(name.to_owned());
                     }
-                    for (field, slot) in
-                        change.new.iter().flat_map(|new| new.fields()).zip(&columns)
-                    {
-                        if let (Some((column, default)), Some(writes)) = (slot, &mut writes)
-                            && field.is_defined()
-                            && (change.op == Op::Update
-                                || (!field.is_null() && field.bytes() != &default[..]))
-                        {
-                            *writes.entry(*column).or_default() +=
-                                u64::from(change.op == Op::Update);
+                    let (Some(new), Some(writes)) = (change.new, &mut writes) else {
+                        continue;
+                    };
+                    for (field, slot) in new.fields().zip(&columns) {
+                        let Some((column, default)) = slot else {
+                            continue;
+                        };
+                        if !field.is_defined() {
+                            continue;
+                        }
+                        if change.op == Op::Update {
+                            *writes.entry(*column).or_default() += 1;
+                        } else if !field.is_null() && field.bytes() != &default[..] {
+                            writes.entry(*column).or_default();
                         }
                     }
                 }

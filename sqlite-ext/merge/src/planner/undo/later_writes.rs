@@ -24,13 +24,20 @@ use crate::schema_cache::schema_of;
 use crate::spool::defined;
 use crate::spool::{Spool, each};
 
+/// The last update of one column of a row.
+pub(crate) struct ColumnWrite {
+    pub column: String,
+    pub version: Version,
+    pub value: Value<'static>,
+}
+
 /// The last version that has written a row in each way.
 #[derive(Default)]
 pub(crate) struct Writes {
     pub inserted: Option<Version>,
     pub deleted: Option<Version>,
     /// The updated columns with their last values, the most recent one last.
-    pub updated: Vec<(String, Version, Value<'static>)>,
+    pub updated: Vec<ColumnWrite>,
     /// The values of the last write, as JSON.
     pub newest: Option<String>,
     /// The last version that has changed each field by an amount, which is spelled in SQL.
@@ -39,7 +46,8 @@ pub(crate) struct Writes {
 
 /// The later writes to the rows that an undo may change.
 pub(crate) struct LaterWrites {
-    wanted: KeyFilter,
+    /// The rows that the undo changes or refers to. Writes to other rows are skipped.
+    relevant: KeyFilter,
     pub rows: HashMap<RowId, Writes>,
     pub reused: ReusedKeys,
     /// The names that renamed tables have in the undo's changes.
@@ -55,7 +63,8 @@ pub(crate) struct LaterWrites {
 
 impl LaterWrites {
     /// Reads the writes from the base to our side, for an undo's changes and increments. They come
-    /// from the log if the scope asks for that and it is retained, and otherwise from the net changes.
+    /// from the log if the scope asks for that and it is retained, and otherwise from the net
+    /// changes.
     pub(crate) fn read(
         diff: &Diff<'_>,
         increments: &Spool,
@@ -72,9 +81,10 @@ impl LaterWrites {
         if base.version() == ours.version() {
             return Ok(None);
         }
+
         let mut writes = LaterWrites {
             repetition: None,
-            wanted: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
+            relevant: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
             rows: HashMap::new(),
             reused: ReusedKeys::new(theirs, &schemas.theirs, rules)?,
             aliases: HashMap::new(),
@@ -89,21 +99,22 @@ impl LaterWrites {
         }
         for spool in [changes, increments] {
             spool.for_each(&mut |header, change| {
-                writes.wanted.insert(&(header.name, change.key(&header)));
+                writes.relevant.insert(&(header.name, change.key(&header)));
                 for parent in writes.reused.parents(&header, &change) {
-                    writes.wanted.insert(&parent);
+                    writes.relevant.insert(&parent);
                 }
             })?;
         }
+
         writes.follow_renames(&schemas.theirs, &schemas.base);
         if scope.is_revert && scope.table.is_some() {
-            // The reverted versions may have deleted a parent row that is not selected.
-            writes.add_all(
-                &recent_changes(theirs.original(), base)?.0,
-                &schemas.base,
-                base.version(),
-            )?;
+            // The reverted versions may have deleted a parent row that is not selected, so read
+            // them for their reused keys too.
+            let (reverted, _) = recent_changes(theirs.original(), base)?;
+            writes.add_all(&reverted, &schemas.base, base.version())?;
         }
+
+        // The log is always read for the reused keys, which the net changes do not show.
         writes.records_writes = scope.checks_each_version;
         let is_logged = writes.add_log(base, ours)?;
         if !is_logged {
@@ -119,6 +130,7 @@ impl LaterWrites {
         Ok(Some(writes))
     }
 
+    /// Updates `aliases` for a change of the schema.
     fn follow_renames(&mut self, before: &Schema, after: &Schema) {
         let pairs = match_tables(before, after)
             .into_iter()
@@ -133,12 +145,13 @@ impl LaterWrites {
     }
 
     fn add_all(&mut self, changes: &Spool, schema: &Schema, version: Version) -> Result<()> {
-        changes
-            .pieces()
-            .try_for_each(|piece| self.add(&changes.read(piece)?, schema, version))
+        for piece in changes.pieces() {
+            self.add(&changes.read(piece)?, schema, version)?;
+        }
+        Ok(())
     }
 
-    /// Returns false if the log is pruned.
+    /// Reads the logged writes from `base` to `ours`. Returns false if the log is pruned.
     fn add_log(&mut self, base: &Snapshot, ours: &Snapshot) -> Result<bool> {
         let store = ours.store();
         let branch = ours.branch();
@@ -156,13 +169,16 @@ impl LaterWrites {
                 self.add(&entry.changeset, &schema, entry.version)?;
                 continue;
             }
+
+            // The entry does not list all its changes, so compare its two versions.
             let before = store.snapshot(branch, entry.base)?;
             let after = store.snapshot(branch, entry.version)?;
             let previous = std::mem::replace(&mut schema, schema_of(&after)?);
             self.follow_renames(&previous, &schema);
-            difference_in_pieces(&before, &after)?
-                .1
-                .try_for_each(|piece| self.add(&piece?, &schema, entry.version))?;
+            let (_, pieces) = difference_in_pieces(&before, &after)?;
+            for piece in pieces {
+                self.add(&piece?, &schema, entry.version)?;
+            }
         }
         Ok(true)
     }
@@ -173,15 +189,11 @@ impl LaterWrites {
                 repetition.add(&self.reused, schema, &header, &change, version);
             }
             let key = change.key(&header);
-            // A table that is rebuilt in several transactions gets its old name by a rename.
-            for name in self
-                .aliases
-                .get(header.name)
-                .map(String::as_str)
-                .into_iter()
-                .chain([header.name])
-            {
-                if !self.wanted.may_contain(&(name, &key)) {
+            // A table that is rebuilt in several transactions gets its old name by a rename, so a
+            // change counts under both the alias and the current name.
+            let alias = self.aliases.get(header.name).map(String::as_str);
+            for name in [alias, Some(header.name)].into_iter().flatten() {
+                if !self.relevant.may_contain(&(name, &key)) {
                     continue;
                 }
                 let id = (name.to_owned(), key.clone());
@@ -191,7 +203,8 @@ impl LaterWrites {
                 }
                 let writes = self.rows.entry(id).or_default();
                 let names = columns(schema, &header);
-                if let (Some(old), Some(new), true) = (change.old, change.new, self.records_amounts)
+                if self.records_amounts
+                    && let (Some(old), Some(new)) = (change.old, change.new)
                 {
                     let amounts = old
                         .fields()
@@ -207,10 +220,12 @@ impl LaterWrites {
                     Op::Delete => writes.deleted = Some(version),
                     Op::Update => {
                         for (n, value) in change.new.into_iter().flat_map(defined) {
-                            writes.updated.retain(|(known, ..)| *known != names[n]);
-                            writes
-                                .updated
-                                .push((names[n].clone(), version, value.into_owned()));
+                            writes.updated.retain(|write| write.column != names[n]);
+                            writes.updated.push(ColumnWrite {
+                                column: names[n].clone(),
+                                version,
+                                value: value.into_owned(),
+                            });
                         }
                     }
                 }

@@ -7,7 +7,7 @@ use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{JsonObject, columns, row};
 use maniac_sqlite_format::{Collation, TableKind};
 
-use super::later_writes::{LaterWrites, Writes, spelled};
+use super::later_writes::{ColumnWrite, LaterWrites, Writes, spelled};
 use crate::column_names::is_named_as_counter;
 use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
@@ -17,6 +17,7 @@ use crate::number::Number;
 use crate::planner::diff::Schemas;
 use crate::planner::key::integer_key;
 use crate::planner::plan::{MergePlan, Omitted};
+use crate::planner::rows::reused_keys::RowId;
 use crate::planner::rows::shape::bytes;
 use crate::planner::rows::values::winner;
 use crate::spool::Spool;
@@ -35,44 +36,60 @@ pub(crate) struct Overlap<'o> {
     pub plan: &'o mut MergePlan,
 }
 
+/// A field that the undo restores, and that a later version has written too.
+struct RewrittenField<'w> {
+    /// The index in the change's records.
+    index: usize,
+    write: &'w ColumnWrite,
+}
+
 impl Overlap<'_> {
     /// Removes the values that lose to later ones from `changes` and from the plan's increments.
     pub(crate) fn resolve(mut self, changes: &mut Spool) -> Result<()> {
         let later = self.later;
-        let mut has_rows = false;
+        let mut restores_rows = false;
+        // For each increment that a later version has made too, that version.
         let mut repeated = Vec::new();
         let increments = self.plan.increments.rows();
         if !later.rows.is_empty() || !later.reused.is_empty() {
             *changes = changes.rewritten(&mut |out, header, change| {
-                has_rows |= self.change(out, &header, &change)
+                restores_rows |= self.change(out, &header, &change)
             })?;
-            self.plan.increments = std::mem::take(&mut self.plan.increments).rewritten(
-                &mut |out, header, change| {
-                    let writes = later
-                        .rows
-                        .get(&(header.name.to_owned(), change.key(&header)));
-                    let mut amounts = change.new.into_iter().flat_map(|new| spelled(new.values()));
-                    repeated
-                        .extend(amounts.find_map(|amount| writes?.amounts.get(&amount).copied()));
-                    if !self.whole_row(out, &header, &change) {
-                        out.push(&header, &change);
-                    }
-                },
-            )?;
+            let increments = std::mem::take(&mut self.plan.increments);
+            self.plan.increments = increments.rewritten(&mut |out, header, change| {
+                let id = (header.name.to_owned(), change.key(&header));
+                if let Some(writes) = later.rows.get(&id)
+                    && let Some(new) = change.new
+                    && let Some(version) =
+                        spelled(new.values()).find_map(|amount| writes.amounts.get(&amount))
+                {
+                    repeated.push(*version);
+                }
+                if !self.whole_row(out, &header, &change) {
+                    out.push(&header, &change);
+                }
+            })?;
         }
-        let repeated = repeated
-            .last()
-            .copied()
-            .filter(|_| !has_rows && 2 * repeated.len() > increments);
-        self.plan.refusals.extend(repeated.or(later.earlier_undo()).map(|version| {
-            let reason =
-                format!("version {version} has made such changes already. If that was no undo, add --force or 'force'");
-            Conflict::of_undo(reason)
-        }));
+
+        // If no row is left to restore and most increments were made already, this is probably a
+        // second run of the same undo.
+        let is_repetition = !restores_rows && 2 * repeated.len() > increments;
+        let earlier_run = if is_repetition {
+            repeated.last().copied()
+        } else {
+            None
+        };
+        if let Some(version) = earlier_run.or(later.earlier_undo()) {
+            let reason = format!(
+                "version {version} has made such changes already. If that was no undo, add --force or 'force'"
+            );
+            self.plan.refusals.push(Conflict::of_undo(reason));
+        }
         Ok(())
     }
 
-    /// Writes what remains of a change. Returns true if it is of an ordinary row, and has no overlap.
+    /// Writes what remains of a change. Returns true if it is of an ordinary row, and has no
+    /// overlap.
     fn change(&mut self, out: &mut Spool, header: &TableHeader<'_>, change: &Change<'_>) -> bool {
         let is_ordinary = self
             .schemas
@@ -106,6 +123,7 @@ impl Overlap<'_> {
         }
     }
 
+    /// Notes that a part of a table's changes is left out, and with `id`, that row as a whole.
     fn omit(&mut self, header: &TableHeader<'_>, id: Option<i64>) {
         self.omitted
             .rows
@@ -122,63 +140,71 @@ impl Overlap<'_> {
         change: &Change<'_>,
     ) -> bool {
         let id = (header.name.to_owned(), change.key(header));
-        let reused = &self.later.reused;
         let has_ids = self
             .schemas
             .theirs
             .table(header.name)
             .is_some_and(|table| table.rowid_alias.is_some());
-        let replaced = reused
-            .reused_by(&id)
-            .filter(|_| has_ids && change.op != Op::Insert);
-        let replaced = replaced.map(|version| {
-            (
-                Kind::Both,
-                format!("its key was used again by version {version}"),
-            )
-        });
-        let misdirected = replaced.or_else(|| {
-            reused.parents(header, change).find_map(|parent| {
-                let version = reused.reused_by(&parent)?;
-                Some((
-                    Kind::ForeignKey,
-                    format!(
-                        "its parent's id in {} was used again by version {version}",
-                        parent.0
-                    ),
-                ))
-            })
-        });
-        let misdirected =
-            misdirected.map(|(kind, reason)| self.conflict(kind, header, change, reason));
+        let misdirected = self.misdirected(&id, has_ids, header, change);
         let is_misdirected = misdirected.is_some();
         let Some(conflict) =
             misdirected.or_else(|| self.row_conflict(self.later.rows.get(&id)?, header, change))
         else {
             return false;
         };
-        // The merge of rows resolves a taken key itself, and checks the rows that refer to it.
+
+        // The merge of rows resolves a taken key itself, and checks the rows that refer to it. So
+        // such an insert is kept under every policy.
         let is_taken = change.op == Op::Insert && conflict.current.is_some();
-        self.plan.reused_ids.extend(
-            integer_key(header, change)
-                .filter(|_| is_taken && has_ids)
-                .map(|key| (id.0, key)),
-        );
+        if is_taken
+            && has_ids
+            && let Some(key) = integer_key(header, change)
+        {
+            self.plan.reused_ids.push((header.name.to_owned(), key));
+        }
         if self.policy == Policy::Ours && !is_taken {
             self.omit(header, integer_key(header, change));
         } else {
             out.push(header, change);
         }
-        // No policy writes to another row, or gives a child to one.
+
+        // No policy may write to another row, or give a child to one, so 'theirs' is refused.
         if is_misdirected && self.policy == Policy::Theirs {
-            &mut self.plan.refusals
+            self.plan.refusals.push(conflict);
         } else {
-            &mut self.plan.conflicts
+            self.plan.conflicts.push(conflict);
         }
-        .push(conflict);
         true
     }
 
+    /// Returns a conflict if the id of the change's row, or of its parent, means another row now.
+    fn misdirected(
+        &self,
+        id: &RowId,
+        has_ids: bool,
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+    ) -> Option<Conflict> {
+        let reused = &self.later.reused;
+        if has_ids
+            && change.op != Op::Insert
+            && let Some(version) = reused.reused_by(id)
+        {
+            let reason = format!("its key was used again by version {version}");
+            return Some(self.conflict(Kind::Both, header, change, reason));
+        }
+        for parent in reused.parents(header, change) {
+            if let Some(version) = reused.reused_by(&parent) {
+                let (table, _) = parent;
+                let reason =
+                    format!("its parent's id in {table} was used again by version {version}");
+                return Some(self.conflict(Kind::ForeignKey, header, change, reason));
+            }
+        }
+        None
+    }
+
+    /// Returns a conflict if later writes have inserted, deleted or changed the row as a whole.
     fn row_conflict(
         &self,
         writes: &Writes,
@@ -187,19 +213,19 @@ impl Overlap<'_> {
     ) -> Option<Conflict> {
         let target = Target::of(header);
         let names = columns(&self.schemas.theirs, header);
-        let table = self.schemas.base.table(target.table).or(self
-            .schemas
-            .theirs
-            .table(target.table)
-            .filter(|_| change.op == Op::Insert))?;
+        let table = match self.schemas.base.table(target.table) {
+            Some(table) => table,
+            None if change.op == Op::Insert => self.schemas.theirs.table(target.table)?,
+            None => return None,
+        };
         let reason = match (change.op, writes.inserted, writes.deleted) {
-            // An unrelated row has had the id for a while.
+            // An unrelated row has had the id for a while, but the id is free again.
             (Op::Insert, ..) if table.rowid_alias.is_some() && writes.newest.is_none() => {
                 return None;
             }
             (_, Some(version), _) => format!("its key was used again by version {version}"),
             (op, None, Some(version)) => {
-                // A restored column needs no value for a deleted row.
+                // A restored column needs no value for a deleted row, so that is no conflict.
                 let mut written = change
                     .new
                     .into_iter()
@@ -207,12 +233,15 @@ impl Overlap<'_> {
                     .map(|(n, _)| &names[n]);
                 let is_kept = op != Op::Update
                     || written.any(|name| table.columns.iter().any(|column| column.name == *name));
-                is_kept.then(|| format!("deleted by version {version}"))?
+                if !is_kept {
+                    return None;
+                }
+                format!("deleted by version {version}")
             }
             (Op::Update, None, None) => return None,
             (_, None, None) => format!(
                 "the row was changed by version {}",
-                writes.updated.last()?.1
+                writes.updated.last()?.version
             ),
         };
         let conflict = Conflict {
@@ -235,74 +264,57 @@ impl Overlap<'_> {
         };
         let table = Target::of(header).table;
         let names = columns(&self.schemas.theirs, header);
+
+        // Let the rules decide each value that was written again.
         let mut undecided = Vec::new();
         let mut superseded = Vec::new();
         let mut rules = Vec::new();
-        for (name, version, value) in &writes.updated {
-            let Some((n, restored)) = defined(new).find(|(n, _)| names[*n] == *name) else {
+        for write in &writes.updated {
+            let ColumnWrite { column, value, .. } = write;
+            let Some((index, restored)) = defined(new).find(|(n, _)| names[*n] == *column) else {
                 continue;
             };
-            match self
-                .plan
-                .rules
-                .of_column(table, name)
-                .and_then(|rule| winner(rule, [value, &restored], &Collation::Binary))
-            {
-                Some(side) => superseded.extend((side == OURS).then_some((n, version, value))),
+            let rule = self.plan.rules.of_column(table, column);
+            match rule.and_then(|rule| winner(rule, [value, &restored], &Collation::Binary)) {
+                Some(OURS) => superseded.push(RewrittenField { index, write }),
+                Some(_) => {}
                 None => {
-                    undecided.push((n, version, value));
-                    // A mistake that has only cleared values was probably corrected by an assignment.
-                    let is_reset =
-                        !self.has_inserts && old.values().nth(n) == Some(Some(Value::Integer(0)));
-                    let is_counter =
-                        self.counters.has(table, name) || (is_named_as_counter(name) && !is_reset);
-                    rules.extend(
-                        Number::of(value)
-                            .and(Number::of(&restored))
-                            .filter(|_| is_counter)
-                            .map(|_| format!("{table}.{name}=sum")),
-                    );
+                    undecided.push(RewrittenField { index, write });
+                    // A mistake that has only cleared values was probably corrected by an
+                    // assignment, so a counter's name is then no reason to advise 'sum'.
+                    let is_reset = !self.has_inserts
+                        && old.values().nth(index) == Some(Some(Value::Integer(0)));
+                    let is_counter = self.counters.has(table, column)
+                        || (is_named_as_counter(column) && !is_reset);
+                    if is_counter && Number::of(value).is_some() && Number::of(&restored).is_some()
+                    {
+                        rules.push(format!("{table}.{column}=sum"));
+                    }
                 }
             }
         }
-        let [conflict, by_rule] = [&undecided, &superseded].map(|fields| {
-            let version = fields.last()?.1;
-            let mut current = JsonObject::default();
-            for (n, _, value) in fields.iter() {
-                current.add(&names[*n], value);
-            }
-            let names = Vec::from_iter(
-                fields
-                    .iter()
-                    .map(|(n, ..)| format!("{table}.{}", names[*n])),
-            )
-            .join(", ");
-            let reason = format!("{names} changed again by version {version}");
-            Some(Conflict {
-                current: Some(current.finish()),
-                ..self.conflict(Kind::Both, header, change, reason)
-            })
-        });
-        if conflict.is_none() && by_rule.is_none() {
+        if undecided.is_empty() && superseded.is_empty() {
             return false;
         }
-        self.plan
-            .conflicts
-            .extend(conflict.map(|conflict| Conflict { rules, ..conflict }));
-        self.plan
-            .superseded
-            .extend(by_rule.map(|conflict| Conflict {
+
+        if let Some(conflict) = self.field_conflict(header, change, &undecided) {
+            self.plan.conflicts.push(Conflict { rules, ..conflict });
+        }
+        if let Some(conflict) = self.field_conflict(header, change, &superseded) {
+            self.plan.superseded.push(Conflict {
                 resolution: Resolution::Omitted,
                 ..conflict
-            }));
-        superseded.extend(
-            undecided
-                .into_iter()
-                .filter(|_| self.policy == Policy::Ours),
-        );
+            });
+        }
+
+        // Write the update without the fields that have lost.
+        let mut lost = superseded;
+        if self.policy == Policy::Ours {
+            lost.extend(undecided);
+        }
         let rest = [old, new].map(|record| {
             let kept = |(n, field)| {
-                if superseded.iter().any(|lost| lost.0 == n) {
+                if lost.iter().any(|lost| lost.index == n) {
                     Field::UNDEFINED
                 } else {
                     field
@@ -314,8 +326,8 @@ impl Overlap<'_> {
             .each_ref()
             .map(|bytes| Record::parse(bytes, header.columns()).ok());
         let has_values = new.is_some_and(|new| defined(new).next().is_some());
-        self.omit(header, integer_key(header, change).filter(|_| !has_values));
         if has_values {
+            self.omit(header, None);
             out.push(
                 header,
                 &Change {
@@ -324,8 +336,33 @@ impl Overlap<'_> {
                     ..*change
                 },
             );
+        } else {
+            self.omit(header, integer_key(header, change));
         }
         true
+    }
+
+    /// Describes fields that were written again, or returns `None` if there are none.
+    fn field_conflict(
+        &self,
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+        fields: &[RewrittenField<'_>],
+    ) -> Option<Conflict> {
+        let version = fields.last()?.write.version;
+        let table = Target::of(header).table;
+        let mut current = JsonObject::default();
+        let mut names = Vec::new();
+        for RewrittenField { write, .. } in fields {
+            current.add(&write.column, &write.value);
+            names.push(format!("{table}.{}", write.column));
+        }
+        let names = names.join(", ");
+        let reason = format!("{names} changed again by version {version}");
+        Some(Conflict {
+            current: Some(current.finish()),
+            ..self.conflict(Kind::Both, header, change, reason)
+        })
     }
 }
 
@@ -336,7 +373,10 @@ pub(crate) fn add_conflicts(conflicts: &mut Vec<Conflict>, later: Vec<Conflict>)
     for conflict in later {
         let index = *indexes.entry(row(&conflict)).or_insert(conflicts.len());
         match conflicts.get_mut(index) {
-            Some(known) => (known.reason, known.rules) = (conflict.reason, conflict.rules),
+            Some(listed) => {
+                listed.reason = conflict.reason;
+                listed.rules = conflict.rules;
+            }
             None => conflicts.push(conflict),
         }
     }

@@ -93,6 +93,7 @@ impl Repetition {
         Ok(Some(repetition))
     }
 
+    /// Notes the tables and the unique keys of the parents that the undo restores too.
     fn read_parents(&mut self, diff: &Diff<'_>, parents: &HashSet<RowId>) -> Result<()> {
         let [.., restored] = diff.snapshots;
         let constraints = constraints::read(&to_snapshot(restored)?, restored, &Rules::default())?;
@@ -103,7 +104,9 @@ impl Repetition {
             if change.op == Op::Insert && parents.contains(&row) {
                 let unique_keys = self.unique_keys_of(&diff.schemas.theirs, &header, &change);
                 self.restored_keys.extend(unique_keys);
-                self.other_parents += usize::from(!self.repeatable.contains(header.name));
+                if !self.repeatable.contains(header.name) {
+                    self.other_parents += 1;
+                }
             }
         })
     }
@@ -128,10 +131,10 @@ impl Repetition {
             });
         } else if change.op == Op::Insert && self.parent_tables.contains(header.name) {
             let unique_keys = self.unique_keys_of(schema, header, change);
-            if !unique_keys
+            let is_restored = unique_keys
                 .iter()
-                .any(|key| self.restored_keys.contains(key))
-            {
+                .any(|key| self.restored_keys.contains(key));
+            if !is_restored {
                 self.new_parents
                     .insert((header.name.to_owned(), change.key(header)));
             }
@@ -142,11 +145,11 @@ impl Repetition {
     pub(crate) fn earlier_undo(&self) -> Option<Version> {
         let mut copies = BTreeMap::<Version, HashSet<u64>>::new();
         for row in &self.lookalikes {
-            if !row
+            let has_new_parent = row
                 .parents
                 .iter()
-                .any(|parent| self.new_parents.contains(parent))
-            {
+                .any(|parent| self.new_parents.contains(parent));
+            if !has_new_parent {
                 copies
                     .entry(row.version)
                     .or_default()

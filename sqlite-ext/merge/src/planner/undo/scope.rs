@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::Value;
-use maniac_changeset::{Change, Field, Record, Target, push_value};
+use maniac_changeset::{Change, Field, Record, TableHeader, Target, push_value};
 use maniac_diff::match_tables;
 use maniac_history::RowKey;
 use maniac_sqlite_format::{Schema, Table, TableKind};
@@ -50,6 +50,9 @@ impl Scope {
         let Some(table) = theirs.table(name).or(base.table(name)) else {
             return refuse("these versions have no such table; give the name that it had then");
         };
+
+        // A virtual table is selected with its shadow tables, and a table with its external-content
+        // indexes.
         let mut owned = vec![name.to_owned()];
         let mut indexes = Vec::new();
         for (owner, module) in [&base, &theirs]
@@ -71,27 +74,29 @@ impl Scope {
                 indexes.extend(storage);
             }
         }
-        let is_owned = |name: &str| owned.iter().any(|known| known.eq_ignore_ascii_case(name));
+        let is_owned = |name: &str| owned.iter().any(|table| table.eq_ignore_ascii_case(name));
         let mut pairs = match_tables(&base, &theirs)
             .into_iter()
             .filter_map(|pair| pair.old.zip(pair.new));
         if pairs.any(|(old, new)| is_owned(&old.name) != is_owned(&new.name)) {
             return refuse("these versions rename it, so it cannot be selected alone");
         }
+
+        // Their schema becomes the base's, with their definitions of only the selected tables.
         let mut selected = Schema::default();
-        for (schema, wanted) in [(&base, false), (&theirs, true)] {
+        for (schema, takes_owned) in [(&base, false), (&theirs, true)] {
             selected.rows.extend(
                 schema
                     .rows
                     .iter()
-                    .filter(|row| is_owned(&row.table_name) == wanted)
+                    .filter(|row| is_owned(&row.table_name) == takes_owned)
                     .cloned(),
             );
             selected.tables.extend(
                 schema
                     .tables
                     .iter()
-                    .filter(|table| is_owned(&table.name) == wanted)
+                    .filter(|table| is_owned(&table.name) == takes_owned)
                     .cloned(),
             );
         }
@@ -108,11 +113,11 @@ impl Scope {
                 "it is virtual, or these versions change its definition; select it without a key",
             );
         }
-        let key = self
-            .key
-            .as_deref()
-            .map(|key| RowKey::parse(key, table))
-            .transpose()?;
+
+        let key = match &self.key {
+            Some(key) => Some(RowKey::parse(key, table)?),
+            None => None,
+        };
         *changes = changes.rewritten(&mut |out, header, change| {
             let name = Target::of(&header).table;
             let is_selected =
@@ -127,17 +132,14 @@ impl Scope {
 
 /// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
 /// record has the amounts to add.
-pub(crate) fn take_increments(
-    Diff {
-        schemas,
-        theirs: changes,
-        snapshots: [base, ours, _],
-        ..
-    }: &mut Diff<'_>,
-    rules: &Rules,
-) -> Result<Spool> {
-    // VACUUM changes rowids, and counts as a change of the schema.
+pub(crate) fn take_increments(diff: &mut Diff<'_>, rules: &Rules) -> Result<Spool> {
+    let [base, ours, _] = diff.snapshots;
+    let schemas = &diff.schemas;
+    let changes = &mut diff.theirs;
     let mut increments = changes.sibling();
+
+    // VACUUM changes rowids, and counts as a change of the schema. So a rowid identifies a row only
+    // if the schema is unchanged.
     let has_rowids = schema_cookie(base) == schema_cookie(ours);
     let sums = rules.iter().filter(|(.., rule)| **rule == Rule::Sum);
     let counters = Vec::from_iter(
@@ -146,43 +148,63 @@ pub(crate) fn take_increments(
     if counters.is_empty() {
         return Ok(increments);
     }
+
+    // Split each update into one of the counters and one of the other columns.
     *changes = changes.rewritten(&mut |out, header, change| {
         let (Some(old), Some(new)) = (change.old, change.new) else {
             return out.push(&header, &change);
         };
-        let (mut rest, mut counted) = <([Vec<u8>; 2], [Vec<u8>; 2])>::default();
+        let mut rest = UpdateRecords::default();
+        let mut counted = UpdateRecords::default();
         let undefined = Field::UNDEFINED.bytes();
         for (n, (old, new)) in old.fields().zip(new.fields()).enumerate() {
-            let amount = counters
-                .contains(&(header.name, n))
-                .then(|| difference(old, new))
-                .flatten();
-            counted[0].extend(if header.is_key(n) || amount.is_some() {
-                old.bytes()
+            if counters.contains(&(header.name, n))
+                && let Some(amount) = difference(old, new)
+            {
+                counted.old.extend(old.bytes());
+                push_value(&mut counted.new, &amount);
+                rest.old.extend(undefined);
+                rest.new.extend(undefined);
             } else {
-                undefined
-            });
-            if let Some(amount) = amount {
-                push_value(&mut counted[1], &amount);
-                for record in rest.iter_mut() {
-                    record.extend(undefined);
-                }
-            } else {
-                counted[1].extend(undefined);
-                rest[0].extend(old.bytes());
-                rest[1].extend(new.bytes());
+                counted.old.extend(if header.is_key(n) {
+                    old.bytes()
+                } else {
+                    undefined
+                });
+                counted.new.extend(undefined);
+                rest.old.extend(old.bytes());
+                rest.new.extend(new.bytes());
             }
         }
-        for (spool, records) in [(out, rest), (&mut increments, counted)] {
-            let [old, new] = records
-                .each_ref()
-                .map(|bytes| Record::parse(bytes, header.columns()).ok());
-            if new.is_some_and(|new| new.fields().any(|field| field.is_defined())) {
-                spool.push(&header, &Change { old, new, ..change });
-            }
-        }
+        rest.push_unless_empty(out, &header, &change);
+        counted.push_unless_empty(&mut increments, &header, &change);
     })?;
     Ok(increments)
+}
+
+/// The two records of an update that is being built.
+#[derive(Default)]
+struct UpdateRecords {
+    old: Vec<u8>,
+    new: Vec<u8>,
+}
+
+impl UpdateRecords {
+    /// Appends `change` with these records instead of its own, if it then writes any value.
+    fn push_unless_empty(&self, spool: &mut Spool, header: &TableHeader<'_>, change: &Change<'_>) {
+        let old = Record::parse(&self.old, header.columns()).ok();
+        let new = Record::parse(&self.new, header.columns()).ok();
+        if new.is_some_and(|new| new.fields().any(|field| field.is_defined())) {
+            spool.push(
+                header,
+                &Change {
+                    old,
+                    new,
+                    ..*change
+                },
+            );
+        }
+    }
 }
 
 /// Returns a counter's table and its field in a changeset, if all three versions have both.
@@ -207,11 +229,15 @@ fn find_counter<'s>(
     let field = columns.iter().position(|name| name == column)? + usize::from(is_keyless);
     let is_stable =
         names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;
-    (is_stable && table.kind == TableKind::Ordinary && (has_rowids || !is_keyless))
-        .then_some((&*table.name, field))
+    if !is_stable || table.kind != TableKind::Ordinary || (is_keyless && !has_rowids) {
+        return None;
+    }
+    Some((&table.name, field))
 }
 
 /// Returns the amount by which a number has changed.
 pub(crate) fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
-    (Number::of(&new.value()?)? - Number::of(&old.value()?)?).value()
+    let new = Number::of(&new.value()?)?;
+    let old = Number::of(&old.value()?)?;
+    (new - old).value()
 }

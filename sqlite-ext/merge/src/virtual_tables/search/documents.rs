@@ -1,12 +1,11 @@
 //! Decides which documents a merged row needs.
 //!
-//! A formula, or a column of the same name,
-//! is trusted only if it reproduces the row's document in every
-//! version. Any other value was written by the application, and gets a three-way merge.
+//! A formula, or a column of the same name, is trusted only if it reproduces the row's document in
+//! every version. Any other value was written by the application, and gets a three-way merge.
 
 use maniac_base::Value;
 
-use super::index::{Document, SearchIndex};
+use super::index::{BASE_VERSION, Document, OUR_VERSION, SearchIndex, THEIR_VERSION};
 use super::reader::Row;
 use crate::conflict::Policy;
 
@@ -17,6 +16,15 @@ pub(crate) struct Entry {
     pub documents: Vec<Document>,
 }
 
+/// The numbers of columns that a side has changed in a row.
+#[derive(Clone, Copy, Default)]
+struct ChangedColumns {
+    /// Those whose new values the merged row has.
+    kept: usize,
+    lost: usize,
+}
+
+/// The merge of one row's documents.
 pub(crate) struct DocumentMerge<'m> {
     pub index: &'m SearchIndex,
     pub policy: Policy,
@@ -40,13 +48,13 @@ impl<'m> DocumentMerge<'m> {
             };
             return self.three_way(None, orphans).unwrap_or_default().to_vec();
         };
-        let mut documents = if self
+        let has_several = self
             .entries
             .iter()
-            .any(|entry| entry.row.is_some() && entry.documents.len() > 1)
-        {
+            .any(|entry| entry.row.is_some() && entry.documents.len() > 1);
+        let mut documents = if has_several {
             self.three_way(Some(merged), |entry| {
-                entry.row.as_ref().map(|_| &entry.documents)
+                entry.row.is_some().then_some(&entry.documents)
             })
             .cloned()
             .unwrap_or_default()
@@ -67,8 +75,10 @@ impl<'m> DocumentMerge<'m> {
         documents
     }
 
+    /// Returns true if the merged row gets a document.
     fn is_indexed(&mut self, merged: &Row) -> bool {
-        let has_document = |entry: &Entry| entry.row.as_ref().map(|_| !entry.documents.is_empty());
+        let has_document =
+            |entry: &Entry| entry.row.is_some().then_some(!entry.documents.is_empty());
         let agrees = |entry: &Entry| {
             entry
                 .row
@@ -76,34 +86,36 @@ impl<'m> DocumentMerge<'m> {
                 .and_then(|row| row.is_indexed)
                 .is_none_or(|result| Some(result) == has_document(entry))
         };
-        let computed = merged
-            .is_indexed
-            .filter(|_| self.entries.iter().all(agrees));
-        computed
-            .or_else(|| self.three_way(Some(merged), has_document))
-            .unwrap_or(true)
+        if let Some(is_indexed) = merged.is_indexed
+            && self.entries.iter().all(agrees)
+        {
+            return is_indexed;
+        }
+        self.three_way(Some(merged), has_document).unwrap_or(true)
     }
 
+    /// Returns the value of one column of the merged row's document.
     fn value(&mut self, merged: &Row, column: usize) -> Value<'static> {
         let indexed =
             |entry: &'m Entry| entry.row.as_ref().zip(entry.documents.first()?.get(column));
-        let known = Vec::from_iter(self.entries.iter().filter_map(indexed));
+        let versions = Vec::from_iter(self.entries.iter().filter_map(indexed));
         if self.index.link.column == Some(column) {
-            return known
+            return versions
                 .first()
                 .map_or(&merged.key, |(_, value)| value)
                 .clone();
         }
-        if let Some(computed) = merged.computed[column]
-            .as_ref()
-            .filter(|_| merged.is_indexed == Some(true))
-            && known.iter().all(|(row, value)| {
+
+        // Use the formula if it reproduces the value in every version.
+        if merged.is_indexed == Some(true)
+            && let Some(computed) = &merged.computed[column]
+            && versions.iter().all(|(row, value)| {
                 row.computed[column]
                     .as_ref()
                     .is_none_or(|computed| in_class_of(value, computed) == **value)
             })
         {
-            let converted = known.iter().find(|(row, value)| {
+            let converted = versions.iter().find(|(row, value)| {
                 row.computed[column]
                     .as_ref()
                     .is_some_and(|computed| computed != *value)
@@ -113,19 +125,25 @@ impl<'m> DocumentMerge<'m> {
                 |(_, example)| in_class_of(example, computed),
             );
         }
+
+        // Otherwise use the row's column of the same name, if that does.
         let names = &self.index.row_columns;
         let namesake = names
             .iter()
             .position(|name| name.eq_ignore_ascii_case(&self.index.columns[column]));
-        if let Some(source) = namesake.filter(|n| {
-            known
+        if let Some(source) = namesake
+            && versions
                 .iter()
-                .all(|(row, value)| row.columns[*n].as_ref() == Some(value))
-        }) {
+                .all(|(row, value)| row.columns[source].as_ref() == Some(value))
+        {
             return merged.columns[source].clone().unwrap_or_default();
         }
-        // The row comes from a side that lacks the index.
-        self.winner = self.winner.or(known.is_empty().then_some(Policy::Ours));
+
+        // If no version has a document, the row comes from a side that lacks the index. The value
+        // is then unknown, which is a conflict.
+        if versions.is_empty() && self.winner.is_none() {
+            self.winner = Some(Policy::Ours);
+        }
         self.three_way(Some(merged), |entry| Some(indexed(entry)?.1))
             .cloned()
             .unwrap_or_default()
@@ -138,18 +156,21 @@ impl<'m> DocumentMerge<'m> {
         of: impl Fn(&'m Entry) -> Option<T>,
     ) -> Option<T> {
         let [base, ours, theirs] = self.entries.each_ref().map(of);
-        let [here, there] =
-            [1, 2].map(|side| merged.map_or((0, 0), |merged| self.kept_and_lost(merged, side)));
-        // A change of the document goes with the change of the row.
-        let counts = |value: &Option<T>, (kept, lost)| {
-            value.is_some() && *value != base && (kept > 0 || lost == 0)
+        let [here, there] = [OUR_VERSION, THEIR_VERSION].map(|side| match merged {
+            Some(merged) => self.changed_columns(merged, side),
+            None => ChangedColumns::default(),
+        });
+        // A change of the document goes with the change of the row, so it does not count if that
+        // was lost entirely.
+        let counts = |value: &Option<T>, changed: ChangedColumns| {
+            value.is_some() && *value != base && (changed.kept > 0 || changed.lost == 0)
         };
         match (counts(&ours, here), counts(&theirs, there)) {
             (false, false) => base.or(ours).or(theirs),
             (false, true) => theirs,
             (true, true) if ours != theirs => {
-                let takes_theirs =
-                    there.1 < here.1 || (there.1 == here.1 && self.policy == Policy::Theirs);
+                let takes_theirs = there.lost < here.lost
+                    || (there.lost == here.lost && self.policy == Policy::Theirs);
                 self.winner = Some(if takes_theirs {
                     Policy::Theirs
                 } else {
@@ -161,19 +182,30 @@ impl<'m> DocumentMerge<'m> {
         }
     }
 
-    /// Counts the columns that a side has changed: those that the merged row has, and the others.
-    fn kept_and_lost(&self, merged: &Row, side: usize) -> (usize, usize) {
-        let before = self.entries[0]
-            .row
-            .as_ref()
-            .or(self.entries[3 - side].row.as_ref());
-        let Some((before, after)) = before.zip(self.entries[side].row.as_ref()) else {
-            return (0, 0);
+    /// Compares a side's row with the base's, or with the other side's if the base has none.
+    fn changed_columns(&self, merged: &Row, side: usize) -> ChangedColumns {
+        let other_side = if side == OUR_VERSION {
+            THEIR_VERSION
+        } else {
+            OUR_VERSION
         };
-        let changed = (0..merged.columns.len()).filter(|n| before.columns[*n] != after.columns[*n]);
-        let (kept, lost): (Vec<_>, Vec<_>) =
-            changed.partition(|n| merged.columns[*n] == after.columns[*n]);
-        (kept.len(), lost.len())
+        let row_of = |version: usize| self.entries[version].row.as_ref();
+        let before = row_of(BASE_VERSION).or(row_of(other_side));
+        let mut changed = ChangedColumns::default();
+        let (Some(before), Some(after)) = (before, row_of(side)) else {
+            return changed;
+        };
+        for n in 0..merged.columns.len() {
+            if before.columns[n] == after.columns[n] {
+                continue;
+            }
+            if merged.columns[n] == after.columns[n] {
+                changed.kept += 1;
+            } else {
+                changed.lost += 1;
+            }
+        }
+        changed
     }
 }
 

@@ -11,6 +11,11 @@ use crate::spool::Spool;
 /// The name that stands for a rowid, and for its alias.
 pub(crate) const ROWID: &str = "_rowid_";
 
+/// The indexes of the base, of our side and of theirs, in arrays such as [`SearchIndex::versions`].
+pub(crate) const BASE_VERSION: usize = 0;
+pub(crate) const OUR_VERSION: usize = 1;
+pub(crate) const THEIR_VERSION: usize = 2;
+
 /// The values of an index's columns.
 pub(crate) type Document = Vec<Value<'static>>;
 

@@ -32,13 +32,11 @@ pub(crate) fn shadow_table(index: &str, suffix: &str) -> String {
 
 /// Returns `None` if the statement names something that the connection lacks.
 pub(crate) fn prepare_if_valid<'c>(db: &'c Connection, sql: &str) -> Result<Option<Statement<'c>>> {
-    db.prepare(sql).map(Some).or_else(|error| {
-        if is_refusal(&error) {
-            Ok(None)
-        } else {
-            Err(error)
-        }
-    })
+    match db.prepare(sql) {
+        Ok(statement) => Ok(Some(statement)),
+        Err(error) if is_refusal(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the form in which keys are compared. An index has no affinity, so 5 may be '5' or 5.0.
@@ -62,6 +60,7 @@ fn restricted_names(db: &Connection) -> Result<Vec<String>> {
     names.query_map([], |row| row.get(0))?.collect()
 }
 
+/// Reads the rows and documents of one [`SearchIndex`] through one connection.
 pub(crate) struct Reader<'c> {
     db: &'c Connection,
     index: &'c SearchIndex,
@@ -86,6 +85,8 @@ impl<'c> Reader<'c> {
         let link = &index.link;
         let from = format!("FROM main.{} AS new", quote_identifier(table));
         let field = |name: &String| format!("new.{}", quote_identifier(name));
+
+        // Select the key, the identity, and each term that this connection may and can compute.
         let restricted = restricted_names(db)?;
         let is_allowed = |sql: &String| {
             let is_restricted = |name: String| restricted.contains(&name.to_ascii_lowercase());
@@ -107,13 +108,17 @@ impl<'c> Reader<'c> {
             Vec::from_iter([&link.key].into_iter().chain(&index.identity).map(field));
         let mut is_known = Vec::new();
         for term in terms.chain(index.row_columns.iter().map(|name| Some(field(name)))) {
-            let term = term.filter(is_allowed).unwrap_or_default();
-            let is_valid = !term.is_empty()
-                && prepare_if_valid(db, &format!("SELECT {term} {from}"))?.is_some();
-            is_known.push(is_valid);
-            selected.extend(is_valid.then_some(term));
+            if let Some(term) = term
+                && is_allowed(&term)
+                && prepare_if_valid(db, &format!("SELECT {term} {from}"))?.is_some()
+            {
+                is_known.push(true);
+                selected.push(term);
+            } else {
+                is_known.push(false);
+            }
         }
-        let by = |names: &[String]| {
+        let select_by = |names: &[String]| {
             let tests = Vec::from_iter(names.iter().map(|name| format!("{} = ?", field(name))))
                 .join(" AND ");
             db.prepare(&format!(
@@ -121,6 +126,8 @@ impl<'c> Reader<'c> {
                 selected.join(", ")
             ))
         };
+
+        // The shadow table's first column is the rowid, and the index's columns follow.
         let shadow = shadow_table(&index.name, index.storage.shadow());
         let document = db.prepare(&format!("SELECT * FROM {shadow} WHERE rowid = ?"))?;
         let stored = |column: Option<usize>| {
@@ -135,8 +142,9 @@ impl<'c> Reader<'c> {
         if let Some((column, kind)) = &link.kind {
             documents_sql += &format!(" WHERE {} = {kind}", stored(Some(*column))?);
         }
-        let by_key = by(std::slice::from_ref(&link.key))?;
-        let by_identity = by(&index.identity)?;
+
+        let by_key = select_by(std::slice::from_ref(&link.key))?;
+        let by_identity = select_by(&index.identity)?;
         Ok(Reader {
             db,
             index,
@@ -172,6 +180,7 @@ impl<'c> Reader<'c> {
             .map(|values| self.decode(values)))
     }
 
+    /// Splits the result of `by_key` or `by_identity` into its parts.
     fn decode(&self, values: Vec<Value<'static>>) -> Row {
         let mut values = values.into_iter();
         let key = values.next().unwrap_or_default();
@@ -232,7 +241,7 @@ impl<'c> Reader<'c> {
                 .unwrap_or_default(),
             None => Vec::from_iter(key.as_integer()),
         };
-        let mut found = Vec::new();
+        let mut documents = Vec::new();
         for rowid in rowids {
             let Some(mut stored) = self
                 .document
@@ -248,8 +257,8 @@ impl<'c> Reader<'c> {
                 }
                 _ => Document::new(),
             };
-            found.push((rowid, document));
+            documents.push((rowid, document));
         }
-        Ok(found.into_iter().unzip())
+        Ok(documents.into_iter().unzip())
     }
 }

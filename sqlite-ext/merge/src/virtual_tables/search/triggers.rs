@@ -39,32 +39,36 @@ pub(crate) fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec
             canonical(name)
         }
     };
-    let insert = |InsertedRow {
-                      columns,
-                      values,
-                      clauses,
-                  }| {
-        let targets =
-            columns.map_or_else(|| all.clone(), |names| names.iter().map(target).collect());
-        let is_on_insert = trigger.event == Some(Op::Insert);
-        let when = trigger.when.clone();
-        // A value for the column that has the index's name is a command.
-        let is_document = !targets.contains(&canonical(index)) && values.len() == targets.len();
-        is_document.then_some(Insert {
-            is_on_insert,
-            when,
+    let mut inserts = Vec::new();
+    for write in &trigger.writes {
+        if !write.table.eq_ignore_ascii_case(index) {
+            continue;
+        }
+        let Some(InsertedRow {
+            columns,
+            values,
+            clauses,
+        }) = write.row.clone()
+        else {
+            continue;
+        };
+        let targets = match columns {
+            Some(names) => names.iter().map(target).collect(),
+            None => all.clone(),
+        };
+        // A value for the column that has the index's name is a command, and not a document.
+        if targets.contains(&canonical(index)) || values.len() != targets.len() {
+            continue;
+        }
+        inserts.push(Insert {
+            is_on_insert: trigger.event == Some(Op::Insert),
+            when: trigger.when.clone(),
             targets,
             values,
             clauses,
-        })
-    };
-    let writes = trigger
-        .writes
-        .iter()
-        .filter(|write| write.table.eq_ignore_ascii_case(index));
-    writes
-        .filter_map(|write| insert(write.row.clone()?))
-        .collect()
+        });
+    }
+    inserts
 }
 
 impl Insert {
@@ -87,11 +91,10 @@ impl Insert {
 
     /// Returns an expression that is true if a new row gets a document.
     pub(crate) fn condition(&self) -> String {
-        let when = self
-            .when
-            .as_deref()
-            .filter(|_| self.is_on_insert)
-            .unwrap_or("1");
+        let when = match &self.when {
+            Some(when) if self.is_on_insert => when,
+            _ => "1",
+        };
         format!("({when}) AND EXISTS (SELECT 1 {})", self.clauses)
     }
 

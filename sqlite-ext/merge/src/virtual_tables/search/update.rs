@@ -12,20 +12,21 @@ use maniac_sqlite_host::{HostError, base_value, sql_value};
 use rusqlite::{Connection, ErrorCode, Statement, params_from_iter};
 
 use super::documents::{DocumentMerge, Entry};
-use super::index::{Document, SearchIndex, Storage};
+use super::index::{Document, OUR_VERSION, SearchIndex, Storage};
 use super::reader::{Reader, Row};
-use crate::conflict::{Conflict, Kind, Policy};
+use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
 
 /// The most keys that are in memory at once.
 const BATCH: usize = 50_000;
+/// The events that change a row, each with the row images whose keys are collected.
 const EVENTS: [(&str, &[&str]); 3] = [
     ("insert", &["new"]),
     ("update", &["old", "new"]),
     ("delete", &["old"]),
 ];
-const OURS: usize = 1;
 
+/// Returns the name of the TEMP table that collects the keys for the index with this number.
 fn key_table(n: usize) -> String {
     format!("maniac_search_{n}")
 }
@@ -36,7 +37,10 @@ pub(crate) fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
         let [table, key] = [&index.link.table, &index.link.key].map(|name| quote_identifier(name));
         let keys = key_table(n);
         db.execute_batch(&format!("CREATE TEMP TABLE IF NOT EXISTS {keys}(key)"))?;
-        for (event, rows) in EVENTS.iter().filter(|_| !index.examines_all) {
+        if index.examines_all {
+            continue;
+        }
+        for (event, rows) in EVENTS {
             let body = String::from_iter(
                 rows.iter()
                     .map(|row| format!("INSERT INTO {keys} VALUES ({row}.{key});")),
@@ -58,16 +62,17 @@ pub(crate) fn finish(
     let mut conflicts = Vec::new();
     for (n, index) in indexes.iter().enumerate() {
         let keys = key_table(n);
-        let failed = |error| HostError::from(error).context(format!("table {}", index.name));
+        let with_table_name =
+            |error| HostError::from(error).context(format!("table {}", index.name));
         if index.examines_all
             || index.changed_documents.rows() > 0
             || db
                 .prepare(&format!("SELECT 1 FROM temp.{keys}"))?
                 .exists([])?
         {
-            let mut update = Update::new(db, index, policy).map_err(failed)?;
+            let mut update = IndexUpdate::new(db, index, policy).map_err(with_table_name)?;
             update.add_keys_of_changed_documents(&keys)?;
-            conflicts.extend(update.run(&keys).map_err(failed)?);
+            conflicts.extend(update.run(&keys).map_err(with_table_name)?);
         }
         for (event, _) in EVENTS {
             db.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{keys}_{event}"))?;
@@ -77,6 +82,7 @@ pub(crate) fn finish(
     Ok(conflicts)
 }
 
+/// Empties a TEMP table, and drops it if that is possible.
 pub(crate) fn drop_temp_table(db: &Connection, name: &str) -> rusqlite::Result<()> {
     match db.execute_batch(&format!("DELETE FROM temp.{name}; DROP TABLE temp.{name}")) {
         // SQLite drops no table while the calling statement reads one. The next merge reuses it.
@@ -85,7 +91,8 @@ pub(crate) fn drop_temp_table(db: &Connection, name: &str) -> rusqlite::Result<(
     }
 }
 
-struct Update<'c> {
+/// The correction of one index.
+struct IndexUpdate<'c> {
     db: &'c Connection,
     index: &'c SearchIndex,
     policy: Policy,
@@ -100,12 +107,12 @@ struct Update<'c> {
     conflicts: Vec<Conflict>,
 }
 
-impl<'c> Update<'c> {
+impl<'c> IndexUpdate<'c> {
     fn new(
         db: &'c Connection,
         index: &'c SearchIndex,
         policy: Policy,
-    ) -> rusqlite::Result<Update<'c>> {
+    ) -> rusqlite::Result<IndexUpdate<'c>> {
         let name = quote_identifier(&index.name);
         let marks = ", ?".repeat(index.columns.len());
         let columns = column_list(&index.columns);
@@ -117,18 +124,20 @@ impl<'c> Update<'c> {
                 "INSERT INTO main.{name}({name}, rowid, {columns}) VALUES ('delete', ?{marks})"
             ),
         };
-        let versions = index
-            .versions
-            .iter()
-            .map(|at| at.as_ref().map(|at| Reader::new(&at.db, &at.table, index)));
-        Ok(Update {
+        let merged = Reader::new(db, &index.link.table, index)?;
+        let mut versions = Vec::new();
+        for version in &index.versions {
+            versions.push(match version {
+                Some(version) => Some(Reader::new(&version.db, &version.table, index)?),
+                None => None,
+            });
+        }
+        Ok(IndexUpdate {
             db,
             index,
             policy,
-            merged: Reader::new(db, &index.link.table, index)?,
-            versions: versions
-                .map(Option::transpose)
-                .collect::<rusqlite::Result<_>>()?,
+            merged,
+            versions,
             vacated: index.old_keys.values().copied().collect(),
             insert: db.prepare(&format!(
                 "INSERT INTO main.{name}(rowid, {columns}) VALUES (?{marks})"
@@ -139,6 +148,7 @@ impl<'c> Update<'c> {
         })
     }
 
+    /// Adds to the table `keys` the merged key of each document that a side has changed.
     fn add_keys_of_changed_documents(&mut self, keys: &str) -> Result<()> {
         let mut insert = self
             .db
@@ -160,6 +170,7 @@ impl<'c> Update<'c> {
         })
     }
 
+    /// Corrects the documents of the keys in the table `keys`, and returns the conflicts.
     fn run(mut self, keys: &str) -> rusqlite::Result<Vec<Conflict>> {
         let db = self.db;
         let index = self.index;
@@ -171,7 +182,9 @@ impl<'c> Update<'c> {
                 self.merged.documents_sql
             ))?;
         }
-        // The grouping is that of `Reader::locate`. FTS is fastest with ascending rowids.
+
+        // Group the keys as `Reader::locate` compares them, and sort them, because FTS is fastest
+        // with ascending rowids.
         let mut sorted = db.prepare(&format!(
             "SELECT min(key) FROM (SELECT DISTINCT key FROM temp.{keys}) \
              GROUP BY iif(typeof(key) = 'blob', key, CAST(key AS TEXT)) ORDER BY 1"
@@ -187,10 +200,11 @@ impl<'c> Update<'c> {
             if index.link.column.is_some() {
                 self.locate(&batch)?;
             }
-            for key in batch.iter() {
+            for key in &batch {
                 self.correct(key)?;
             }
         }
+
         if self.is_incomplete && index.storage == Storage::External {
             db.execute_batch(&format!(
                 "INSERT INTO main.{name}({name}) VALUES ('rebuild')"
@@ -204,20 +218,23 @@ impl<'c> Update<'c> {
         Ok(self.conflicts)
     }
 
+    /// Lets all readers find the documents of these keys, also under the keys of other versions.
     fn locate(&mut self, keys: &[Value<'static>]) -> rusqlite::Result<()> {
         let mut all = keys.to_vec();
         for key in keys {
             let merged = self.merged.row(key)?;
             for side in 0..self.versions.len() {
-                all.extend(
-                    self.find(side, key, merged.as_ref())?
-                        .map(|(own, _)| own)
-                        .filter(|own| own != key),
-                );
+                if let Some((version_key, _)) = self.find(side, key, merged.as_ref())?
+                    && version_key != *key
+                {
+                    all.push(version_key);
+                }
             }
         }
-        let mut readers = self.versions.iter_mut().flatten().chain([&mut self.merged]);
-        readers.try_for_each(|reader| reader.locate(all.iter().cloned()))
+        for reader in self.versions.iter_mut().flatten() {
+            reader.locate(all.iter().cloned())?;
+        }
+        self.merged.locate(all.into_iter())
     }
 
     /// Returns the key and the row that correspond in one version to a key after the merge.
@@ -230,19 +247,27 @@ impl<'c> Update<'c> {
         let Some(version) = &mut self.versions[side] else {
             return Ok(None);
         };
-        if let Some(merged) = merged.filter(|_| self.index.has_local_keys()) {
+        if self.index.has_local_keys()
+            && let Some(merged) = merged
+        {
             return Ok(version
                 .same_row(merged)?
                 .map(|row| (row.key.clone(), Some(row))));
         }
-        let key = match key.as_integer().filter(|_| side == OURS) {
-            Some(id) if self.index.old_keys.contains_key(&id) => {
-                Value::Integer(self.index.old_keys[&id])
+
+        // Our renumbered rows have their old keys in our version.
+        let mut key = key.clone();
+        if side == OUR_VERSION
+            && let Some(id) = key.as_integer()
+        {
+            if let Some(&old) = self.index.old_keys.get(&id) {
+                key = Value::Integer(old);
+            } else if self.vacated.contains(&id) {
+                return Ok(None);
             }
-            Some(id) if self.vacated.contains(&id) => return Ok(None),
-            _ => key.clone(),
-        };
-        version.row(&key).map(|row| Some((key, row)))
+        }
+        let row = version.row(&key)?;
+        Ok(Some((key, row)))
     }
 
     /// Gives a key the documents that its merged row needs.
@@ -250,14 +275,11 @@ impl<'c> Update<'c> {
         let merged = self.merged.row(key)?;
         let mut entries = <[Entry; 3]>::default();
         for (side, entry) in entries.iter_mut().enumerate() {
-            if let (Some((key, row)), Some(version)) = (
-                self.find(side, key, merged.as_ref())?,
-                &mut self.versions[side],
-            ) {
-                *entry = Entry {
-                    documents: version.documents(&key, row.as_ref())?.1,
-                    row,
-                };
+            if let Some((key, row)) = self.find(side, key, merged.as_ref())?
+                && let Some(version) = &mut self.versions[side]
+            {
+                let (_, documents) = version.documents(&key, row.as_ref())?;
+                *entry = Entry { row, documents };
             }
         }
         let mut merge = DocumentMerge {
@@ -266,38 +288,38 @@ impl<'c> Update<'c> {
             entries: &entries,
             winner: None,
         };
-        let wanted = merge.run(merged.as_ref());
-        self.conflicts.extend(
-            merge
-                .winner
-                .map(|winner| self.conflict(key, &entries, winner)),
-        );
-        // An index without documents still has the words of the row that had this key on our side.
-        let ours = self.versions[OURS]
-            .as_mut()
-            .filter(|_| self.index.storage != Storage::Own);
-        let indexed = ours.map_or(Ok(None), |ours| ours.row(key))?;
+        let needed = merge.run(merged.as_ref());
+        if let Some(winner) = merge.winner {
+            self.conflicts.push(self.conflict(key, &entries, winner));
+        }
+
+        // An index without documents still has the words of the row that had this key on our side,
+        // so derive its current documents from that row.
+        let indexed = match &mut self.versions[OUR_VERSION] {
+            Some(ours) if self.index.storage != Storage::Own => ours.row(key)?,
+            _ => None,
+        };
         let (rowids, current) = self.merged.documents(key, indexed.as_ref())?;
-        if current == wanted {
+        if current == needed {
             return Ok(());
-        } else if current.iter().chain(&wanted).any(Vec::is_empty) {
+        }
+        if current.iter().chain(&needed).any(Vec::is_empty) {
             self.is_incomplete = true;
             return Ok(());
         }
+
         for (rowid, document) in rowids.iter().zip(&current) {
             write(&mut self.delete, &Value::Integer(*rowid), document)?;
         }
-        for (n, document) in wanted.iter().enumerate() {
+        for (n, document) in needed.iter().enumerate() {
+            // If a column has the key, any rowid will do, so reuse that of a deleted document.
             let reused = rowids.get(n).copied().map_or(Value::Null, Value::Integer);
-            write(
-                &mut self.insert,
-                if self.index.link.column.is_some() {
-                    &reused
-                } else {
-                    key
-                },
-                document,
-            )?;
+            let rowid = if self.index.link.column.is_some() {
+                &reused
+            } else {
+                key
+            };
+            write(&mut self.insert, rowid, document)?;
         }
         Ok(())
     }
@@ -335,11 +357,10 @@ impl<'c> Update<'c> {
         );
         let key = json(std::slice::from_ref(&link.key), std::slice::from_ref(key));
         let resolution = if self.policy == Policy::Abort {
-            self.policy
+            Resolution::Aborted
         } else {
-            winner
-        }
-        .resolution();
+            winner.resolution()
+        };
         Conflict {
             old,
             current,
@@ -350,6 +371,7 @@ impl<'c> Update<'c> {
     }
 }
 
+/// Runs the INSERT or the DELETE of a document, with as many values as the statement takes.
 fn write(
     statement: &mut Statement<'_>,
     rowid: &Value<'static>,
