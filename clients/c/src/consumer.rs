@@ -72,18 +72,21 @@ impl Consumer {
             },
         )?;
         let branch = store.refs().branch(branch)?.id;
-        let cursor = cursor.map(|path| {
-            let cursor = Cursor::open(path).map_err(|source| ConsumerError::Cursor {
-                path: path.to_owned(),
-                source,
-            })?;
-            Ok::<_, ConsumerError>((path.to_owned(), cursor))
-        });
-        let cursor = cursor.transpose()?;
+        let cursor = match cursor {
+            Some(path) => {
+                let cursor = Cursor::open(path).map_err(|source| ConsumerError::Cursor {
+                    path: path.to_owned(),
+                    source,
+                })?;
+                Some((path.to_owned(), cursor))
+            }
+            None => None,
+        };
+
         let after = cursor
             .as_ref()
             .map_or(from, |(_, cursor)| cursor.version().max(from));
-        // A version after the head must belong to another store, and is rejected.
+        // A version after the head must belong to another store. Resolving it rejects it.
         store.refs().resolve(branch, VersionRef::Version(after))?;
         Ok(Consumer {
             reader: Stream::new(&store, branch).catch_up(after)?,

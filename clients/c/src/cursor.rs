@@ -23,7 +23,8 @@ impl Cursor {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Version(0),
             Err(error) => return Err(error),
         };
-        // A daemon changes its working directory after it has opened its files.
+        // A daemon changes its working directory after it has opened its files, so keep an absolute
+        // path.
         Ok(Cursor {
             path: std::path::absolute(path)?,
             version,
@@ -39,12 +40,15 @@ impl Cursor {
         if version <= self.version {
             return Ok(());
         }
+
         let mut temporary = self.path.clone().into_os_string();
         temporary.push(".new");
         let mut file = File::create(&temporary)?;
         writeln!(file, "{version}")?;
         file.sync_all()?;
         fs::rename(&temporary, &self.path)?;
+
+        // The rename is durable only once the directory is synced.
         let folder = self
             .path
             .parent()

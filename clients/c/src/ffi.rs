@@ -93,9 +93,10 @@ pub(crate) struct Consumer {
     entry: Option<Entry>,
     /// The number of the entry's unreadable tables that have been reported.
     reported: usize,
+    // The fields below own what the caller has pointers to, until a later call replaces them.
     transaction: Option<maniac_transaction>,
     unreadable: Option<CString>,
-    texts: [Option<CString>; 5],
+    texts: ChangeTexts,
     change: Option<maniac_change>,
 }
 
@@ -114,6 +115,20 @@ impl Consumer {
     }
 }
 
+/// The strings that a `maniac_change` points to.
+#[derive(Default)]
+struct ChangeTexts {
+    table: CString,
+    key: Option<CString>,
+    old_values: Option<CString>,
+    new_values: Option<CString>,
+    shadow_of: Option<CString>,
+}
+
+fn pointer_or_null(text: Option<&CString>) -> *const c_char {
+    text.map_or(ptr::null(), |text| text.as_ptr())
+}
+
 thread_local! {
     static MESSAGE: RefCell<CString> = RefCell::default();
 }
@@ -127,8 +142,9 @@ fn c_text(text: impl Into<Vec<u8>>) -> CString {
     CString::new(bytes).unwrap_or_default()
 }
 
-fn failed(status: maniac_status, message: &str) -> maniac_status {
-    MESSAGE.with(|kept| *kept.borrow_mut() = c_text(message));
+/// Stores the message for `maniac_error_message`, and returns the status.
+fn fail(status: maniac_status, message: &str) -> maniac_status {
+    MESSAGE.with(|stored| *stored.borrow_mut() = c_text(message));
     status
 }
 
@@ -150,15 +166,16 @@ const STATUSES: [maniac_status; 10] = {
 };
 
 fn status_of(kind: Kind) -> maniac_status {
-    STATUSES[kind.codes().c.1 as usize]
+    let (_, number) = kind.codes().c;
+    STATUSES[number as usize]
 }
 
 /// Runs an exported call, and converts an error or a panic into a status and a message.
 fn enter(call: impl FnOnce() -> Result<maniac_status, ConsumerError>) -> maniac_status {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(status)) => status,
-        Ok(Err(error)) => failed(status_of(error.kind()), &error.to_string()),
-        Err(_) => failed(
+        Ok(Err(error)) => fail(status_of(error.kind()), &error.to_string()),
+        Err(_) => fail(
             maniac_status::MANIAC_INTERNAL,
             "the call panicked; this is a bug in Maniac",
         ),
@@ -172,15 +189,21 @@ fn misuse<T>(message: &str) -> Result<T, ConsumerError> {
 /// # Safety
 /// The pointer is null or a text that ends in NUL and lives as long as the result.
 unsafe fn text<'a>(text: *const c_char) -> Option<&'a CStr> {
+    if text.is_null() {
+        return None;
+    }
     // SAFETY: guaranteed by the caller.
-    (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) })
+    Some(unsafe { CStr::from_ptr(text) })
 }
 
 /// # Safety
 /// The pointer is null or an open consumer that no other thread uses.
 unsafe fn consumer<'a>(consumer: *mut Consumer) -> Result<&'a mut Consumer, ConsumerError> {
     // SAFETY: guaranteed by the caller.
-    unsafe { consumer.as_mut() }.map_or_else(|| misuse("the consumer is NULL"), Ok)
+    match unsafe { consumer.as_mut() } {
+        Some(consumer) => Ok(consumer),
+        None => misuse("the consumer is NULL"),
+    }
 }
 
 /// Opens a branch of the store at `path`. The consumer starts after version `from` or after the
@@ -200,15 +223,18 @@ pub(crate) unsafe extern "C" fn maniac_open(
 ) -> maniac_status {
     enter(|| {
         // SAFETY: guaranteed by the caller.
-        let (path, branch, cursor) = unsafe { (text(path), text(branch), text(cursor_file)) };
-        let (Some(path), false) = (path, out.is_null()) else {
-            return misuse("the path or the result is NULL");
+        let [path, branch, cursor] =
+            [path, branch, cursor_file].map(|pointer| unsafe { text(pointer) });
+        let path = match path {
+            Some(path) if !out.is_null() => path,
+            _ => return misuse("the path or the result is NULL"),
         };
         let as_path = |text: &'_ CStr| path_from_bytes(text.to_bytes()).to_owned();
         let Ok(branch) = branch.unwrap_or(c"main").to_str() else {
             return misuse("the branch's name is not UTF-8");
         };
         let cursor = cursor.map(as_path);
+
         maniac_logging::init();
         let inner = Inner::open(&as_path(path), branch, cursor.as_deref(), Version(from))?;
         let opened = Box::new(Consumer {
@@ -217,7 +243,7 @@ pub(crate) unsafe extern "C" fn maniac_open(
             reported: 0,
             transaction: None,
             unreadable: None,
-            texts: [const { None }; 5],
+            texts: ChangeTexts::default(),
             change: None,
         });
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
@@ -274,10 +300,7 @@ pub(crate) unsafe extern "C" fn maniac_next_transaction(
             changeset_len: entry.changeset.len(),
             schema: entry.schema.as_ptr(),
             schema_len: entry.schema.len(),
-            unreadable: consumer
-                .unreadable
-                .as_ref()
-                .map_or(ptr::null(), |text| text.as_ptr()),
+            unreadable: pointer_or_null(consumer.unreadable.as_ref()),
         };
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = consumer.transaction.insert(transaction) };
@@ -300,45 +323,40 @@ pub(crate) unsafe extern "C" fn maniac_next_change(
         if out.is_null() {
             return misuse("the result is NULL");
         }
-        let (op, texts) = match consumer.next_unreadable() {
-            Some((table, reason)) => (
-                maniac_op::MANIAC_UNREADABLE,
-                [Some(table), None, None, Some(reason), None],
-            ),
-            None => {
-                let Some(row) = consumer.inner.next_row()? else {
-                    return Ok(maniac_status::MANIAC_DONE);
-                };
-                let op = match row.op.name() {
-                    "DELETE" => maniac_op::MANIAC_DELETE,
-                    "INSERT" => maniac_op::MANIAC_INSERT,
-                    _ => maniac_op::MANIAC_UPDATE,
-                };
-                (
-                    op,
-                    [
-                        Some(row.table),
-                        Some(row.key),
-                        row.old,
-                        row.new,
-                        row.shadow_of,
-                    ],
-                )
+
+        // The tables that cannot be decoded are reported before the rows.
+        let op = if let Some((table, reason)) = consumer.next_unreadable() {
+            consumer.texts = ChangeTexts {
+                table: c_text(table),
+                new_values: Some(c_text(reason)),
+                ..ChangeTexts::default()
+            };
+            maniac_op::MANIAC_UNREADABLE
+        } else if let Some(row) = consumer.inner.next_row()? {
+            consumer.texts = ChangeTexts {
+                table: c_text(row.table),
+                key: Some(c_text(row.key)),
+                old_values: row.old.map(c_text),
+                new_values: row.new.map(c_text),
+                shadow_of: row.shadow_of.map(c_text),
+            };
+            match row.op.name() {
+                "DELETE" => maniac_op::MANIAC_DELETE,
+                "INSERT" => maniac_op::MANIAC_INSERT,
+                _ => maniac_op::MANIAC_UPDATE,
             }
+        } else {
+            return Ok(maniac_status::MANIAC_DONE);
         };
-        consumer.texts = texts.map(|text| text.map(c_text));
-        let at = |n: usize| {
-            consumer.texts[n]
-                .as_ref()
-                .map_or(ptr::null(), |text| text.as_ptr())
-        };
+
+        let texts = &consumer.texts;
         let change = maniac_change {
             op,
-            table: at(0),
-            key: at(1),
-            old_values: at(2),
-            new_values: at(3),
-            shadow_of: at(4),
+            table: texts.table.as_ptr(),
+            key: pointer_or_null(texts.key.as_ref()),
+            old_values: pointer_or_null(texts.old_values.as_ref()),
+            new_values: pointer_or_null(texts.new_values.as_ref()),
+            shadow_of: pointer_or_null(texts.shadow_of.as_ref()),
         };
         // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = consumer.change.insert(change) };
@@ -359,8 +377,8 @@ pub(crate) unsafe extern "C" fn maniac_wait(
     enter(|| {
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         // SAFETY: guaranteed by the caller.
-        let more = unsafe { self::consumer(consumer)? }.inner.wait(timeout)?;
-        Ok(if more {
+        let consumer = unsafe { self::consumer(consumer)? };
+        Ok(if consumer.inner.wait(timeout)? {
             maniac_status::MANIAC_OK
         } else {
             maniac_status::MANIAC_TIMEOUT
@@ -381,9 +399,8 @@ pub(crate) unsafe extern "C" fn maniac_acknowledge(
 ) -> maniac_status {
     enter(|| {
         // SAFETY: guaranteed by the caller.
-        unsafe { self::consumer(consumer)? }
-            .inner
-            .acknowledge(Version(version))?;
+        let consumer = unsafe { self::consumer(consumer)? };
+        consumer.inner.acknowledge(Version(version))?;
         Ok(maniac_status::MANIAC_OK)
     })
 }
@@ -413,7 +430,7 @@ pub(crate) unsafe extern "C" fn maniac_head(
 /// until another call fails on this thread.
 #[unsafe(no_mangle)]
 pub(crate) extern "C" fn maniac_error_message() -> *const c_char {
-    MESSAGE.with(|kept| kept.borrow().as_ptr())
+    MESSAGE.with(|stored| stored.borrow().as_ptr())
 }
 
 #[cfg(test)]
