@@ -64,6 +64,7 @@ pub fn visit_headers(
 
 /// Replaces a compressed segment with its original file, without syncing.
 fn decompress(disk: &dyn Disk, store: &Path, segment: &Segment) -> Result<(), LogError> {
+    let length = segment.file_length()?;
     let dir = log_dir(store);
     let (path, file) = disk
         .create_temporary(&dir, "segment-", ".new")
@@ -72,7 +73,6 @@ fn decompress(disk: &dyn Disk, store: &Path, segment: &Segment) -> Result<(), Lo
         file.write_all_at(bytes, at)
             .map_err(LogError::io(&path, "write"))
     };
-    let length = segment.file_length()?;
     let mut replace = || {
         segment.decompress(0..length, &mut write)?;
         disk.rename(&path, segment.path())
