@@ -82,7 +82,9 @@ impl Overlays {
     pub(crate) fn lost(&self, connection: &Connection, bind_views: bool) -> Result<HashSet<&str>> {
         let mut numbers_by_schema: HashMap<&str, HashSet<i64>> = HashMap::new();
         for fork in self.forks.values() {
-            numbers_by_schema.insert(&fork.schema, fork_numbers(connection, &fork.schema)?);
+            if !numbers_by_schema.contains_key(fork.schema.as_str()) {
+                numbers_by_schema.insert(&fork.schema, fork_numbers(connection, &fork.schema)?);
+            }
         }
 
         let mut lost = HashSet::new();
