@@ -93,7 +93,9 @@ impl Executor for Fixture {
         let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         let key = format!("{:016x}", query.bytes().fold(0xcbf2_9ce4_8422_2325, fnv));
         let mut results = self.results.borrow_mut();
-        if let Some(duckdb) = self.duckdb.as_ref().filter(|_| !results.contains_key(&key)) {
+        if let Some(duckdb) = &self.duckdb
+            && !results.contains_key(&key)
+        {
             let script =
                 format!("{SCHEMA}; SELECT to_json(list(list_value(*COLUMNS(*)))) FROM ({query})");
             let output = Command::new(duckdb)

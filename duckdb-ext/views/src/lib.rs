@@ -8,6 +8,12 @@
 //!   maintain   table delta -> delta of the joined rows -> backing table       in every batch
 //! ```
 //!
+//! Start from [`MaterializedViews`], which holds the views of one mirror. A [`ViewRequest`]
+//! defines a view, and a [`MaterializedView`] reports its status.
+//!
+//! The crate runs its statements on a connection that the caller provides. The caller also applies
+//! the changes of the mirror's tables, and decides when a transaction begins and commits.
+//!
 //! See docs/design/views.md.
 
 #![warn(missing_docs)]

@@ -31,6 +31,7 @@ pub(crate) fn partitioned(
             "the view is computed when it is read: give it a refresh interval, so that it stores its rows",
         ));
     }
+
     let mut columns = plan.definition.columns.clone();
     for column in columns.iter_mut() {
         column.data_type = stored_type(planner.target, &column.data_type).clone()
@@ -40,6 +41,8 @@ pub(crate) fn partitioned(
         .map(|column| (column.name.as_str(), column.data_type.clone()))
         .collect();
     let partitions = Some(partition_keys(terms, &typed).map_err(|error| refusal(&error.message))?);
+
+    // An aggregation stores the state of its aggregates, so turn it into a hidden step.
     if plan.graph.is_none() && matches!(plan.definition.shape, Shape::Aggregation(_)) {
         let step = HiddenStep {
             name: format!("{prefix}1"),
@@ -63,25 +66,30 @@ pub(crate) fn partitioned(
         });
     }
     Arc::make_mut(&mut plan.definition).columns = columns;
-    let Some((graph, last)) = plan
+
+    let last_step = plan
         .graph
         .as_ref()
-        .and_then(|graph| Some((graph, graph.steps.last()?)))
-    else {
+        .and_then(|graph| Some((graph, graph.steps.last()?)));
+    let Some((graph, last)) = last_step else {
+        // The view's only step already stores its columns, and can be partitioned itself.
         Arc::make_mut(&mut plan.definition).partitions = partitions;
         return Ok(plan);
     };
+
+    // Add the step that stores the projection of the last hidden one.
     let query = sql!(
         "SELECT {} FROM {} AS _t0",
         plan.projected(&graph.projection, &|_, name| ident(name)),
         ident(&last.name)
     );
-    let step = Planner {
+    let planner = Planner {
         relations: &[last.plan.as_relation(&last.name, graph.size)],
         ..*planner
-    }
-    .step(&query);
-    let step = step.map_err(|error| refusal(&error.reason))?;
+    };
+    let step = planner
+        .step(&query)
+        .map_err(|error| refusal(&error.reason))?;
     Ok(ViewPlan {
         table: Some(Arc::new(StepPlan { partitions, ..step })),
         ..plan

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde_json::Value as Json;
+
 use crate::decompose::{Freedom, decompose};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
@@ -23,6 +25,7 @@ use maniac_sink::Target;
 /// The delta of a composed view's last step, projected to the view's columns `r0`, `r1`, ...
 pub(crate) const PROJECTED: &Sql = &Sql::new("temp.main._maniac_projected");
 
+/// Describes how a view is maintained. A view whose plan changes is rebuilt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ViewPlan {
     /// The query as the user wrote it. Without a `graph`, it is also the view's only step.
@@ -66,6 +69,8 @@ impl ViewPlan {
         let (whole, foreign) = planner.unplanned(&statement)?;
         rewrite_method_calls(&mut statement);
         check_names(&whole.columns)?;
+
+        // Find out whether the result depends on anything but the rows of the mirror.
         let aliases = aliases(&statement);
         let is_column = |name: &str| {
             planner.relations.iter().any(|relation| relation.has(name))
@@ -79,22 +84,8 @@ impl ViewPlan {
             || check_functions(planner.functions, &|_| false, false, &statement).is_err();
         let reads_clock =
             mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
-        let is_ordered = items(&statement["node"], "modifiers")
-            .iter()
-            .any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
-        let is_macro = |call| {
-            planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro)
-        };
-        let may_collate = foreign.is_some()
-            || has_table_function(&statement)
-            || has_collation(&statement)
-            || calls(&statement).any(is_macro);
-        let replaces_all = is_ordered
-            || (may_collate
-                && whole
-                    .columns
-                    .iter()
-                    .any(|column| column.data_type.contains("VARCHAR")));
+        let replaces_all = replaces_all(planner, &statement, &whole.columns, foreign.is_some());
+
         let single = |plan| ViewPlan {
             definition: Arc::new(plan),
             graph: None,
@@ -110,6 +101,8 @@ impl ViewPlan {
                 ..whole.clone()
             })
         };
+
+        // The mode may leave no choice.
         match mode {
             Mode::Query => {
                 return Ok(refreshed(
@@ -125,10 +118,13 @@ impl ViewPlan {
             }
             Mode::Incremental | Mode::MayRefresh => {}
         }
+
         let composed = |freedom| -> PlanResult<ViewPlan> {
             let graph = decompose(planner, &statement, &whole.columns, prefix, freedom)?;
             let (cost, mut reason) = graph.summary();
-            reason.extend(reads_clock.then_some("; each read applies the current time"));
+            if reads_clock {
+                reason.push_str("; each read applies the current time");
+            }
             let definition = StepPlan {
                 class: Class::Composed,
                 reason,
@@ -140,48 +136,58 @@ impl ViewPlan {
                 ..single(definition)
             })
         };
-        let incremental = foreign
-            .map_or_else(|| check(reads_clock), Err)
-            .and_then(|()| {
-                if reads_clock {
-                    let plan = composed(Freedom::ReadClock).ok();
-                    let plan = plan.filter(|plan| {
-                        plan.graph
-                            .iter()
-                            .flat_map(|graph| &graph.steps)
-                            .any(|step| !step.plan.reads.is_empty())
-                    });
-                    return Ok(plan.unwrap_or_else(|| refreshed(Class::Query, RUNS_ON_READ)));
-                }
-                if let Some(view) = clock_view {
-                    return refuse(format!(
-                        "it reads {view}, which depends on the current time"
-                    ));
-                }
-                let refusal = match planner.incremental(&statement, whole.clone()) {
-                    Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
-                    Err(error) if error.is_final => return Err(error),
-                    other => other.err(),
-                };
-                // The error of a step has no position in the user's text.
-                let located = |error: PlanError| {
-                    refusal
-                        .filter(|first| first.reason == error.reason)
-                        .unwrap_or(error)
-                };
-                composed(if mode == Mode::Incremental {
-                    Freedom::ScanTables
-                } else {
-                    Freedom::None
-                })
-                .map_err(located)
-            });
-        match incremental {
+        let plan_incrementally = || -> PlanResult<ViewPlan> {
+            if let Some(error) = foreign {
+                return Err(error);
+            }
+            check(reads_clock)?;
+
+            // Store the steps that do not depend on the time. If none of them reads a table, the
+            // whole query runs on each read.
+            if reads_clock {
+                return Ok(match composed(Freedom::ReadClock) {
+                    Ok(plan) if plan.has_step_with_inputs() => plan,
+                    _ => refreshed(Class::Query, RUNS_ON_READ),
+                });
+            }
+            if let Some(view) = clock_view {
+                return refuse(format!(
+                    "it reads {view}, which depends on the current time"
+                ));
+            }
+
+            // Try a single step first, and then the decomposition.
+            let refusal = match planner.incremental(&statement, whole.clone()) {
+                Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
+                Ok(_) => None,
+                Err(error) if error.is_final => return Err(error),
+                Err(error) => Some(error),
+            };
+            let freedom = if mode == Mode::Incremental {
+                Freedom::ScanTables
+            } else {
+                Freedom::None
+            };
+            // The error of a step has no position in the user's text. If the single step was
+            // refused for the same reason, return that error instead.
+            composed(freedom).map_err(|error| match refusal {
+                Some(located) if located.reason == error.reason => located,
+                _ => error,
+            })
+        };
+        match plan_incrementally() {
             Err(error) if mode == Mode::MayRefresh && !error.is_final => {
                 Ok(refreshed(Class::Whole, &error.message(sql)))
             }
             plan => plan,
         }
+    }
+
+    /// Returns true if a stored hidden step reads a table, a view or another step.
+    fn has_step_with_inputs(&self) -> bool {
+        self.graph
+            .as_ref()
+            .is_some_and(|graph| graph.steps.iter().any(|step| !step.plan.reads.is_empty()))
     }
 
     /// Returns true if the view is recomputed instead of maintained, or stores no rows.
@@ -204,7 +210,10 @@ impl ViewPlan {
 
     /// Returns the graph, if its projection is computed when the view is read.
     pub(crate) fn projected_graph(&self) -> Option<&Graph> {
-        self.graph.as_ref().filter(|_| self.table.is_none())
+        if self.table.is_some() {
+            return None;
+        }
+        self.graph.as_ref()
     }
 
     /// Returns the plan of the relation that has the view's name.
@@ -238,6 +247,8 @@ impl ViewPlan {
         ))
     }
 
+    /// Returns the select list of `projection`. `name_of` maps the index and the name of each of
+    /// the view's columns to its alias.
     pub(super) fn projected(
         &self,
         projection: &Projection,
@@ -313,12 +324,36 @@ impl ViewPlan {
     }
 }
 
+/// Computes [`ViewPlan::replaces_all`]. A collation may also come from a table outside the mirror,
+/// a table function or a macro.
+fn replaces_all(
+    planner: &Planner<'_>,
+    statement: &Json,
+    columns: &[Column],
+    reads_foreign_table: bool,
+) -> bool {
+    let is_ordered = items(&statement["node"], "modifiers")
+        .iter()
+        .any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
+    let is_macro =
+        |call| planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro);
+    let may_collate = reads_foreign_table
+        || has_table_function(statement)
+        || has_collation(statement)
+        || calls(statement).any(is_macro);
+    let has_text = columns
+        .iter()
+        .any(|column| column.data_type.contains("VARCHAR"));
+    is_ordered || (may_collate && has_text)
+}
+
+/// Refuses duplicate column names, and the name `rowid`, by which maintenance deletes stored rows.
 fn check_names(columns: &[Column]) -> PlanResult<()> {
     for (index, column) in columns.iter().enumerate() {
-        let other = columns[..index]
+        let is_duplicate = columns[..index]
             .iter()
             .any(|other| other.name.eq_ignore_ascii_case(&column.name));
-        if other || column.name.eq_ignore_ascii_case("rowid") {
+        if is_duplicate || column.name.eq_ignore_ascii_case("rowid") {
             let reason = format!(
                 "a column called {} needs another name: give it one with AS",
                 column.name

@@ -25,20 +25,23 @@ impl<'e> AggregateCall<'e> {
         else {
             return None;
         };
-        let argument =
-            |text: &str| arguments.get(text.strip_prefix(PLACEHOLDER)?.parse::<usize>().ok()?);
+        let argument = |placeholder: &str| {
+            let index: usize = placeholder.strip_prefix(PLACEHOLDER)?.parse().ok()?;
+            arguments.get(index)
+        };
+
         let (name, rest) = template.split_once('(')?;
-        let (inside, rest) = rest.split_once(')')?;
+        let (inside, suffix) = rest.split_once(')')?;
         let distinct = inside.strip_prefix("DISTINCT ");
         let value = match distinct.unwrap_or(inside) {
             "" | "*" => None,
             text => Some(argument(text)?),
         };
-        let filter = match rest {
-            "" => None,
-            _ => Some(argument(
-                rest.strip_prefix(" FILTER (WHERE ")?.strip_suffix(')')?,
-            )?),
+        let filter = if suffix.is_empty() {
+            None
+        } else {
+            let condition = suffix.strip_prefix(" FILTER (WHERE ")?.strip_suffix(')')?;
+            Some(argument(condition)?)
         };
         Some(AggregateCall {
             name,
@@ -57,12 +60,15 @@ impl<'e> AggregateCall<'e> {
 /// Builds a call without DISTINCT.
 pub(crate) fn aggregate(name: &str, value: Option<&Expr>, filter: Option<&Expr>) -> Expr {
     let arguments: Vec<&Expr> = value.into_iter().chain(filter).collect();
-    let clause = filter.map_or(String::new(), |_| {
+    let value_placeholder = if value.is_some() { "$0" } else { "" };
+    let filter_clause = if filter.is_some() {
         format!(" FILTER (WHERE ${})", arguments.len() - 1)
-    });
+    } else {
+        String::new()
+    };
     Expr::call(
         Operator::Aggregate,
-        &format!("{name}({}){clause}", value.map_or("", |_| "$0")),
+        &format!("{name}({value_placeholder}){filter_clause}"),
         &arguments,
     )
 }

@@ -63,6 +63,7 @@ impl Expr {
             .unwrap_or(Expr::literal("true"))
     }
 
+    /// Splits a condition at its ANDs.
     pub(crate) fn conjuncts(self) -> Vec<Expr> {
         match self {
             Expr::Call {
@@ -74,8 +75,9 @@ impl Expr {
         }
     }
 
-    pub(crate) fn is(&self, wanted: Operator) -> bool {
-        matches!(self, Expr::Call { operator, .. } if *operator == wanted)
+    /// Returns true if this is a call of the given operator.
+    pub(crate) fn is(&self, expected: Operator) -> bool {
+        matches!(self, Expr::Call { operator, .. } if *operator == expected)
     }
 
     pub(crate) fn is_window(&self) -> bool {
@@ -113,15 +115,15 @@ impl Expr {
         }
     }
 
-    /// Appends the outermost matching subexpressions to `found`, without duplicates. It does not
+    /// Appends the outermost matching subexpressions to `results`, without duplicates. It does not
     /// look into subqueries.
-    pub(crate) fn find(&self, matches: &dyn Fn(&Expr) -> bool, found: &mut Vec<Expr>) {
+    pub(crate) fn find(&self, matches: &dyn Fn(&Expr) -> bool, results: &mut Vec<Expr>) {
         if !matches(self) {
             for argument in self.arguments().iter() {
-                argument.find(matches, found);
+                argument.find(matches, results);
             }
-        } else if !found.contains(self) {
-            found.push(self.clone());
+        } else if !results.contains(self) {
+            results.push(self.clone());
         }
     }
 
@@ -135,12 +137,12 @@ impl Expr {
 
     /// Replaces each occurrence of `from[i]` with `to[i]`. It does not look into subqueries.
     pub(crate) fn replace(&mut self, from: &[Expr], to: &[Expr]) {
-        match from.iter().position(|other| other == self) {
-            Some(index) => *self = to[index].clone(),
-            None => self
-                .arguments_mut()
-                .iter_mut()
-                .for_each(|argument| argument.replace(from, to)),
+        if let Some(index) = from.iter().position(|other| other == self) {
+            *self = to[index].clone();
+            return;
+        }
+        for argument in self.arguments_mut() {
+            argument.replace(from, to);
         }
     }
 
@@ -161,13 +163,13 @@ impl Expr {
 
     /// Returns the columns that the expression reads, except those of its own subqueries.
     pub(crate) fn columns(&self) -> Vec<ColumnId> {
-        let mut found: Vec<ColumnId> = self.arguments().iter().flat_map(Expr::columns).collect();
+        let mut columns: Vec<ColumnId> = self.arguments().iter().flat_map(Expr::columns).collect();
         match self {
-            Expr::Column(column) => found.push(*column),
-            Expr::Subquery(subquery) => found.extend(subquery.select.outer_columns()),
+            Expr::Column(column) => columns.push(*column),
+            Expr::Subquery(subquery) => columns.extend(subquery.select.outer_columns()),
             Expr::Call { .. } => {}
         }
-        found
+        columns
     }
 
     /// Returns true if the value must be NULL when the columns that `is_null` accepts are NULL.

@@ -21,6 +21,7 @@ pub(crate) struct JoinInput {
     pub is_subquery: bool,
 }
 
+/// The FROM and WHERE clauses of a step.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Join {
     pub sources: Vec<JoinInput>,
@@ -80,13 +81,13 @@ impl Join {
         while let Some(condition) = conditions.pop() {
             for source in &mut self.sources {
                 let id = source.id;
-                conditions.extend(
-                    source
-                        .on
-                        .take_if(|_| condition.rejects_null(&|column| column.relation == id))
-                        .into_iter()
-                        .flatten(),
-                );
+                let rejects_unmatched =
+                    source.on.is_some() && condition.rejects_null(&|column| column.relation == id);
+                // The conditions of the former LEFT JOIN become filters, which may in turn reject
+                // the unmatched rows of another one.
+                if rejects_unmatched && let Some(on) = source.on.take() {
+                    conditions.extend(on);
+                }
             }
             if condition != Expr::literal("true") {
                 self.filter.push(condition);
@@ -117,12 +118,12 @@ impl Join {
             .iter()
             .filter(|source| !source.is_subquery)
             .flat_map(|source| source.on.iter().flatten());
-        if columns
+        let needs_no_subquery = columns
             .iter()
             .copied()
             .chain(conditions.flat_map(Expr::columns))
-            .all(|column| is_kept(&column))
-        {
+            .all(|column| is_kept(&column));
+        if needs_no_subquery {
             join.sources.retain(|source| !source.is_subquery);
             join.filter
                 .retain(|condition| condition.columns().iter().all(is_kept));
@@ -224,10 +225,8 @@ impl Join {
     pub(crate) fn empty_input(&self) -> PlanResult<Sql> {
         let mut from = Sql::new("FROM (SELECT 1)");
         for (position, source) in self.sources.iter().enumerate() {
-            from.push(sql!(
-                ", {}",
-                self.print_source(position, &source.relation.from.clone().unwrap_or_default())?
-            ));
+            let table = source.relation.from.clone().unwrap_or_default();
+            from.push(sql!(", {}", self.print_source(position, &table)?));
         }
         Ok(sql!("{from} WHERE false"))
     }

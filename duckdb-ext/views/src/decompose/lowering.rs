@@ -23,6 +23,7 @@ const ORDER_INDEPENDENT: [&str; 8] = [
     "count", "sum(", "min(", "max(", "avg(", "median(", "stddev", "bool_",
 ];
 
+/// Lowers queries, and collects the steps that they need.
 pub(crate) struct Lowering<'p> {
     pub steps: Steps<'p>,
 }
@@ -30,8 +31,8 @@ pub(crate) struct Lowering<'p> {
 impl Lowering<'_> {
     /// Lowers a query without outer references.
     pub(crate) fn query(&mut self, select: Select) -> PlanResult<Rows> {
-        self.correlated(select, &Join::default())
-            .map(|correlated| correlated.rows)
+        let correlated = self.correlated(select, &Join::default())?;
+        Ok(correlated.rows)
     }
 
     /// Lowers a query that may read the columns of `outer`.
@@ -43,6 +44,8 @@ impl Lowering<'_> {
         let (mut join, links) = self.filtered_input(&mut select, outer)?;
         select.partition = links.iter().map(|link| link.inner.clone()).collect();
         check_order(&join, &mut select)?;
+
+        // Apply the other clauses in the order in which SQL evaluates them.
         if let Some(grouping) = select.grouping.take() {
             join = self.group(join, grouping, &mut select)?;
             self.filter(&mut join, take(&mut select.having))?;
@@ -59,6 +62,8 @@ impl Lowering<'_> {
         }
         join = self.limit(join, &mut select)?;
         join.order = select.order;
+
+        // Each step has rewritten the partition keys to its own columns, so link to those.
         let links = links
             .into_iter()
             .zip(select.partition)
@@ -83,6 +88,8 @@ impl Lowering<'_> {
         let outer_columns = select.outer_columns();
         let mut join = Join::default();
         let mut links = Vec::new();
+
+        // If FROM itself reads outer columns, their distinct values must be joined before it.
         let from = Select {
             input: select.input.clone(),
             relations: select.relations.clone(),
@@ -91,10 +98,12 @@ impl Lowering<'_> {
         if !from.outer_columns().is_empty() {
             links = self.join_domain(&mut join, select, outer, &outer_columns)?;
         }
+
         let used = select.read_columns();
         let mut definitions = Definitions::new();
         self.join_input(&mut join, take(&mut select.input), &used, &mut definitions)?;
         select.rewrite(&mut expanding(&definitions));
+
         if links.is_empty() {
             links = self.decorrelate(&mut join, select, outer, &outer_columns)?;
         }
@@ -134,14 +143,11 @@ impl Lowering<'_> {
                     from: None,
                     size: Size::Table,
                 };
-                (
-                    id,
-                    JoinInput {
-                        arguments,
-                        ..JoinInput::new(id, relation)
-                    }
-                    .rows(),
-                )
+                let source = JoinInput {
+                    arguments,
+                    ..JoinInput::new(id, relation)
+                };
+                (id, source.rows())
             }
             Input::SetOperation {
                 id,
@@ -177,7 +183,7 @@ impl Lowering<'_> {
                 on,
             } => {
                 self.join_input(join, *left, used, definitions)?;
-                return self.left_join(join, (*right, on), used, definitions);
+                return self.left_join(join, *right, on, used, definitions);
             }
             Input::Join {
                 kind: JoinKind::Full,
@@ -235,38 +241,35 @@ impl Lowering<'_> {
             .into_iter()
             .filter(|(column, _)| used.contains(column))
             .unzip();
-        Ok((
-            ids,
-            Correlated {
-                rows: Rows { join, columns },
-                links,
-            },
-        ))
+        let rows = Rows { join, columns };
+        Ok((ids, Correlated { rows, links }))
     }
 
+    /// Adds `LEFT JOIN right ON on` to `join`.
     fn left_join(
         &mut self,
         join: &mut Join,
-        (mut right, mut on): (Input, Vec<Expr>),
+        mut right: Input,
+        mut on: Vec<Expr>,
         used: &[ColumnId],
         definitions: &mut Definitions,
     ) -> PlanResult<()> {
         *join = self.steps.with_source(join)?;
         right.rewrite(&mut expanding(definitions));
-        let (
-            ids,
-            Correlated {
-                mut rows,
-                mut links,
-            },
-        ) = self.join_side(right, used, join)?;
+        let (ids, side) = self.join_side(right, used, join)?;
+        let Correlated {
+            mut rows,
+            mut links,
+        } = side;
+
         // The delta rules need a single relation, whose columns are NULL where it has no match.
-        if rows.join.sources.len() != 1
-            || !rows
+        // Store any other right side as a step, together with the keys of its links.
+        let is_single_nullable_relation = rows.join.sources.len() == 1
+            && rows
                 .columns
                 .iter()
-                .all(|value| value.is_null_with(&|_| true))
-        {
+                .all(|value| value.is_null_with(&|_| true));
+        if !is_single_nullable_relation {
             rows.columns
                 .extend(links.iter().map(|link| link.inner.clone()));
             rows = self.steps.store(rows.join, &rows.columns)?;
@@ -274,6 +277,7 @@ impl Lowering<'_> {
                 link.inner = inner.clone();
             }
         }
+
         definitions.extend(ids.into_iter().zip(rows.columns));
         for condition in on.iter_mut() {
             condition.rewrite(&mut expanding(definitions));
@@ -293,17 +297,18 @@ impl Lowering<'_> {
         mut on: Vec<Expr>,
         used: &[ColumnId],
     ) -> PlanResult<(Vec<ColumnId>, Rows)> {
+        // Store each side with a marker column, which is NULL where the side has no match.
         let mut ids = Vec::new();
         let mut columns = Vec::new();
         let mut stored = Vec::new();
         let mut markers = Vec::new();
         for side in sides {
-            let (own, Correlated { mut rows, .. }) =
+            let (side_ids, Correlated { mut rows, .. }) =
                 self.join_side(side, used, &Join::default())?;
             rows.columns.push(Expr::literal("true"));
             let mut rows = self.steps.store(rows.join, &rows.columns)?;
             markers.extend(rows.columns.pop());
-            ids.extend(own);
+            ids.extend(side_ids);
             columns.extend(rows.columns);
             stored.extend(rows.join.sources);
         }
@@ -311,7 +316,8 @@ impl Lowering<'_> {
         for condition in on.iter_mut() {
             condition.rewrite(&mut expanding(&definitions));
         }
-        let part = |first: usize, filter: Vec<Expr>| {
+
+        let left_join_from = |first: usize, filter: Vec<Expr>| {
             let mut sources = vec![stored[first].clone(), stored[1 - first].clone()];
             sources[1].on = Some(on.clone());
             Rows {
@@ -324,11 +330,12 @@ impl Lowering<'_> {
             }
         };
         let is_unmatched = Expr::call(Operator::Other, "$0 IS NULL", &[&markers[0]]);
-        Ok((
-            ids,
-            self.steps
-                .union(&[part(0, Vec::new()), part(1, vec![is_unmatched])], true)?,
-        ))
+        let parts = [
+            left_join_from(0, Vec::new()),
+            left_join_from(1, vec![is_unmatched]),
+        ];
+        let rows = self.steps.union(&parts, true)?;
+        Ok((ids, rows))
     }
 
     /// Computes INTERSECT and EXCEPT from the number of copies of each row on each side.
@@ -342,12 +349,15 @@ impl Lowering<'_> {
             .into_iter()
             .map(|select| self.query(select))
             .collect::<PlanResult<Vec<Rows>>>()?;
+        // `$0` is a marker that is NULL in the rows of the right side, so `count($0)` is the number
+        // of copies on the left.
         let copies = match (operator, is_all) {
             (SetOperator::Union, _) => return self.steps.union(&parts, is_all),
             (SetOperator::Intersect, _) => "least(count($0), count(*) - count($0))",
             (SetOperator::Except, true) => "2 * count($0) - count(*)",
             (SetOperator::Except, false) => "CAST(count($0) = count(*) AS BIGINT)",
         };
+
         let mut parts = parts.into_iter();
         let Some(mut left) = parts.next() else {
             return refuse("a set operation has no operands");
@@ -359,13 +369,13 @@ impl Lowering<'_> {
             let is_left = both.columns.split_off(both.columns.len() - 1);
             let copies = Expr::call(Operator::Other, copies, &[&is_left[0]]);
             let having = Expr::call(Operator::Strict, "$0 > 0", &[&copies]);
-            left = self.steps.aggregate(
-                &both.join,
-                &both.columns,
-                &Vec::from_iter(is_all.then_some(copies)),
-                &[having],
-            )?;
-            if let Some(copies) = left.columns.last_mut().filter(|_| is_all) {
+            let aggregates = if is_all { vec![copies] } else { Vec::new() };
+            left = self
+                .steps
+                .aggregate(&both.join, &both.columns, &aggregates, &[having])?;
+
+            // With ALL, repeat each row as many times as it has copies.
+            if is_all && let Some(copies) = left.columns.last_mut() {
                 *copies = Expr::call(Operator::Unnest, "unnest(range($0))", &[copies]);
                 left = self.steps.store(left.join, &left.columns)?;
                 left.columns.pop();
@@ -388,12 +398,15 @@ impl Lowering<'_> {
             self.join_subqueries(&mut join, value)?;
         }
         let partition = select.partition.clone();
-        let mut having = Vec::new();
         if !partition.is_empty() && sets.iter().any(Vec::is_empty) {
             return refuse(
                 "a correlated total with a window function, OFFSET or grouping sets is not incremental",
             );
         }
+
+        // With a single grouping set that has keys, the step itself applies the conditions of
+        // HAVING, except those that need a later step.
+        let mut having = Vec::new();
         if matches!(&sets[..], [only] if !only.is_empty()) {
             let is_later = |value: &Expr| {
                 value.is_subquery() || value.is(Operator::Grouping) || value.is(Operator::Clock)
@@ -405,27 +418,31 @@ impl Lowering<'_> {
                 value.rewrite(&mut expanding(&define(id, keys.clone()).collect()))
             }
         }
+
+        // Each grouping set yields the same columns: the partition keys, all group keys (NULL if
+        // the set lacks them), the GROUPING calls, and the aggregates.
         let mut parts = Vec::new();
         for set in &sets {
-            let own: Vec<Expr> = partition
+            let step_keys: Vec<Expr> = partition
                 .iter()
                 .chain(set.iter().map(|index| &keys[*index]))
                 .cloned()
                 .collect();
-            let Rows { join, mut columns } = self.aggregate(&join, &own, &aggregates, &having)?;
-            let values = columns.split_off(own.len());
-            let own_keys = columns.split_off(partition.len());
+            let Rows { join, mut columns } =
+                self.aggregate(&join, &step_keys, &aggregates, &having)?;
+            let values = columns.split_off(step_keys.len());
+            let set_keys = columns.split_off(partition.len());
             let key = |index| {
                 set.iter()
                     .position(|member| *member == index)
-                    .map(|position| own_keys[position].clone())
+                    .map(|position| set_keys[position].clone())
             };
             columns
                 .extend((0..keys.len()).map(|index| key(index).unwrap_or(Expr::literal("NULL"))));
             for call in &groupings {
                 columns.push(grouping_bits(call, id, set)?);
             }
-            // A step without keys and aggregates has a column all the same.
+            // A step without keys and aggregates still has a column. Leave it out.
             columns.extend(values.into_iter().take(aggregates.len()));
             parts.push(Rows { join, columns });
         }
@@ -434,6 +451,8 @@ impl Lowering<'_> {
         } else {
             self.steps.union(&parts, true)?
         };
+
+        // Rewrite the later clauses to read these columns.
         let values = columns.split_off(partition.len() + keys.len());
         let mut definitions: Definitions = define(id, columns.split_off(partition.len())).collect();
         select.partition.clear();
@@ -460,6 +479,7 @@ impl Lowering<'_> {
         if let Some(rows) = time_window::split(&mut self.steps, join, keys, aggregates, having)? {
             return Ok(rows);
         }
+
         let as_distinct = |call| AggregateCall::of(call).filter(|call| call.is_distinct);
         let others: Vec<Expr> = aggregates
             .iter()
@@ -474,6 +494,8 @@ impl Lowering<'_> {
         if !keys.is_empty() || others.len() == aggregates.len() || scans_anyway {
             return self.steps.aggregate(join, keys, aggregates, having);
         }
+
+        // Each of the following steps has one row, so their cross product has all the results.
         let mut result = Rows {
             join: Join::default(),
             columns: aggregates.to_vec(),
@@ -522,6 +544,7 @@ impl Lowering<'_> {
             if !select.partition.is_empty() {
                 return refuse("a window function in a correlated subquery is not incremental");
             }
+
             let is_due = |value: &Expr| {
                 value.is_window() && keys.iter().all(|key| partition_keys(value).contains(key))
             };
@@ -533,12 +556,14 @@ impl Lowering<'_> {
             } else {
                 Vec::new()
             };
-            let mut values =
-                if is_last && select.find(&|value| value.is(Operator::Unnest)).is_empty() {
-                    select.stored_values()
-                } else {
-                    select.find(&|value| is_due(value) || matches!(value, Expr::Column(_)))
-                };
+            let stores_results =
+                is_last && select.find(&|value| value.is(Operator::Unnest)).is_empty();
+            let mut values = if stores_results {
+                select.stored_values()
+            } else {
+                select.find(&|value| is_due(value) || matches!(value, Expr::Column(_)))
+            };
+
             values.retain(|value| !keys.contains(value));
             let stored = self.steps.partitions(&join, &keys, &values, &qualify)?;
             select.replace(&[keys, values].concat(), &stored.columns);
@@ -559,11 +584,13 @@ impl Lowering<'_> {
             join = stored.join;
         }
         if select.is_distinct {
-            // The sort keys may read only these values.
+            // The sort keys may read only the selected values, so keep them out of the group keys.
             let order = take(&mut select.order);
             let mut keys = select.stored_values();
-            let marker = Expr::literal("true");
-            keys.extend(keys.is_empty().then_some(marker));
+            if keys.is_empty() {
+                // Without keys, the step would have a row even if its input is empty.
+                keys.push(Expr::literal("true"));
+            }
             let stored = self.steps.aggregate(&join, &keys, &[], &[])?;
             select.order = order;
             select.replace(&keys, &stored.columns);
@@ -576,18 +603,18 @@ impl Lowering<'_> {
     fn limit(&mut self, mut join: Join, select: &mut Select) -> PlanResult<Join> {
         if !select.distinct_on.is_empty() {
             let keys = [select.partition.clone(), take(&mut select.distinct_on)].concat();
-            join = self.first_rows(
-                &join,
-                select,
-                &keys,
-                Limit {
-                    count: Some(1),
-                    offset: 0,
-                },
-            )?;
+            let first_row = Limit {
+                count: Some(1),
+                offset: 0,
+            };
+            join = self.first_rows(&join, select, &keys, first_row)?;
         }
-        let limit @ Limit { count, offset } = select.limit;
-        if let Some(count) = count.filter(|_| select.partition.is_empty()) {
+
+        let limit = select.limit;
+        let Limit { count, offset } = limit;
+        if select.partition.is_empty()
+            && let Some(count) = count
+        {
             let values = select.stored_values();
             let stored =
                 self.steps
@@ -616,6 +643,8 @@ impl Lowering<'_> {
             .collect();
         let mut values = select.stored_values();
         values.retain(|value| !keys.contains(value));
+
+        // The arguments of the condition are the partition keys, and then the sort keys.
         let sort_keys = select
             .order
             .iter()
@@ -627,6 +656,7 @@ impl Lowering<'_> {
             order.push(sql!("{PLACEHOLDER}{}{options}", arguments.len()));
             arguments.push(value.clone());
         }
+
         let clause = |keyword: &'static str, list: Sql| {
             if list.is_empty() {
                 list
@@ -674,13 +704,12 @@ pub(crate) fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
         }
         _ => false,
     };
-    if join.order.is_empty() || select.find(&depends_on_order).is_empty() {
-        Ok(())
-    } else {
-        refuse(
+    if !join.order.is_empty() && !select.find(&depends_on_order).is_empty() {
+        return refuse(
             "a function that relies on the ORDER BY of a subquery is not incremental: give it its own",
-        )
+        );
     }
+    Ok(())
 }
 
 /// Returns the PARTITION BY keys of a window function, without constants.

@@ -21,7 +21,7 @@ pub(crate) struct Namespace {
 pub(crate) fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
     entries
         .iter()
-        .find(|(own, _)| own.eq_ignore_ascii_case(name))
+        .find(|(entry_name, _)| entry_name.eq_ignore_ascii_case(name))
         .map(|(_, value)| value)
 }
 
@@ -57,30 +57,38 @@ impl Namespace {
 
     /// Resolves `[[database.]schema.][table.]column[.field ...]`.
     pub(crate) fn column(&self, names: &[&str]) -> Option<Expr> {
-        let qualified = (0..3).rev().find_map(|skipped| {
-            let [table, column, fields @ ..] = names.get(skipped..)? else {
-                return None;
-            };
-            let tables = self
-                .tables
-                .iter()
-                .filter(|(alias, _)| alias.eq_ignore_ascii_case(table));
-            // A leading column is a struct, and not a schema.
-            let is_struct = skipped > 0 && lookup(&self.columns, names[0]).is_some();
-            Some((
-                tables
-                    .filter(|_| !is_struct)
-                    .find_map(|(_, columns)| lookup(columns, column))?,
-                fields,
-            ))
-        });
-        let (column, fields) =
-            qualified.or_else(|| Some((lookup(&self.columns, names.first()?)?, &names[1..])))?;
+        let (column, fields) = match self.qualified_column(names) {
+            Some(qualified) => qualified,
+            None => (lookup(&self.columns, names.first()?)?, &names[1..]),
+        };
         let field = |value: Expr, field: &&str| Expr::Call {
             operator: Operator::Strict,
             template: sql!("({PLACEHOLDER}0).{}", ident(field)),
             arguments: vec![value],
         };
         Some(fields.iter().fold(column.clone(), field))
+    }
+
+    /// Resolves a name that includes a table. Returns the column, and the names of the struct
+    /// fields that follow it.
+    fn qualified_column<'n, 's>(&self, names: &'n [&'s str]) -> Option<(&Expr, &'n [&'s str])> {
+        // A database and a schema may precede the table. Try the longest prefix first.
+        for skipped in [2, 1, 0] {
+            let Some([table, column, fields @ ..]) = names.get(skipped..) else {
+                continue;
+            };
+            // If the first name is a column, it is a struct and not a schema, so do not skip it.
+            if skipped > 0 && lookup(&self.columns, names[0]).is_some() {
+                continue;
+            }
+            for (alias, columns) in &self.tables {
+                if alias.eq_ignore_ascii_case(table)
+                    && let Some(value) = lookup(columns, column)
+                {
+                    return Some((value, fields));
+                }
+            }
+        }
+        None
     }
 }

@@ -19,8 +19,10 @@ pub(crate) fn push_down(select: &mut Select) {
 fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
     match input {
         Input::Subquery { id, select } => {
-            let can_push = is_transparent(select);
-            conditions.retain(|condition| !(can_push && push_condition(*id, select, condition)));
+            if !is_transparent(select) {
+                return;
+            }
+            conditions.retain(|condition| !push_condition(*id, select, condition));
         }
         Input::Join {
             kind: JoinKind::Inner,
@@ -48,41 +50,49 @@ fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
 
 /// Returns true if the subquery `id` has taken the condition.
 fn push_condition(id: usize, select: &mut Select, condition: &Expr) -> bool {
-    // A literal would adapt its type to the condition, which a column does not.
-    let is_own = |column: &ColumnId| {
+    // A literal would adapt its type to the condition, which a column does not. A condition that
+    // reads one therefore stays outside.
+    let is_pushable = |column: &ColumnId| {
         column.relation == id && !select.columns[column.index].is(Operator::Literal)
     };
     let mut pushed = condition.clone();
     pushed.rewrite(&mut expanding(
         &define(id, select.columns.clone()).collect(),
     ));
-    let is_taken = condition.columns().iter().all(is_own)
+    let is_taken = condition.columns().iter().all(is_pushable)
         && pushed.contains(&Expr::is_window)
         && !pushed.contains(&|value| {
             value.is_subquery() || value.is(Operator::Lambda) || value.is(Operator::Collate)
         });
-    select.qualify.extend(is_taken.then_some(pushed));
+    if is_taken {
+        select.qualify.push(pushed);
+    }
     is_taken
 }
 
 /// Replaces the unused columns of subqueries with NULL, which no step stores.
 fn prune_columns(input: &mut Input, used: &[ColumnId]) {
     match input {
-        // The readers of a grouped WITH query share its step only while they have the same columns.
+        // The readers of a grouped WITH query share its step only while they have the same columns,
+        // so a grouped subquery keeps all of them.
         Input::Subquery { id, select } if select.grouping.is_none() => {
-            let can_prune = is_transparent(select);
-            let columns = select.columns.iter_mut().enumerate().filter(|_| can_prune);
-            let unused = columns.filter(|(index, _)| {
-                !used.contains(&ColumnId {
+            if !is_transparent(select) {
+                return;
+            }
+            for (index, value) in select.columns.iter_mut().enumerate() {
+                let column = ColumnId {
                     relation: *id,
-                    index: *index,
-                })
-            });
-            unused.for_each(|(_, value)| *value = Expr::literal("NULL"));
+                    index,
+                };
+                if !used.contains(&column) {
+                    *value = Expr::literal("NULL");
+                }
+            }
         }
-        Input::Join { left, right, .. } => [left, right]
-            .into_iter()
-            .for_each(|side| prune_columns(side, used)),
+        Input::Join { left, right, .. } => {
+            prune_columns(left, used);
+            prune_columns(right, used);
+        }
         _ => {}
     }
 }

@@ -181,10 +181,11 @@ impl Select {
 
     /// Applies [`Expr::find`] to the clauses after GROUP BY.
     pub(crate) fn find(&mut self, matches: &dyn Fn(&Expr) -> bool) -> Vec<Expr> {
-        let mut found = Vec::new();
-        self.results_mut()
-            .for_each(|result| result.find(matches, &mut found));
-        found
+        let mut matching = Vec::new();
+        for result in self.results_mut() {
+            result.find(matches, &mut matching);
+        }
+        matching
     }
 
     /// Returns the distinct expressions after GROUP BY that a step has to store: all but literals.
@@ -194,8 +195,9 @@ impl Select {
 
     /// Applies [`Expr::replace`] to the clauses after GROUP BY.
     pub(crate) fn replace(&mut self, from: &[Expr], to: &[Expr]) {
-        self.results_mut()
-            .for_each(|result| result.replace(from, to));
+        for result in self.results_mut() {
+            result.replace(from, to);
+        }
     }
 
     /// Applies [`Expr::rewrite`] to all clauses.
@@ -208,20 +210,22 @@ impl Select {
         for value in self.filter.iter_mut().chain(keys) {
             value.rewrite(replacement);
         }
-        self.results_mut()
-            .for_each(|result| result.rewrite(replacement));
+        for result in self.results_mut() {
+            result.rewrite(replacement);
+        }
     }
 
     /// Returns all columns that the query reads.
     pub(crate) fn read_columns(&self) -> Vec<ColumnId> {
-        let mut found = Vec::new();
+        let mut columns = Vec::new();
+        // `rewrite` is the only traversal of all clauses, so run it on a copy that is discarded.
         self.clone().rewrite(&mut |value| {
-            found.extend(value.columns());
+            columns.extend(value.columns());
             Some(value.clone())
         });
-        found.sort_unstable();
-        found.dedup();
-        found
+        columns.sort_unstable();
+        columns.dedup();
+        columns
     }
 
     /// Returns the columns of enclosing queries that the query reads.
@@ -249,19 +253,22 @@ impl Input {
     pub(crate) fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
         match self {
             Input::Nothing | Input::Table { .. } | Input::Constant { .. } => {}
-            Input::Function { arguments, .. } => arguments
-                .iter_mut()
-                .for_each(|argument| argument.rewrite(replacement)),
+            Input::Function { arguments, .. } => {
+                for argument in arguments {
+                    argument.rewrite(replacement);
+                }
+            }
             Input::Subquery { select, .. } => select.rewrite(replacement),
-            Input::SetOperation { inputs, .. } => inputs
-                .iter_mut()
-                .for_each(|select| select.rewrite(replacement)),
+            Input::SetOperation { inputs, .. } => {
+                for select in inputs {
+                    select.rewrite(replacement);
+                }
+            }
             Input::Join {
                 left, right, on, ..
             } => {
-                for side in [left, right] {
-                    side.rewrite(replacement);
-                }
+                left.rewrite(replacement);
+                right.rewrite(replacement);
                 for condition in on.iter_mut() {
                     condition.rewrite(replacement);
                 }
@@ -304,12 +311,10 @@ pub(crate) fn expanding(definitions: &Definitions) -> impl FnMut(&Expr) -> Optio
 /// Defines the columns of the relation `id`.
 pub(crate) fn define(id: usize, values: Vec<Expr>) -> impl Iterator<Item = (ColumnId, Expr)> {
     values.into_iter().enumerate().map(move |(index, value)| {
-        (
-            ColumnId {
-                relation: id,
-                index,
-            },
-            value,
-        )
+        let column = ColumnId {
+            relation: id,
+            index,
+        };
+        (column, value)
     })
 }

@@ -29,6 +29,7 @@ pub(crate) enum Freedom {
     ReadClock,
 }
 
+/// The steps that have been planned for a view so far, in dependency order.
 pub(crate) struct Steps<'p> {
     pub freedom: Freedom,
     planner: &'p Planner<'p>,
@@ -58,10 +59,10 @@ impl<'p> Steps<'p> {
     }
 
     pub(crate) fn table(&self, id: usize, name: &str) -> PlanResult<JoinInput> {
-        self.planner.relation(name).map_or_else(
-            || refuse(format!("{name} is no table of the mirror")),
-            |relation| Ok(JoinInput::new(id, relation)),
-        )
+        match self.planner.relation(name) {
+            Some(relation) => Ok(JoinInput::new(id, relation)),
+            None => refuse(format!("{name} is no table of the mirror")),
+        }
     }
 
     /// Adds the step with this query unless it exists, and returns a new occurrence of it.
@@ -86,15 +87,16 @@ impl<'p> Steps<'p> {
                 relations: &self.relations,
                 ..*self.planner
             };
-            let plan = match self.freedom == Freedom::ReadClock && self.reads_clock(&query)? {
-                true => planner.whole(&query).map(|plan| StepPlan {
+            let plan = if self.freedom == Freedom::ReadClock && self.reads_clock(&query)? {
+                planner.whole(&query).map(|plan| StepPlan {
                     class: Class::Query,
                     reason: RUNS_ON_READ.to_string(),
                     ..plan
-                }),
-                false => plan(&planner, &query),
+                })
+            } else {
+                plan(&planner, &query)
             };
-            // An offset would refer to the text of the step.
+            // Drop the error's offset: it points into generated SQL, which the user never wrote.
             let plan = plan.map_err(|error| PlanError {
                 offset: None,
                 is_final: false,
@@ -108,11 +110,11 @@ impl<'p> Steps<'p> {
                 plan: Arc::new(plan),
             });
         }
+
+        let id = self.next_relation;
         self.next_relation += 1;
-        Ok(JoinInput::new(
-            self.next_relation - 1,
-            self.relations[self.planner.relations.len() + index].clone(),
-        ))
+        let relation = self.relations[self.planner.relations.len() + index].clone();
+        Ok(JoinInput::new(id, relation))
     }
 
     /// Returns true if a query depends on the current time, directly or through its inputs.
@@ -158,34 +160,24 @@ impl<'p> Steps<'p> {
         let mut queries = Vec::new();
         let mut size = Size::Groups;
         for Rows { join, columns } in parts {
+            // A table needs a column, so a part without any stores a constant.
             let marker = [Expr::literal("true")];
-            queries.push(self.with_source(join)?.select(if columns.is_empty() {
-                &marker
-            } else {
-                columns
-            })?);
+            let columns: &[Expr] = if columns.is_empty() { &marker } else { columns };
+            queries.push(self.with_source(join)?.select(columns)?);
             size = size.max(join.size());
         }
-        let query = queries
-            .iter()
-            .joined(if is_all { " UNION ALL " } else { " UNION " });
-        Ok(self
-            .add(
-                query,
-                if is_all { size } else { Size::Groups },
-                |planner, query| planner.step(query),
-            )?
-            .rows())
+
+        let operator = if is_all { " UNION ALL " } else { " UNION " };
+        let query = queries.iter().joined(operator);
+        let size = if is_all { size } else { Size::Groups };
+        let source = self.add(query, size, |planner, query| planner.step(query))?;
+        Ok(source.rows())
     }
 
+    /// Stores `columns` for each row of `join`.
     pub(crate) fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
-        self.union(
-            &[Rows {
-                join,
-                columns: columns.to_vec(),
-            }],
-            true,
-        )
+        let columns = columns.to_vec();
+        self.union(&[Rows { join, columns }], true)
     }
 
     /// Stores a row for each group: the keys, and then `values`.
@@ -211,27 +203,22 @@ impl<'p> Steps<'p> {
             join.select(&columns)?,
             join.print_conditions("HAVING", having)?
         );
+
+        let size = if keys.is_empty() {
+            Size::OneRow
+        } else {
+            Size::Groups
+        };
         let freedom = self.freedom;
-        let source = self.add(
-            query,
-            if keys.is_empty() {
-                Size::OneRow
-            } else {
-                Size::Groups
-            },
-            |planner, query| {
-                let plan = planner.step(query)?;
-                if plan.class == Class::Whole && freedom == Freedom::None {
-                    check_recomputable(&join, &plan.reason)?;
-                }
-                Ok(plan)
-            },
-        )?;
-        Ok(JoinInput {
-            unique_columns: Some(keys.len()),
-            ..source
-        }
-        .rows())
+        let mut source = self.add(query, size, |planner, query| {
+            let plan = planner.step(query)?;
+            if plan.class == Class::Whole && freedom == Freedom::None {
+                check_recomputable(&join, &plan.reason)?;
+            }
+            Ok(plan)
+        })?;
+        source.unique_columns = Some(keys.len());
+        Ok(source.rows())
     }
 
     /// Stores `keys` and `values`, which have window functions over partitions within `keys`.
@@ -253,6 +240,7 @@ impl<'p> Steps<'p> {
         {
             return refuse(STORED_COLLATION);
         }
+
         let (class, reason) = match keys {
             [] => (
                 Class::Whole,
@@ -266,13 +254,16 @@ impl<'p> Steps<'p> {
         if keys.is_empty() {
             check_recomputable(&join, reason)?;
         }
+
         let clauses = join.print_conditions("QUALIFY", qualify)?;
         let source = self.add(
             sql!("{}{clauses}", join.select(&columns)?),
             join.size(),
             |planner, query| {
-                let mut changed =
-                    planner.step(&join.select(&[keys, &[Expr::literal("true")]].concat())?)?;
+                // Plan a query for the keys alone, whose delta names the changed partitions. Its
+                // marker column only keeps the select list from being empty, and is removed.
+                let key_query = join.select(&[keys, &[Expr::literal("true")]].concat())?;
+                let mut changed = planner.step(&key_query)?;
                 for joined in changed.joined.iter_mut() {
                     joined.row.truncate(keys.len());
                 }
@@ -311,11 +302,10 @@ impl<'p> Steps<'p> {
         let marker = [Expr::literal("true")];
         let join = self.with_source(join)?;
         let columns = if columns.is_empty() { &marker } else { columns };
+
         let position = |key: &SortKey| {
-            Some((
-                columns.iter().position(|value| *value == key.value)?,
-                key.options.clone(),
-            ))
+            let index = columns.iter().position(|value| *value == key.value)?;
+            Some((index, key.options.clone()))
         };
         let keys = order
             .iter()
@@ -324,6 +314,7 @@ impl<'p> Steps<'p> {
         let order = keys
             .map(|(index, options)| sql!("{PLACEHOLDER}{index}{options}"))
             .joined(", ");
+
         let rows = join.select(columns)?;
         let sorted = substitute_tables(&order, &|index| sql!("c{index}"));
         let source = self.add(
@@ -368,57 +359,60 @@ let cost = Cost::Data;
             join.print(aggregate)?,
             join.empty_input()?
         ))?;
-        let typed = |value: String| {
-            Ok(Expr::literal(literal(&value))
-                .cast(&self.types(join, std::slice::from_ref(aggregate))?[0]))
+        let Some(text) = value else {
+            return Ok(None);
         };
-        value.map(typed).transpose()
+        let types = self.types(join, std::slice::from_ref(aggregate))?;
+        Ok(Some(Expr::literal(literal(&text)).cast(&types[0])))
     }
 
     /// Makes `rows` a projection of the last step, and returns all steps.
-    pub(crate) fn finish(
-        mut self,
-        Rows {
+    pub(crate) fn finish(mut self, rows: Rows) -> PlanResult<Graph> {
+        let Rows {
             mut join,
             mut columns,
-        }: Rows,
-    ) -> PlanResult<Graph> {
+        } = rows;
         let mut order = std::mem::take(&mut join.order);
         order.retain(|key| !key.value.is(Operator::Literal));
+
         let is_last_step = |source: &JoinInput| {
             self.list
                 .last()
                 .is_some_and(|step| step.name == source.relation.name)
         };
-        // DuckDB prints some lambdas in a syntax that the reader's connection may not allow.
+        // DuckDB prints some lambdas in a syntax that the reader's connection may not allow, so a
+        // result with a lambda is stored instead of being computed by the reader.
         let has_lambda = columns
             .iter()
             .chain(order.iter().map(|key| &key.value))
             .any(|value| value.contains(&|value| value.is(Operator::Lambda)));
-        if has_lambda
-            || !matches!(&join.sources[..], [only] if is_last_step(only))
-            || !join.filter.is_empty()
-        {
+        let is_projection =
+            matches!(&join.sources[..], [only] if is_last_step(only)) && join.filter.is_empty();
+        if has_lambda || !is_projection {
             let mut values = Vec::new();
             let results = columns.iter().chain(order.iter().map(|key| &key.value));
-            results
-                .for_each(|value| value.find(&|value| !value.is(Operator::Literal), &mut values));
+            for value in results {
+                value.find(&|value| !value.is(Operator::Literal), &mut values);
+            }
             let stored = self.store(join, &values)?;
             let results = columns
                 .iter_mut()
                 .chain(order.iter_mut().map(|key| &mut key.value));
-            results.for_each(|value| value.replace(&values, &stored.columns));
+            for value in results {
+                value.replace(&values, &stored.columns);
+            }
             join = stored.join;
         }
-        // Steps after the one that the result reads are not needed.
+
+        // Drop the steps after the one that the result reads.
         let JoinInput { id, relation, .. } = &join.sources[0];
-        self.list.truncate(
-            self.list
-                .iter()
-                .take_while(|step| step.name != relation.name)
-                .count()
-                + 1,
-        );
+        let earlier_steps = self
+            .list
+            .iter()
+            .take_while(|step| step.name != relation.name)
+            .count();
+        self.list.truncate(earlier_steps + 1);
+
         let keys = self
             .list
             .last()
@@ -433,6 +427,8 @@ let cost = Cost::Data;
             columns: join.print_all(&columns)?,
             order: join.print_order(&order)?,
         };
+
+        // If the last step is stored, a reader needs none of the steps that run on read.
         let runs_on_read = |step: &HiddenStep| step.plan.class == Class::Query;
         let is_stored = !self.list.last().is_some_and(runs_on_read);
         let (mut on_read, steps): (Vec<_>, _) = self.list.into_iter().partition(runs_on_read);

@@ -16,12 +16,22 @@ use super::query::{
 };
 use crate::parse::error::{PlanResult, refuse};
 use crate::plan::aggregation::sum_type;
+use maniac_model::sql::Sql;
 
 /// A subquery that has at most one row, as expressions over the outer join.
 struct SingleRow {
     /// The conditions under which the row exists.
     conditions: Vec<Expr>,
     columns: Vec<Expr>,
+}
+
+/// How the outer query uses the value of a subquery.
+#[derive(Clone, Copy, PartialEq)]
+enum SubqueryUse {
+    /// As a conjunct of WHERE or HAVING, which need not distinguish NULL from false.
+    Filter,
+    /// In any other position.
+    Value,
 }
 
 impl Lowering<'_> {
@@ -33,8 +43,9 @@ impl Lowering<'_> {
             .partition(|value| value.contains(&Expr::is_subquery));
         for mut condition in plain.into_iter().chain(later) {
             match condition {
-                // A filter need not distinguish NULL from false.
-                Expr::Subquery(subquery) => condition = self.subquery(join, *subquery, true)?,
+                Expr::Subquery(subquery) => {
+                    condition = self.subquery(join, *subquery, SubqueryUse::Filter)?;
+                }
                 _ => self.join_subqueries(join, &mut condition)?,
             }
             join.add_filter(condition);
@@ -45,20 +56,21 @@ impl Lowering<'_> {
     /// Replaces the subqueries in `value` with columns of steps, and adds those steps to `join`.
     pub(crate) fn join_subqueries(&mut self, join: &mut Join, value: &mut Expr) -> PlanResult<()> {
         if let Expr::Subquery(subquery) = value {
-            *value = self.subquery(join, (**subquery).clone(), false)?;
+            *value = self.subquery(join, (**subquery).clone(), SubqueryUse::Value)?;
             return Ok(());
         }
-        value
-            .arguments_mut()
-            .iter_mut()
-            .try_for_each(|argument| self.join_subqueries(join, argument))
+        for argument in value.arguments_mut() {
+            self.join_subqueries(join, argument)?;
+        }
+        Ok(())
     }
 
+    /// Adds the steps of one subquery to `join`, and returns the expression that replaces it.
     fn subquery(
         &mut self,
         join: &mut Join,
         subquery: Subquery,
-        is_filter: bool,
+        usage: SubqueryUse,
     ) -> PlanResult<Expr> {
         let Subquery {
             kind,
@@ -68,9 +80,8 @@ impl Lowering<'_> {
         for operand in operands.iter_mut() {
             self.join_subqueries(join, operand)?;
         }
-        let no = Expr::literal("false");
-        let null = Expr::literal("NULL");
-        if operands.len() > 1 && !(is_filter && kind == SubqueryKind::Any("=")) {
+
+        if operands.len() > 1 && !(usage == SubqueryUse::Filter && kind == SubqueryKind::Any("=")) {
             return refuse(
                 "a comparison of rows with a subquery is incremental only as a conjunct with IN",
             );
@@ -78,38 +89,13 @@ impl Lowering<'_> {
         if kind != SubqueryKind::Exists && select.columns.len() != operands.len().max(1) {
             return refuse("a subquery that returns rows as structs is not incremental");
         }
+
         if select.is_single_group() {
-            let SingleRow {
-                conditions,
-                columns,
-            } = self.join_single_group(join, select)?;
-            let compare = |operator, (left, right)| {
-                Expr::call(
-                    Operator::Strict,
-                    &format!("$0 {operator} $1"),
-                    &[left, right],
-                )
-            };
-            let (value, otherwise) = match kind {
-                SubqueryKind::Exists => (Expr::literal("true"), no),
-                SubqueryKind::Scalar => (columns[0].clone(), null),
-                SubqueryKind::Any(operator) => (
-                    Expr::all(
-                        operands
-                            .iter()
-                            .zip(&columns)
-                            .map(|pair| compare(operator, pair))
-                            .collect(),
-                    ),
-                    no,
-                ),
-            };
-            return Ok(if conditions.is_empty() {
-                value
-            } else {
-                value.when(&Expr::all(conditions), &otherwise)
-            });
+            let row = self.join_single_group(join, select)?;
+            return Ok(row.subquery_value(kind, &operands));
         }
+
+        // EXISTS ignores the select list, unless that affects the number of rows.
         if kind == SubqueryKind::Exists
             && !select.is_distinct
             && select.find(&|value| value.is(Operator::Unnest)).is_empty()
@@ -117,69 +103,86 @@ impl Lowering<'_> {
             select.columns.clear();
         }
         let inner = self.correlated(select, join)?;
-        let count = Expr::call(Operator::Aggregate, "count(*)", &[]);
-        let of_value = |name: &str| {
-            Expr::call(
-                Operator::Aggregate,
-                &format!("{name}($0)"),
-                &[&inner.rows.columns[0]],
-            )
-        };
-        let operator = match kind {
-            SubqueryKind::Exists => return self.join_exists(join, inner),
-            SubqueryKind::Scalar => {
-                let values = self.join_aggregates(join, &inner, &[count, of_value("min")])?;
-                let checked = "CASE WHEN $0 > 1 THEN error('a scalar subquery has returned more than one row') ELSE $1 END";
-                return Ok(Expr::call(
-                    Operator::Other,
-                    checked,
-                    &[&values[0], &values[1]],
-                ));
+        match kind {
+            SubqueryKind::Exists => self.join_exists(join, inner),
+            SubqueryKind::Scalar => self.join_scalar(join, &inner),
+            SubqueryKind::Any(operator) => {
+                let is_true = self.join_any(join, &inner, operator, &operands)?;
+                match usage {
+                    SubqueryUse::Filter => Ok(is_true),
+                    SubqueryUse::Value => self.any_or_null(join, &inner, &is_true, &operands[0]),
+                }
             }
-            SubqueryKind::Any(operator) => operator,
-        };
-        let is_true = match operator {
-            "=" => self.join_equal_rows(join, inner.clone(), &operands)?,
-            _ if operands[0].contains(&|value| value.is(Operator::Collate)) => {
-                return refuse("ANY and ALL with COLLATE are not incremental");
-            }
-            _ => {
-                let extremes = [("min", '>'), ("max", '<')]
-                    .into_iter()
-                    .filter(|(_, sign)| operator.contains(*sign));
-                let extremes = self.join_aggregates(
-                    join,
-                    &inner,
-                    &extremes.map(|(name, _)| of_value(name)).collect::<Vec<_>>(),
-                )?;
-                let compare = |extreme| {
-                    Expr::call(
-                        Operator::Strict,
-                        &format!("$0 {operator} $1"),
-                        &[&operands[0], extreme],
-                    )
-                };
-                let either = |left: Expr, right: Expr| {
-                    Expr::call(Operator::Other, "$0 OR $1", &[&left, &right])
-                };
-                extremes.iter().map(compare).reduce(either).unwrap_or(no)
-            }
-        };
-        if is_filter {
-            return Ok(is_true);
         }
-        // The result is NULL if no row matches and some comparison involves NULL.
-        let has_null = Expr::call(Operator::Other, "$0 > $1", &[&count, &of_value("count")]);
-        let facts = self.join_aggregates(
-            join,
-            &inner,
-            &[Expr::call(Operator::Other, "$0 > 0", &[&count]), has_null],
-        )?;
+    }
+
+    /// Returns the value of the single row of `inner`. It raises an error if there are more rows.
+    fn join_scalar(&mut self, join: &mut Join, inner: &Correlated) -> PlanResult<Expr> {
+        let aggregates = [count_rows(), aggregate_first_column("min", inner)];
+        let values = self.join_aggregates(join, inner, &aggregates)?;
+        let checked = "CASE WHEN $0 > 1 THEN error('a scalar subquery has returned more than one row') ELSE $1 END";
+        Ok(Expr::call(
+            Operator::Other,
+            checked,
+            &[&values[0], &values[1]],
+        ))
+    }
+
+    /// Returns a condition that is true exactly if `operands operator ANY (inner)` is true.
+    fn join_any(
+        &mut self,
+        join: &mut Join,
+        inner: &Correlated,
+        operator: &str,
+        operands: &[Expr],
+    ) -> PlanResult<Expr> {
+        if operator == "=" {
+            return self.join_equal_rows(join, inner.clone(), operands);
+        }
+        if operands[0].contains(&|value| value.is(Operator::Collate)) {
+            return refuse("ANY and ALL with COLLATE are not incremental");
+        }
+
+        // A value is greater than some row if it is greater than the minimum, and less than some
+        // row if it is less than the maximum. `<>` needs both.
+        let mut aggregates = Vec::new();
+        if operator.contains('>') {
+            aggregates.push(aggregate_first_column("min", inner));
+        }
+        if operator.contains('<') {
+            aggregates.push(aggregate_first_column("max", inner));
+        }
+        let extremes = self.join_aggregates(join, inner, &aggregates)?;
+
+        let either =
+            |left: Expr, right: Expr| Expr::call(Operator::Other, "$0 OR $1", &[&left, &right]);
+        let is_true = extremes
+            .iter()
+            .map(|extreme| compare(&operands[0], operator, extreme))
+            .reduce(either);
+        Ok(is_true.unwrap_or(Expr::literal("false")))
+    }
+
+    /// Completes `is_true`, the result of [`Self::join_any`], to the three-valued result of ANY.
+    /// That is NULL if no row matches and some comparison involves NULL.
+    fn any_or_null(
+        &mut self,
+        join: &mut Join,
+        inner: &Correlated,
+        is_true: &Expr,
+        operand: &Expr,
+    ) -> PlanResult<Expr> {
+        let rows = count_rows();
+        let values = aggregate_first_column("count", inner);
+        let has_rows = Expr::call(Operator::Other, "$0 > 0", &[&rows]);
+        let has_null = Expr::call(Operator::Other, "$0 > $1", &[&rows, &values]);
+        let facts = self.join_aggregates(join, inner, &[has_rows, has_null])?;
+
         let result = "CASE WHEN $0 THEN true WHEN $1 AND $2 IS NULL OR $3 THEN NULL ELSE false END";
         Ok(Expr::call(
             Operator::Other,
             result,
-            &[&is_true, &facts[0], &operands[0], &facts[1]],
+            &[is_true, &facts[0], operand, &facts[1]],
         ))
     }
 
@@ -212,7 +215,8 @@ impl Lowering<'_> {
         if !select.is_single_group() {
             return self.correlated(select, outer);
         }
-        // Such a subquery has a row for each value of its domain, also without matching rows.
+        // Such a subquery has a row even without matching rows, so compute it for each value of its
+        // domain.
         let mut join = Join::default();
         let outer_columns = select.outer_columns();
         let links = self.join_domain(&mut join, &mut select, outer, &outer_columns)?;
@@ -233,6 +237,7 @@ impl Lowering<'_> {
     /// Joins an aggregation without GROUP BY. Its select list is evaluated in the outer query,
     /// because an outer row without matching rows still has a result.
     fn join_single_group(&mut self, join: &mut Join, mut select: Select) -> PlanResult<SingleRow> {
+        // Lower FROM and WHERE with the aggregate calls as the select list.
         let calls = select.find(&|value| value.is(Operator::Aggregate));
         let relations = select.relations.clone();
         let input = take(&mut select.input);
@@ -249,6 +254,8 @@ impl Lowering<'_> {
         for call in arguments.columns.iter_mut() {
             self.join_subqueries(&mut inner, call)?;
         }
+
+        // Compute the aggregates for each outer row, and let the later clauses read them.
         let inner = Correlated {
             rows: Rows {
                 join: inner,
@@ -278,12 +285,13 @@ impl Lowering<'_> {
         let mut stored = self.aggregate(&inner.rows.join, &keys, aggregates, &[])?;
         let mut values = stored.columns.split_off(keys.len());
         join_step(join, stored, &inner.links);
-        for (value, aggregate) in values
-            .iter_mut()
-            .zip(aggregates)
-            .filter(|_| !keys.is_empty())
-        {
-            // An aggregate that has a value without rows, such as `count`, is never NULL with rows.
+        if keys.is_empty() {
+            return Ok(values);
+        }
+
+        // An outer row without a group gets NULL from the LEFT JOIN. An aggregate that has a value
+        // without rows, such as `count`, is never NULL with rows, so `coalesce` can restore it.
+        for (value, aggregate) in values.iter_mut().zip(aggregates) {
             if let Some(empty) = self.steps.empty_value(&inner.rows.join, aggregate)? {
                 *value = Expr::call(Operator::Other, "coalesce($0, $1)", &[value, &empty]);
             }
@@ -298,10 +306,17 @@ impl Lowering<'_> {
             let has_rows = Expr::call(Operator::Other, "count(*) > 0", &[]);
             return Ok(self.join_aggregates(join, &inner, &[has_rows])?.remove(0));
         }
-        // A key that is compared with `=` is not NULL in a matching row.
+
+        // A key that is compared with `=` is not NULL in a matching row, so it can mark a match.
+        // Without such a key, the step stores a constant after the keys for that purpose.
         let marker = inner.links.iter().position(|link| !link.is_null_safe);
-        let is_unique = matches!(&inner.rows.join.sources[..], [only] if only.unique_columns == Some(keys.len())
-            && (0..keys.len()).all(|index| keys.contains(&Expr::column(only.id, index))));
+        let is_unique = match &inner.rows.join.sources[..] {
+            [only] => {
+                only.unique_columns == Some(keys.len())
+                    && (0..keys.len()).all(|index| keys.contains(&Expr::column(only.id, index)))
+            }
+            _ => false,
+        };
         let stored = match marker {
             Some(_) if is_unique => Rows {
                 join: inner.rows.join,
@@ -334,12 +349,8 @@ impl Lowering<'_> {
             ..Select::default()
         };
         let outer_columns: Vec<ColumnId> = operands.iter().flat_map(Expr::columns).collect();
-        inner.links.extend(self.decorrelate(
-            &mut inner.rows.join,
-            &mut select,
-            join,
-            &outer_columns,
-        )?);
+        let links = self.decorrelate(&mut inner.rows.join, &mut select, join, &outer_columns)?;
+        inner.links.extend(links);
         self.filter(&mut inner.rows.join, select.filter)?;
         self.join_exists(join, inner)
     }
@@ -356,6 +367,8 @@ impl Lowering<'_> {
         if outer_columns.is_empty() {
             return Ok(Vec::new());
         }
+
+        // Try to turn the conditions on outer columns into links.
         let mut both = outer.clone();
         both.append(join.clone());
         let mut rest = select.clone();
@@ -366,6 +379,8 @@ impl Lowering<'_> {
                 None => rest.filter.push(condition),
             }
         }
+
+        // If an outer column is still read, discard those links and join the domain instead.
         if rest
             .read_columns()
             .iter()
@@ -386,12 +401,13 @@ impl Lowering<'_> {
         outer_columns: &[ColumnId],
     ) -> PlanResult<Option<Link>> {
         let is_opaque = |value: &Expr| value.is_subquery() || value.is(Operator::Collate);
-        let ([left, right], true) = (
-            condition.arguments(),
-            condition.is(Operator::Equal) && !condition.contains(&is_opaque),
-        ) else {
+        let [left, right] = condition.arguments() else {
             return Ok(None);
         };
+        if !condition.is(Operator::Equal) || condition.contains(&is_opaque) {
+            return Ok(None);
+        }
+
         let is_link = |(inner, outer): &(&Expr, &Expr)| {
             let inner = inner.columns();
             let outer = outer.columns();
@@ -405,15 +421,21 @@ impl Lowering<'_> {
         let Some((inner, outer)) = [(left, right), (right, left)].into_iter().find(is_link) else {
             return Ok(None);
         };
+
+        // The comparison may cast the inner value. If that cast merges different values, several
+        // groups would match one outer row, so group by the cast value or give up.
         let types = self.steps.types(both, &[inner.clone(), outer.clone()])?;
-        let is_exact =
-            |index: usize| sum_type(&types[index]).is_some() && types[index] != "BOOLEAN";
-        let is_injective =
-            types[0] == types[1] || (is_exact(1) && (is_exact(0) || types[0] == "DOUBLE"));
-        let inner = match is_injective {
-            true => inner.clone(),
-            false if is_exact(0) && types[1] == "DOUBLE" => inner.clone().cast(&types[1]),
-            false => return Ok(None),
+        let inner_type = &types[0];
+        let outer_type = &types[1];
+        let is_exact = |data_type: &Sql| sum_type(data_type).is_some() && *data_type != "BOOLEAN";
+        let is_injective = inner_type == outer_type
+            || (is_exact(outer_type) && (is_exact(inner_type) || *inner_type == "DOUBLE"));
+        let inner = if is_injective {
+            inner.clone()
+        } else if is_exact(inner_type) && *outer_type == "DOUBLE" {
+            inner.clone().cast(outer_type)
+        } else {
+            return Ok(None);
         };
         Ok(Some(Link {
             inner,
@@ -454,6 +476,52 @@ impl Lowering<'_> {
     }
 }
 
+impl SingleRow {
+    /// Returns the value of a subquery of this kind that has this row.
+    fn subquery_value(self, kind: SubqueryKind, operands: &[Expr]) -> Expr {
+        let value = match kind {
+            SubqueryKind::Exists => Expr::literal("true"),
+            SubqueryKind::Scalar => self.columns[0].clone(),
+            SubqueryKind::Any(operator) => {
+                let comparisons = operands
+                    .iter()
+                    .zip(&self.columns)
+                    .map(|(operand, column)| compare(operand, operator, column));
+                Expr::all(comparisons.collect())
+            }
+        };
+        if self.conditions.is_empty() {
+            return value;
+        }
+        let without_row = match kind {
+            SubqueryKind::Scalar => Expr::literal("NULL"),
+            SubqueryKind::Exists | SubqueryKind::Any(_) => Expr::literal("false"),
+        };
+        value.when(&Expr::all(self.conditions), &without_row)
+    }
+}
+
+fn compare(left: &Expr, operator: &str, right: &Expr) -> Expr {
+    Expr::call(
+        Operator::Strict,
+        &format!("$0 {operator} $1"),
+        &[left, right],
+    )
+}
+
+fn count_rows() -> Expr {
+    Expr::call(Operator::Aggregate, "count(*)", &[])
+}
+
+/// Returns the call of the aggregate `name` on the first column of a subquery.
+fn aggregate_first_column(name: &str, subquery: &Correlated) -> Expr {
+    Expr::call(
+        Operator::Aggregate,
+        &format!("{name}($0)"),
+        &[&subquery.rows.columns[0]],
+    )
+}
+
 /// Joins a step that has at most one row for each key. Its first columns are the keys.
 fn join_step(join: &mut Join, step: Rows, links: &[Link]) {
     let on = links.iter().zip(step.columns).map(|(link, inner)| {
@@ -465,7 +533,11 @@ fn join_step(join: &mut Join, step: Rows, links: &[Link]) {
     });
     let on: Vec<Expr> = on.chain(step.join.filter).collect();
     for mut source in step.join.sources {
-        source.on = Some(on.clone()).filter(|on| !on.is_empty());
+        source.on = if on.is_empty() {
+            None
+        } else {
+            Some(on.clone())
+        };
         source.is_subquery = true;
         join.sources.push(source);
     }

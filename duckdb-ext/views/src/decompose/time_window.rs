@@ -52,15 +52,18 @@ pub(crate) fn split(
     values: &[Expr],
     having: &[Expr],
 ) -> PlanResult<Option<Rows>> {
-    if !join
+    let reads_clock = join
         .filter
         .iter()
         .chain(keys)
         .chain(values)
-        .any(Expr::reads_clock)
-    {
+        .any(Expr::reads_clock);
+    if !reads_clock {
         return Ok(None);
     }
+
+    // Find the keys and the partial aggregates that the stored step needs. It applies only the
+    // conditions that do not read the clock.
     let (mut window, filter): (Vec<Expr>, _) =
         join.filter.iter().cloned().partition(Expr::reads_clock);
     let join = &Join {
@@ -86,14 +89,11 @@ pub(crate) fn split(
     let has_keys = keys
         .iter()
         .chain(&window)
-        .try_for_each(|value| partials.add_keys(value));
-    let Some(totals) = has_keys.and(
-        calls
-            .iter()
-            .map(|call| partials.total(call))
-            .collect::<Option<Vec<_>>>(),
-    ) else {
-        return Ok(None);
+        .all(|value| partials.add_keys(value));
+    let totals: Option<Vec<Expr>> = calls.iter().map(|call| partials.total(call)).collect();
+    let totals = match totals {
+        Some(totals) if has_keys => totals,
+        _ => return Ok(None),
     };
     let Partials {
         keys: stored_keys,
@@ -101,12 +101,17 @@ pub(crate) fn split(
         aggregates,
         ..
     } = partials;
-    // A step without keys has a row even if its input has none, which would become a group.
+    // A step without keys has a row even if its input has none. That row would become a group, so
+    // do not split such an aggregation.
     if stored_keys.is_empty() && bounds.is_empty() {
         return Ok(None);
     }
+
+    // Rewrite the aggregation to read the partial aggregates.
     let (inputs, mut rows) = partial_rows(steps, join, &stored_keys, &bounds, &aggregates)?;
-    let [mut keys, mut values, mut having] = [keys, values, having].map(<[Expr]>::to_vec);
+    let mut keys = keys.to_vec();
+    let mut values = values.to_vec();
+    let mut having = having.to_vec();
     for value in [&mut keys, &mut values, &mut having, &mut window]
         .into_iter()
         .flatten()
@@ -129,9 +134,12 @@ fn partial_rows(
     aggregates: &[Expr],
 ) -> PlanResult<(Vec<Expr>, Rows)> {
     let mut times = Vec::new();
-    for (time, _) in bounds.iter() {
-        time.find(&|_| true, &mut times);
+    for (time, _) in bounds {
+        if !times.contains(time) {
+            times.push(time.clone());
+        }
     }
+
     let day = |time| {
         Expr::call(
             Operator::Strict,
@@ -142,6 +150,7 @@ fn partial_rows(
     let daily_keys: Vec<Expr> = times.iter().map(day).chain(keys.iter().cloned()).collect();
     let mut daily = steps.aggregate(join, &daily_keys, aggregates, &[])?;
     let inputs = [&times, keys, aggregates].concat();
+
     let boundaries = bounds
         .iter()
         .map(|(time, bound)| Expr::call(Operator::Other, ON_BOUNDARY, &[time, bound]));
@@ -150,6 +159,8 @@ fn partial_rows(
     else {
         return Ok((inputs, daily));
     };
+
+    // Aggregate the days of the bounds by timestamp, and take only the other days from `daily`.
     let mut boundary = join.clone();
     boundary.filter.push(on_boundary.clone());
     let exact = steps.aggregate(&boundary, &inputs[..daily_keys.len()], aggregates, &[])?;
@@ -170,39 +181,45 @@ impl Partials<'_> {
             .pop()
     }
 
-    /// Adds the keys from which a reader can compute `value`. Returns `None` if one of them might
+    /// Adds the keys from which a reader can compute `value`. Returns false if one of them might
     /// differ in every row.
-    fn add_keys(&mut self, value: &Expr) -> Option<()> {
+    fn add_keys(&mut self, value: &Expr) -> bool {
         if value.columns().is_empty() || self.keys.contains(value) {
-            return Some(());
+            return true;
         }
         if !value.reads_clock() {
-            return ["DATE", "BOOLEAN"]
-                .contains(&self.type_of(value)?.as_str())
-                .then(|| self.keys.push(value.clone()));
+            let has_few_values = matches!(self.type_of(value).as_deref(), Some("DATE" | "BOOLEAN"));
+            if has_few_values {
+                self.keys.push(value.clone());
+            }
+            return has_few_values;
         }
-        self.add_bounds(value).or_else(|| {
-            value
-                .arguments()
-                .iter()
-                .try_for_each(|argument| self.add_keys(argument))
-        })
+        if self.add_bounds(value) {
+            return true;
+        }
+        for argument in value.arguments() {
+            if !self.add_keys(argument) {
+                return false;
+            }
+        }
+        true
     }
 
-    /// Records a comparison of a timestamp with times that are the same for all rows.
-    fn add_bounds(&mut self, comparison: &Expr) -> Option<()> {
+    /// Records a comparison of a timestamp with times that are the same for all rows. Returns
+    /// false if the expression is no such comparison.
+    fn add_bounds(&mut self, comparison: &Expr) -> bool {
         let Expr::Call {
             template,
             arguments,
             ..
         } = comparison
         else {
-            return None;
+            return false;
         };
         let (bounds, others): (Vec<&Expr>, Vec<&Expr>) = arguments
             .iter()
             .partition(|value| value.columns().is_empty());
-        let [time] = others[..] else { return None };
+        let [time] = others[..] else { return false };
         let is_time = |bound: &&Expr| {
             matches!(
                 self.type_of(bound).as_deref(),
@@ -212,29 +229,39 @@ impl Partials<'_> {
         let is_window = COMPARISONS.contains(&template.replace(PLACEHOLDER, "$").as_str())
             && !time.reads_clock()
             && !self.keys.contains(time)
-            && self.type_of(time)? == "TIMESTAMP"
+            && self.type_of(time).as_deref() == Some("TIMESTAMP")
             && bounds.iter().all(is_time);
-        is_window.then(|| {
-            self.bounds.extend(
-                bounds
-                    .into_iter()
-                    .map(|bound| (time.clone(), bound.clone())),
-            )
-        })
+        if !is_window {
+            return false;
+        }
+        for bound in bounds {
+            self.bounds.push((time.clone(), bound.clone()));
+        }
+        true
     }
 
     /// Returns `call` as an expression over partial aggregates, and adds those.
     fn total(&mut self, call: &Expr) -> Option<Expr> {
         let data_type = self.type_of(call)?;
-        let call = AggregateCall::of(call)
-            .filter(|call| !call.is_distinct && !call.value.is_some_and(Expr::reads_clock))?;
-        let window = call.filter.filter(|filter| filter.reads_clock());
-        for window in window {
-            self.add_keys(window)?;
+        let call = AggregateCall::of(call)?;
+        if call.is_distinct || call.value.is_some_and(Expr::reads_clock) {
+            return None;
         }
+
+        // A FILTER that reads the clock applies to the total, and any other to the partial.
+        let window = call.filter.filter(|filter| filter.reads_clock());
+        let stored_filter = if window.is_some() { None } else { call.filter };
+        if let Some(window) = window
+            && !self.add_keys(window)
+        {
+            return None;
+        }
+
         let mut combine = |outer: &str, inner: &str| {
-            let partial = aggregate(inner, call.value, call.filter.filter(|_| window.is_none()));
-            partial.find(&|_| true, &mut self.aggregates);
+            let partial = aggregate(inner, call.value, stored_filter);
+            if !self.aggregates.contains(&partial) {
+                self.aggregates.push(partial.clone());
+            }
             aggregate(outer, Some(&partial), window)
         };
         let total = match call.kind()? {
@@ -246,8 +273,8 @@ impl Partials<'_> {
             AggregateKind::Sum => combine("sum", call.name),
             AggregateKind::Min | AggregateKind::Max => combine(call.name, call.name),
             AggregateKind::Average if data_type == "DOUBLE" => {
-                let [sum, count] =
-                    ["sum", "count"].map(|inner| combine("sum", inner).cast(&data_type));
+                let sum = combine("sum", "sum").cast(&data_type);
+                let count = combine("sum", "count").cast(&data_type);
                 Expr::call(Operator::Strict, "$0 / $1", &[&sum, &count])
             }
             AggregateKind::Average => return None,

@@ -15,11 +15,14 @@ const SLICE_ROWS: u64 = 100_000;
 /// Small tables are sliced too, so that all sizes use the same code.
 const MIN_SLICES: u64 = 3;
 
+/// The slices of one step, and how many of them are complete.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backfill {
     /// The ranges of each part of a union. Empty before the first slice.
     ranges: Vec<KeyRanges>,
+    /// The number of completed slices.
     done: usize,
+    /// The rows of the first tables of all parts, when the bounds were chosen.
     rows: u64,
 }
 
@@ -42,22 +45,25 @@ impl Backfill {
         } = connection;
         let mut slices = Backfill::default();
         for joined in &plan.joined {
+            // Slice by the first key column of the first table. Without one, there are no bounds.
             let first = joined.sources.first().and_then(|source| {
                 let table = table(&source.table)?;
-                Some((source, ident(&table.columns[*table.key.first()?].name)))
+                let key_column = &table.columns[*table.key.first()?];
+                Some((source, ident(&key_column.name)))
             });
             let mut part = KeyRanges::default();
             if let Some((source, column)) = first {
                 let from = target.table(&source.table);
                 let rows = count(session, &from)?;
-                let count = rows.div_ceil(SLICE_ROWS).max(MIN_SLICES);
-                let shares = (1..count)
-                    .map(|n| sql!("{:?}", n as f64 / count as f64))
+                let slice_count = rows.div_ceil(SLICE_ROWS).max(MIN_SLICES);
+                let shares = (1..slice_count)
+                    .map(|n| sql!("{:?}", n as f64 / slice_count as f64))
                     .joined(", ");
                 let bounds = session.query(&sql!(
                     "SELECT bound::VARCHAR, typeof(bound) FROM (SELECT unnest(quantile_disc({column}, [{shares}])) \
                      AS bound FROM {from} USING SAMPLE {SLICE_ROWS} ROWS) ORDER BY bound"
                 ))?;
+                // A bound becomes a literal, so skip any that its text cannot represent exactly.
                 let bounds = bounds.iter().filter_map(|row| match row.as_slice() {
                     [Some(text), Some(data_type)]
                         if round_trips(data_type) && !text.contains('\0') =>
@@ -83,10 +89,11 @@ impl Backfill {
 
     /// Counts one more slice as done. Returns `None` after the last.
     pub(crate) fn advance(self) -> Option<Backfill> {
-        (self.done + 1 < self.count()).then_some(Backfill {
-            done: self.done + 1,
-            ..self
-        })
+        let done = self.done + 1;
+        if done >= self.count() {
+            return None;
+        }
+        Some(Backfill { done, ..self })
     }
 
     /// Estimates how many rows of the first tables have been read.
@@ -94,13 +101,10 @@ impl Backfill {
         self.rows * self.done as u64 / self.count() as u64
     }
 
+    /// Returns the number of slices, which is one more than the number of bounds.
     fn count(&self) -> usize {
-        self.ranges
-            .iter()
-            .map(|part| part.bounds.len())
-            .max()
-            .unwrap_or(0)
-            + 1
+        let max_bounds = self.ranges.iter().map(|part| part.bounds.len()).max();
+        max_bounds.unwrap_or(0) + 1
     }
 
     /// Restricts a plan to the completed slices. Its `query`, which creates the table, is empty.
@@ -117,23 +121,28 @@ impl Backfill {
         self.narrowed(plan, &|part| {
             let column = &part.column;
             let upper = part.up_to(self.done + 1);
-            match self.done.checked_sub(1).map(|last| part.bounds.get(last)) {
-                None => upper,
-                Some(None) => Sql::new("false"),
-                Some(Some(bound)) if self.done < part.bounds.len() => {
-                    sql!("{column} > {bound} AND {upper}")
-                }
-                Some(Some(bound)) => sql!("({column} > {bound} OR {column} IS NULL)"),
+            if self.done == 0 {
+                return upper;
+            }
+            let Some(bound) = part.bounds.get(self.done - 1) else {
+                // This part has fewer slices than another, and is already complete.
+                return Sql::new("false");
+            };
+            if self.done < part.bounds.len() {
+                sql!("{column} > {bound} AND {upper}")
+            } else {
+                sql!("({column} > {bound} OR {column} IS NULL)")
             }
         })
     }
 
+    /// Adds `condition` to the filter of each part. Before the first slice, no row passes.
     fn narrowed(&self, plan: &StepPlan, condition: &dyn Fn(&KeyRanges) -> Sql) -> StepPlan {
         let narrowed = plan.joined.iter().enumerate().map(|(index, joined)| {
-            let own = joined.filter.clone().unwrap_or(Sql::new("true"));
-            let more = self.ranges.get(index).map(condition);
+            let filter = joined.filter.clone().unwrap_or(Sql::new("true"));
+            let in_range = self.ranges.get(index).map_or(Sql::new("false"), condition);
             JoinedRows {
-                filter: Some(sql!("({own}) AND {}", more.unwrap_or(Sql::new("false")))),
+                filter: Some(sql!("({filter}) AND {in_range}")),
                 ..joined.clone()
             }
         });
@@ -147,10 +156,12 @@ impl Backfill {
 impl KeyRanges {
     /// Returns the condition that a row is in one of the first `slices` slices.
     fn up_to(&self, slices: usize) -> Sql {
-        match slices.checked_sub(1).map(|last| self.bounds.get(last)) {
-            None => Sql::new("false"),
-            Some(None) => Sql::new("true"),
-            Some(Some(bound)) => sql!("{} <= {bound}", self.column),
+        if slices == 0 {
+            return Sql::new("false");
+        }
+        match self.bounds.get(slices - 1) {
+            Some(bound) => sql!("{} <= {bound}", self.column),
+            None => Sql::new("true"),
         }
     }
 }

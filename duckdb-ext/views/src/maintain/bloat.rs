@@ -3,7 +3,7 @@
 //! DuckDB frees deleted rows only at a checkpoint, and 1.5 does not free them in a table with an
 //! index. A lake's maintenance compacts its own tables.
 
-use super::table::numbers;
+use super::table::single_row;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
@@ -13,6 +13,7 @@ const TOLERATED_DEAD_ROWS: u64 = 256;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bloat {
+    /// The rows that were deleted or overwritten, and that still occupy space.
     pub dead: u64,
     /// The live rows at the last count.
     live: Option<u64>,
@@ -28,12 +29,15 @@ impl Bloat {
         if self.dead == 0 || (self.live.is_some() && !self.is_excessive()) {
             return Ok(false);
         }
-        // Gaps in the rowids show the dead rows from before the mirror was attached.
+        // Dead rows from before the mirror was attached were never counted. Estimate them from the
+        // gaps in the rowids.
         let counts = sql!(
             "SELECT count(*)::VARCHAR, (max(rowid) + 1 - count(*))::VARCHAR FROM {}",
             table()
         );
-        let [live, gaps] = numbers(session, &counts)?;
+        let mut row = single_row(session, &counts)?;
+        let live = row.get()?;
+        let gaps = row.optional()?.unwrap_or(0);
         *self = Bloat {
             dead: self.dead.max(gaps),
             live: Some(live),

@@ -3,7 +3,7 @@
 //! Plans are not stored, because they depend on the version of DuckDB.
 
 use maniac_base::Version;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};
@@ -42,6 +42,7 @@ pub(crate) struct StoredStep {
 const COLUMNS: &str = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, \
                        stopped VARCHAR, is_deferred BOOLEAN, version BIGINT, steps VARCHAR, partition_by VARCHAR";
 
+/// Creates the table of definitions unless it exists.
 pub(crate) fn create(session: &Session, target: &Target) -> Result<()> {
     session.run(&sql!(
         "CREATE TABLE IF NOT EXISTS {} ({COLUMNS})",
@@ -55,46 +56,60 @@ pub(crate) fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>
     if !state::has_table(session, target, VIEWS_TABLE)? {
         return Ok(Vec::new());
     }
-    // The table of an earlier release lacks `partition_by`.
+    // The table of an earlier release lacks `partition_by`. The union adds that column as NULL.
     let rows = session.query(&sql!(
         "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, is_deferred::VARCHAR, version::VARCHAR, steps, \
          partition_by FROM (FROM {} UNION ALL BY NAME SELECT '' AS partition_by WHERE false) ORDER BY place",
         target.table(VIEWS_TABLE)
     ))?;
-    let number = |text: Option<String>| text.and_then(|text| text.parse().ok());
-    let stored = rows
-        .into_iter()
-        .filter_map(|row| match <[Option<String>; 9]>::try_from(row) {
-            Ok(
-                [
-                    Some(name),
-                    Some(sql),
-                    Some(backing_table),
-                    refresh,
-                    stopped,
-                    is_deferred,
-                    version,
-                    steps,
-                    keys,
-                ],
-            ) => Some(StoredView {
-                name,
-                sql,
-                backing_table,
-                refresh: number(refresh),
-                stopped,
-                is_deferred: is_deferred.as_deref() == Some("true"),
-                partition_by: keys
-                    .and_then(|keys| serde_json::from_str(&keys).ok())
-                    .unwrap_or_default(),
-                version: number(version).map(Version),
-                steps: steps
-                    .and_then(|steps| serde_json::from_str(&steps).ok())
-                    .unwrap_or_default(),
-            }),
-            _ => None,
-        });
-    Ok(stored.collect())
+    let mut views = Vec::new();
+    for row in rows {
+        if let Some(view) = read_view(Row::from(row))? {
+            views.push(view);
+        }
+    }
+    Ok(views)
+}
+
+/// Parses a row of the query in [`read`]. Returns `None` if the name, the query or the backing
+/// table is NULL.
+fn read_view(mut row: Row) -> Result<Option<StoredView>> {
+    let Some(name) = row.optional()? else {
+        return Ok(None);
+    };
+    let Some(sql) = row.optional()? else {
+        return Ok(None);
+    };
+    let Some(backing_table) = row.optional()? else {
+        return Ok(None);
+    };
+    Ok(Some(StoredView {
+        name,
+        sql,
+        backing_table,
+        refresh: row.optional()?,
+        stopped: row.optional()?,
+        is_deferred: row.optional()?.unwrap_or(false),
+        version: row.optional()?.map(Version),
+        steps: list_from_json(row.optional()?),
+        partition_by: list_from_json(row.optional()?),
+    }))
+}
+
+/// Parses a JSON array. NULL and invalid JSON yield an empty list.
+fn list_from_json<T: serde::de::DeserializeOwned>(json: Option<String>) -> Vec<T> {
+    let Some(json) = json else {
+        return Vec::new();
+    };
+    serde_json::from_str(&json).unwrap_or_default()
+}
+
+/// Prints a list as a JSON array, or returns `None` if it is empty.
+fn list_to_json<T: serde::Serialize>(list: &[T]) -> Option<String> {
+    if list.is_empty() {
+        return None;
+    }
+    serde_json::to_string(list).ok()
 }
 
 /// Replaces all stored views.
@@ -106,20 +121,18 @@ pub(crate) fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<
         .columns(session, VIEWS_TABLE)
         .unwrap_or_default();
     if columns.iter().any(|(name, _)| name == "partition_by") {
-        session.run(&sql!("DELETE FROM {table}"))?
+        session.run(&sql!("DELETE FROM {table}"))?;
     } else {
-        session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?
-    };
+        // The table is missing or comes from an earlier release, so give it the present columns.
+        session.run(&sql!("CREATE OR REPLACE TABLE {table} ({COLUMNS})"))?;
+    }
+
     let rows = views.iter().enumerate().map(|(position, view)| {
         let text = |text: Option<&str>| text.map_or(Sql::new("NULL"), literal);
         let number =
             |number: Option<u64>| number.map_or(Sql::new("NULL"), |number| sql!("{number}"));
-        let steps = serde_json::to_string(&view.steps)
-            .ok()
-            .filter(|_| !view.steps.is_empty());
-        let keys = serde_json::to_string(&view.partition_by)
-            .ok()
-            .filter(|_| !view.partition_by.is_empty());
+        let steps = list_to_json(&view.steps);
+        let keys = list_to_json(&view.partition_by);
         let texts = [&view.name, &view.sql, &view.backing_table]
             .map(|text| literal(text))
             .iter()
@@ -135,11 +148,8 @@ pub(crate) fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<
         )
     });
     let rows = rows.joined(", ");
-    if rows.is_empty() {
-        Ok(())
-    } else {
-        session
-            .run(&sql!("INSERT INTO {table} VALUES {rows}"))
-            .map(drop)
+    if !rows.is_empty() {
+        session.run(&sql!("INSERT INTO {table} VALUES {rows}"))?;
     }
+    Ok(())
 }

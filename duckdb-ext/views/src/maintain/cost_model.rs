@@ -13,10 +13,26 @@ use maniac_sink::Connection;
 /// A relation is counted again after this many estimates.
 const USES_PER_COUNT: u64 = 100;
 
+// The cost of a replaced row in a delta, relative to that of a row in a recomputation.
+/// For a step that aggregates.
+const AGGREGATED_FACTOR: u64 = 4;
+/// For a step whose recomputation writes a new table.
+const REPLACED_TABLE_FACTOR: u64 = 16;
+/// For a step whose recomputation compares its result with the stored rows.
+const COMPARED_TABLE_FACTOR: u64 = 2;
+
+/// A cached count of the rows of a relation.
+#[derive(Clone, Debug, Default)]
+struct RowCount {
+    rows: u64,
+    /// The number of estimates that have used this entry.
+    uses: u64,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CostModel {
-    /// The rows of each relation at its last count, and the number of estimates since then.
-    sizes: BTreeMap<String, (u64, u64)>,
+    /// The row counts by the name of the relation.
+    sizes: BTreeMap<String, RowCount>,
     #[cfg(debug_assertions)]
     decisions: u64,
     is_in_memory: Option<bool>,
@@ -28,7 +44,8 @@ impl CostModel {
     pub(crate) fn prefers_recomputing(
         &mut self,
         connection: &Connection,
-        (plan, is_read): (&StepPlan, bool),
+        plan: &StepPlan,
+        is_read: bool,
         TableDelta { table, delta, .. }: &TableDelta<'_>,
         max_removed: u64,
     ) -> Result<bool> {
@@ -36,7 +53,9 @@ impl CostModel {
         if self.is_forced() {
             return Ok(true);
         }
-        // Only then does a share of the table stand for the same share of the joined rows.
+
+        // A share of the table stands for the same share of the joined rows only if every part of
+        // the step reads it, and not as an optional input. Otherwise, apply the delta.
         let has_table = |joined: &JoinedRows| {
             joined
                 .sources
@@ -54,12 +73,15 @@ impl CostModel {
         if sizes.iter().all(|rows| *rows < MIN_ROWS) {
             return Ok(false);
         }
-        // The cost of a replaced row in a delta, relative to that of a row in a recomputation.
-        let factor = match plan.is_aggregated() {
-            true => 4,
-            false if self.can_replace(connection, plan, is_read)? => 16,
-            false => 2,
+
+        let factor = if plan.is_aggregated() {
+            AGGREGATED_FACTOR
+        } else if self.can_replace(connection, plan, is_read)? {
+            REPLACED_TABLE_FACTOR
+        } else {
+            COMPARED_TABLE_FACTOR
         };
+        // Try the upper bound first, which saves counting the delta.
         let rows = self.rows(connection, &table.name)?;
         if max_removed.saturating_mul(factor) < rows {
             return Ok(false);
@@ -68,7 +90,7 @@ impl CostModel {
         if cost < rows.max(1) {
             return Ok(false);
         }
-        // The table may have grown since it was counted.
+        // The table may have grown since it was counted, so confirm with a new count.
         self.sizes.remove(&table.name);
         Ok(cost >= self.rows(connection, &table.name)?)
     }
@@ -105,18 +127,13 @@ impl CostModel {
         interval.is_some_and(|interval| self.decisions.is_multiple_of(interval))
     }
 
-    fn rows(
-        &mut self,
-        Connection {
-            session, target, ..
-        }: &Connection,
-        name: &str,
-    ) -> Result<u64> {
-        let (rows, uses) = self.sizes.entry(name.to_string()).or_default();
-        if uses.is_multiple_of(USES_PER_COUNT) {
-            *rows = count(session, &target.table(name))?;
+    /// Returns the cached number of rows of a relation, and counts them again when that is due.
+    fn rows(&mut self, connection: &Connection, name: &str) -> Result<u64> {
+        let size = self.sizes.entry(name.to_string()).or_default();
+        if size.uses.is_multiple_of(USES_PER_COUNT) {
+            size.rows = count(&connection.session, &connection.target.table(name))?;
         }
-        *uses += 1;
-        Ok(*rows)
+        size.uses += 1;
+        Ok(size.rows)
     }
 }

@@ -7,16 +7,16 @@ use super::backfill::Backfill;
 use super::catalog;
 use super::histories::with_histories;
 use super::materialized_views::{MaterializedViews, pending_delta};
-use super::step::Step;
+use super::step::StepState;
 use super::view::{OwnTable, View, ViewRequest, ViewState};
 use crate::plan::float_sum::is_float;
 use crate::plan::statements::verification_query;
 use crate::plan::step_plan::Class;
 use crate::view_plan::ViewPlan;
 use maniac_base::Version;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Tables, VIEWS_TABLE};
+use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::{Connection, RowWriter, Target};
 
@@ -61,13 +61,11 @@ impl MaterializedView {
     /// # Errors
     /// Fails if the view or its tables cannot be read.
     pub fn compare(&self, session: &Session, target: &Target) -> Result<[i64; 3]> {
-        let row = session.query(&self.comparison(target))?.concat();
-        Ok([0, 1, 2].map(|index| {
-            row[index]
-                .as_ref()
-                .and_then(|count| count.parse().ok())
-                .unwrap_or(-1)
-        }))
+        let mut row = Row::from(session.query(&self.comparison(target))?.concat());
+        let stored = row.get()?;
+        let missing = row.get()?;
+        let extra = row.get()?;
+        Ok([stored, missing, extra])
     }
 
     /// Returns the query for the three numbers of [`Self::compare`], as texts in one row.
@@ -121,52 +119,54 @@ pub enum Readiness {
 impl MaterializedViews {
     /// Returns the status of every view except shadows and retained old versions.
     pub fn statuses(&self, target: &Target) -> Vec<MaterializedView> {
-        let reports = self
-            .list
+        self.list
             .iter()
             .filter(|view| !view.is_shadow_or_old())
-            .map(|view| {
-                let plan = view.plan.as_ref().map(|plan| &plan.definition);
-                let reason = match &view.state {
-                    ViewState::Failed(reason) | ViewState::Stopped(reason) => reason.clone(),
-                    _ => plan.map_or(String::new(), |plan| plan.reason.clone()),
-                };
-                // DuckDB's threads add the values of a large group in no fixed order.
-                let may_round = |step: &Step| {
-                    step.plan.has_float_sums()
-                        || (step.plan.class == Class::Whole && step.plan.keys().is_empty())
-                };
-                let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
-                let floats = plan
-                    .iter()
-                    .flat_map(|plan| &plan.columns)
-                    .filter(|column| is_float(&column.data_type));
-                MaterializedView {
-                    name: view.name.clone(),
-                    sql: view.sql.clone(),
-                    class: plan.map(|plan| plan.class),
-                    reason,
-                    is_live: view.state == ViewState::Live,
-                    query: plan.map_or(Sql::default(), |plan| plan.query(target)),
-                    refresh: view.refresh,
-                    is_deferred: view.is_deferred,
-                    partition_by: view.partition_by.clone(),
-                    is_awaiting_rows: view.is_awaiting_rows(),
-                    version: self.version_of(view),
-                    computed_at: view.computed_at,
-                    incremental_updates: view
-                        .steps
-                        .iter()
-                        .map(|step| step.incremental_updates)
-                        .sum(),
-                    recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
-                    approximate_columns: floats
-                        .filter(|_| has_float_sums)
-                        .map(|column| column.name.clone())
-                        .collect(),
-                }
-            });
-        reports.collect()
+            .map(|view| self.view_status(view, target))
+            .collect()
+    }
+
+    fn view_status(&self, view: &View, target: &Target) -> MaterializedView {
+        let plan = view.plan.as_ref().map(|plan| &plan.definition);
+        let reason = match &view.state {
+            ViewState::Failed(reason) | ViewState::Stopped(reason) => reason.clone(),
+            _ => plan.map_or(String::new(), |plan| plan.reason.clone()),
+        };
+
+        // DuckDB's threads add the values of a large group in no fixed order, so a sum that DuckDB
+        // computes can differ between runs. Such columns are compared only approximately.
+        let may_round = |step: &StepState| {
+            step.plan.has_float_sums()
+                || (step.plan.class == Class::Whole && step.plan.keys().is_empty())
+        };
+        let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
+        let approximate_columns = match plan {
+            Some(plan) if has_float_sums => plan
+                .columns
+                .iter()
+                .filter(|column| is_float(&column.data_type))
+                .map(|column| column.name.clone())
+                .collect(),
+            _ => Vec::new(),
+        };
+
+        MaterializedView {
+            name: view.name.clone(),
+            sql: view.sql.clone(),
+            class: plan.map(|plan| plan.class),
+            reason,
+            is_live: view.state == ViewState::Live,
+            query: plan.map_or(Sql::default(), |plan| plan.query(target)),
+            refresh: view.refresh,
+            is_deferred: view.is_deferred,
+            partition_by: view.partition_by.clone(),
+            is_awaiting_rows: view.is_awaiting_rows(),
+            version: self.version_of(view),
+            computed_at: view.computed_at,
+            incremental_updates: view.steps.iter().map(|step| step.incremental_updates).sum(),
+            recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
+            approximate_columns,
+        }
     }
 
     /// Schedules the rebuild of a view.
@@ -218,21 +218,25 @@ impl MaterializedViews {
             } = writer.connection();
             catalog::create(session, target)?;
         }
-        let known = self
+
+        let old_index = self
             .list
             .iter()
             .position(|view| view.is_named(request.name));
-        let mut view =
-            known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
+        let mut view = match old_index {
+            Some(index) => self.list.remove(index),
+            None => View::new(request.name),
+        };
         view.sql = request.sql.to_string();
         view.refresh = request.refresh;
         view.is_deferred = request.is_deferred;
         view.partition_by = request.partition_by.to_vec();
-        // Only then can other views be affected.
-        self.needs_replan |= known.is_some() || self.has_stopped();
+        // Other views need new plans only if they may read this one: if it existed before, or if
+        // one of them has stopped and may have been waiting for it.
+        self.needs_replan |= old_index.is_some() || self.has_stopped();
         view.plan = Some(Arc::new(plan));
         view.state = ViewState::NeedsRebuild;
-        self.insert(known.unwrap_or(self.list.len()), view);
+        self.insert(old_index.unwrap_or(self.list.len()), view);
         Ok(())
     }
 
@@ -258,7 +262,7 @@ impl MaterializedViews {
 
     /// Returns true if the requested view already exists, is live and can be read.
     pub fn is_current(&self, connection: &Connection, request: &ViewRequest<'_>) -> bool {
-        let same = |view: &View| {
+        let has_same_definition = |view: &View| {
             view.is_named(request.name)
                 && *request
                     == ViewRequest {
@@ -267,7 +271,7 @@ impl MaterializedViews {
                     }
         };
         self.list.iter().any(|view| {
-            same(view)
+            has_same_definition(view)
                 && view.state == ViewState::Live
                 && (view.is_awaiting_rows() || view.is_intact(connection))
         })
@@ -281,11 +285,8 @@ impl MaterializedViews {
         let Some(index) = self.list.iter().position(|view| view.is_named(name)) else {
             return Ok(false);
         };
-        if let Some(reader) = self
-            .list
-            .iter()
-            .find(|reader| reader.reads(&self.list[index].name))
-        {
+        let stored_name = &self.list[index].name;
+        if let Some(reader) = self.list.iter().find(|reader| reader.reads(stored_name)) {
             return Err(Error::input(format!(
                 "view {} reads {name}: drop that one first",
                 reader.name
@@ -337,7 +338,8 @@ impl MaterializedViews {
         if view.state != ViewState::Live || view.is_complete() {
             return Ok(());
         }
-        let Some(Step {
+        // If the last step is complete, go on to create the next one.
+        let Some(StepState {
             plan,
             backfill: Some(mut slices),
             ..
@@ -345,36 +347,16 @@ impl MaterializedViews {
         else {
             return self.list[index].create_steps(writer, None, OwnTable::New);
         };
+
         let connection = writer.connection();
         let last = view.steps.len() - 1;
         if !slices.has_begun() {
             let tables = with_histories(connection, tables);
             slices = Backfill::sample(connection, &plan, &|name| {
-                let other = || {
-                    Some(
-                        self.list[self.position(name).ok()?]
-                            .plan
-                            .as_ref()?
-                            .as_table(name),
-                    )
-                };
-                let step = || {
-                    Some(
-                        view.steps
-                            .iter()
-                            .find(|step| step.name == name)?
-                            .plan
-                            .as_table(name),
-                    )
-                };
-                tables
-                    .iter()
-                    .find(|table| table.name == name)
-                    .map(|table| (**table).clone())
-                    .or_else(other)
-                    .or_else(step)
+                self.backfill_input(view, &tables, name)
             })?;
         }
+
         let rows = slices.next_plan(&plan).rows(&connection.target);
         connection.session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {} AS {rows}",
@@ -384,6 +366,25 @@ impl MaterializedViews {
         step.backfill = slices.advance();
         step.has_changes = true;
         Ok(())
+    }
+
+    /// Describes an input of one of the steps of `view`: a table, another view or an earlier step.
+    fn backfill_input(
+        &self,
+        view: &View,
+        tables: &[Arc<MirrorTable>],
+        name: &str,
+    ) -> Option<MirrorTable> {
+        if let Some(table) = tables.iter().find(|table| table.name == name) {
+            return Some((**table).clone());
+        }
+        if let Ok(index) = self.position(name)
+            && let Some(plan) = &self.list[index].plan
+        {
+            return Some(plan.as_table(name));
+        }
+        let step = view.steps.iter().find(|step| step.name == name)?;
+        Some(step.plan.as_table(name))
     }
 
     /// Replaces the view `name` with `shadow`, and retains the old view as `retain_as`. The caller
@@ -398,24 +399,25 @@ impl MaterializedViews {
         shadow: &str,
         retain_as: Option<&str>,
     ) -> Result<()> {
-        // Another view may have evolved since this one was planned.
+        // Another view may have evolved since this one was planned, so check again for a cycle.
         if self.depends_on(&self.list[self.position(shadow)?], name) {
             return Err(Error::input(format!(
                 "view {name} would read itself, by way of another view"
             )));
         }
+
         let mut new = self.list.remove(self.position(shadow)?);
         let index = self.position(name)?;
         let mut old = self.list.remove(index);
         let name = old.name.clone();
-        match retain_as
-            .filter(|_| old.state == ViewState::Live && old.is_intact(writer.connection()))
+        if let Some(retain_as) = retain_as
+            && old.state == ViewState::Live
+            && old.is_intact(writer.connection())
         {
-            Some(retain_as) => {
-                old.rename(writer, retain_as)?;
-                self.list.push(old);
-            }
-            None => old.drop(writer)?,
+            old.rename(writer, retain_as)?;
+            self.list.push(old);
+        } else {
+            old.drop(writer)?;
         }
         new.rename(writer, &name)?;
         self.insert(index, new);
@@ -423,6 +425,7 @@ impl MaterializedViews {
         self.write(writer)
     }
 
+    /// Returns true if `view` reads `name`, directly or through other views.
     fn depends_on(&self, view: &View, name: &str) -> bool {
         view.reads(name)
             || self

@@ -45,26 +45,31 @@ impl MaterializedViews {
         {
             Ok(plan) => plan,
             Err(error) => {
-                let (class, cost) = (!error.is_final)
-                    .then_some((Class::Whole, Cost::Data))
-                    .unzip();
+                // A query that is not incremental can still be recomputed at an interval.
+                let may_be_refreshed = !error.is_final;
                 return vec![PlannedStep {
-                    class,
-                    cost,
+                    class: may_be_refreshed.then_some(Class::Whole),
+                    cost: may_be_refreshed.then_some(Cost::Data),
                     reason: error.message(sql),
                     query: None,
                     statements: Vec::new(),
                 }];
             }
         };
+
+        // List the stored steps, and then those that run when the view is read.
         let mut steps = plan.steps(NAME);
         let stored_count = steps.len();
-        steps.extend(
-            plan.graph
-                .iter()
-                .flat_map(|graph| &graph.on_read)
-                .map(|step| (step.name.as_str(), &step.plan)),
-        );
+        if let Some(graph) = &plan.graph {
+            steps.extend(
+                graph
+                    .on_read
+                    .iter()
+                    .map(|step| (step.name.as_str(), &step.plan)),
+            );
+        }
+
+        // A step may read tables, other views and earlier steps.
         let views = self
             .list
             .iter()
@@ -76,10 +81,11 @@ impl MaterializedViews {
             .into_iter()
             .chain(stored)
             .collect();
-        let label = |name: &str| match steps.iter().position(|(own, _)| *own == name) {
+        let label = |name: &str| match steps.iter().position(|(step_name, _)| *step_name == name) {
             Some(index) => format!("step_{}", index + 1),
             None => name.to_string(),
         };
+
         let explained = steps.iter().enumerate().map(|(index, (name, step))| {
             let rows = Statements {
                 target,
@@ -87,25 +93,21 @@ impl MaterializedViews {
                 plan: step,
             };
             let changes = pending_delta(0, index);
-            let mut phases = vec![("made".to_string(), rows.creation())];
-            if let Some(output) = plan
-                .output(NAME, target)
-                .filter(|_| plan.graph.is_some() && index + 1 == stored_count)
+            let mut creation = rows.creation();
+            if let Some(output) = plan.output(NAME, target)
+                && plan.graph.is_some()
+                && index + 1 == stored_count
             {
-                phases[0]
-                    .1
-                    .push(sql!("CREATE VIEW {} AS {output}", target.table(NAME)));
+                creation.push(sql!("CREATE VIEW {} AS {output}", target.table(NAME)));
             }
+            let mut phases = vec![("made".to_string(), creation)];
             for table in inputs.iter().filter(|table| step.reads(&table.name)) {
-                let propagation = rows.propagate(
-                    &TableDelta {
-                        target,
-                        table,
-                        delta: DELTA,
-                    },
-                    &changes,
-                    true,
-                );
+                let delta = TableDelta {
+                    target,
+                    table,
+                    delta: DELTA,
+                };
+                let propagation = rows.propagate(&delta, &changes, true);
                 phases.push((format!("{} changes", label(&table.name)), propagation));
             }
             phases.push(("end of a batch".to_string(), rows.explain_update(&changes)));
@@ -116,19 +118,17 @@ impl MaterializedViews {
                 ));
             }
             if step.class == Class::Query {
-                phases = vec![(
-                    "each read".to_string(),
-                    vec![substitute_tables(&step.query, &|index| {
-                        ident(&step.reads[index])
-                    })],
-                )];
+                // Such a step stores nothing, so none of the phases above applies.
+                let query = substitute_tables(&step.query, &|index| ident(&step.reads[index]));
+                phases = vec![("each read".to_string(), vec![query])];
             }
+
             let statements = phases
                 .into_iter()
                 .flat_map(|(phase, list)| list.into_iter().map(move |sql| (phase.clone(), sql)));
             PlannedStep {
                 class: Some(step.class),
-                cost: Some(step.cost).filter(|_| step.class != Class::Query),
+                cost: (step.class != Class::Query).then_some(step.cost),
                 reason: step.reason.clone(),
                 query: Some(substitute_tables(&step.query, &|index| {
                     ident(&label(&step.reads[index]))

@@ -17,25 +17,20 @@ pub(crate) fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Ar
 
 /// Describes the history table of `table`. The columns are read from the target, because earlier
 /// mappings may have left additional ones.
-pub(crate) fn history_of(
-    Connection {
-        session, target, ..
-    }: &Connection,
-    table: &MirrorTable,
-) -> Option<MirrorTable> {
+pub(crate) fn history_of(connection: &Connection, table: &MirrorTable) -> Option<MirrorTable> {
     let name = table.history()?.name.clone();
-    let found = target.columns(session, &name)?;
+    let stored_columns = connection.target.columns(&connection.session, &name)?;
     let column = |(name, _)| MirrorColumn {
         name,
         ..MirrorColumn::default()
     };
-    let mut columns: Vec<MirrorColumn> = found.into_iter().map(column).collect();
+    let mut columns: Vec<MirrorColumn> = stored_columns.into_iter().map(column).collect();
     let mut key = Vec::new();
-    for of_key in table.key_columns() {
+    for key_column in table.key_columns() {
         let position = columns
             .iter()
-            .position(|column| column.name.eq_ignore_ascii_case(&of_key.name))?;
-        columns[position].column_type = of_key.column_type;
+            .position(|column| column.name.eq_ignore_ascii_case(&key_column.name))?;
+        columns[position].column_type = key_column.column_type;
         key.push(position);
     }
     Some(MirrorTable {

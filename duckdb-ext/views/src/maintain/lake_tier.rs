@@ -20,11 +20,12 @@ impl ViewDefinitions {
 
     /// Returns true if the partitioned views of a lake tier are exactly those of these definitions.
     pub fn are_adopted_by(&self, lake: &MaterializedViews) -> bool {
-        let own = lake
+        let adopted = lake
             .list
             .iter()
             .filter(|view| !view.partition_by.is_empty());
-        own.map(View::request)
+        adopted
+            .map(View::request)
             .eq(self.partitioned().iter().map(View::request))
     }
 
@@ -34,15 +35,19 @@ impl ViewDefinitions {
     /// # Errors
     /// Fails if a statement fails.
     pub fn adopt_in(&self, lake: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
-        let mut wanted = self.partitioned();
-        for mut own in std::mem::take(&mut lake.list) {
-            match wanted.iter_mut().find(|view| view.is_named(&own.name)) {
-                Some(view) if view.request() == own.request() => *view = own,
-                None if own.partition_by.is_empty() => lake.list.push(own),
-                _ => own.drop(writer)?,
+        let mut partitioned = self.partitioned();
+        // Keep the views whose definition is unchanged, and the lake's unpartitioned views.
+        for mut existing in std::mem::take(&mut lake.list) {
+            match partitioned
+                .iter_mut()
+                .find(|view| view.is_named(&existing.name))
+            {
+                Some(view) if view.request() == existing.request() => *view = existing,
+                None if existing.partition_by.is_empty() => lake.list.push(existing),
+                _ => existing.drop(writer)?,
             }
         }
-        lake.list.splice(..0, wanted);
+        lake.list.splice(..0, partitioned);
         lake.resolver.renames = Arc::new(self.renames.clone());
         lake.needs_replan = true;
         if lake.list.is_empty() {

@@ -56,16 +56,23 @@ impl MaterializedViews {
             .into_iter()
             .map(View::from_stored)
             .collect();
+
+        // Carry over the state that is not stored.
         for view in &mut list {
-            let Some(known) = self.list.iter().find(|known| known.is_named(&view.name)) else {
+            let Some(previous) = self
+                .list
+                .iter()
+                .find(|previous| previous.is_named(&view.name))
+            else {
                 continue;
             };
-            view.freshness.next = view.freshness.next.min(known.freshness.next);
-            view.computed_at = known.computed_at;
-            if known.state == ViewState::NeedsRebuild {
+            view.freshness.next = view.freshness.next.min(previous.freshness.next);
+            view.computed_at = previous.computed_at;
+            if previous.state == ViewState::NeedsRebuild {
                 view.state = ViewState::NeedsRebuild;
             }
         }
+
         let renames = Arc::new(Renames::read(&connection.session, &connection.target)?);
         let mut views = MaterializedViews {
             list,
@@ -88,22 +95,23 @@ impl MaterializedViews {
             .filter(|view| !view.is_shadow_or_old())
             .map(|view| {
                 let mut query = View::new(&view.name);
-                // References to this mirror's schema must resolve to the other mirror's.
-                let plan = view.plan.as_ref().filter(|_| {
-                    view.sql
-                        .to_lowercase()
-                        .contains(&target.schema.to_lowercase())
-                });
-                let sql = plan.map_or_else(
-                    || view.sql.clone(),
-                    |plan| {
-                        substitute_tables(&plan.definition.query, &|index| {
-                            ident(&plan.definition.reads[index])
+                query.sql = match &view.plan {
+                    // A reference to this mirror's schema must resolve to the other mirror's, so
+                    // use the planned query, with unqualified table names.
+                    Some(plan)
+                        if view
+                            .sql
+                            .to_lowercase()
+                            .contains(&target.schema.to_lowercase()) =>
+                    {
+                        let definition = &plan.definition;
+                        substitute_tables(&definition.query, &|index| {
+                            ident(&definition.reads[index])
                         })
                         .into()
-                    },
-                );
-                query.sql = sql;
+                    }
+                    _ => view.sql.clone(),
+                };
                 query.refresh = Some(ALWAYS);
                 query
             });
@@ -161,9 +169,11 @@ impl MaterializedViews {
 
     /// Returns the names of the backing tables and of the table of definitions.
     pub fn tables(&self) -> Vec<String> {
-        let own = self.list.iter().flat_map(View::tables);
-        own.chain((!self.list.is_empty()).then(|| VIEWS_TABLE.to_string()))
-            .collect()
+        let mut names: Vec<String> = self.list.iter().flat_map(View::tables).collect();
+        if !self.list.is_empty() {
+            names.push(VIEWS_TABLE.to_string());
+        }
+        names
     }
 
     /// Returns true if a view is known to have an index.
@@ -247,10 +257,9 @@ impl MaterializedViews {
         to: &str,
     ) -> Result<()> {
         if self.add_rename(from, to) {
-            self.resolver.renames.write(writer)
-        } else {
-            Ok(())
+            self.resolver.renames.write(writer)?;
         }
+        Ok(())
     }
 
     /// Records a table rename in memory only. Returns true if it affects a view.
@@ -271,10 +280,11 @@ impl MaterializedViews {
 
     /// Marks the views that read a changed table or view as stale.
     pub(super) fn invalidate_readers(&mut self, table: &str) {
-        self.list
-            .iter_mut()
-            .filter(|view| view.reads(table))
-            .for_each(View::invalidate);
+        for view in &mut self.list {
+            if view.reads(table) {
+                view.invalidate();
+            }
+        }
     }
 
     /// Updates, rebuilds or stops each view after all tables of a transaction are written.
@@ -294,6 +304,7 @@ impl MaterializedViews {
             self.resolver
                 .replan(&mut self.list, writer.connection(), tables);
         }
+
         let mut changed = false;
         for index in 0..self.list.len() {
             let name = self.list[index].name.clone();
@@ -313,20 +324,14 @@ impl MaterializedViews {
                         view = name,
                         "stopping a materialized view; maniac_views() has the reason"
                     );
-                    self.list[index].drop(writer)?;
-                    self.list[index].state = ViewState::Stopped(reason);
-                    if self.list[index].is_volatile() {
-                        self.list[index].invalidate();
-                    }
-                    let reason = format!("it reads {name}, which has stopped");
-                    let readers = self.list.iter_mut().filter(|reader| reader.reads(&name));
-                    readers.for_each(|reader| reader.state = ViewState::Failed(reason.clone()));
+                    self.stop_view(writer, index, reason)?;
                     changed = true;
                 }
                 ViewState::Stopped(_) => {}
             }
             self.running = None;
         }
+
         if changed {
             self.costs.forget();
             self.write(writer)?;
@@ -334,13 +339,40 @@ impl MaterializedViews {
         Ok(changed)
     }
 
+    /// Drops the tables of a failed view and records the reason. The views that read it fail too.
+    fn stop_view(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        index: usize,
+        reason: String,
+    ) -> Result<()> {
+        let view = &mut self.list[index];
+        View::drop(view, writer)?;
+        view.state = ViewState::Stopped(reason);
+        if view.is_volatile() {
+            view.invalidate();
+        }
+
+        let name = view.name.clone();
+        for reader in &mut self.list {
+            if reader.reads(&name) {
+                reader.state = ViewState::Failed(format!("it reads {name}, which has stopped"));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the version of a view's rows, or `None` if that is the mirror's version.
     pub(super) fn version_of(&self, view: &View) -> Option<Version> {
-        let own = view
-            .freshness
-            .version
-            .filter(|_| !view.freshness.is_current());
-        own.into_iter().chain(self.input_version(view)).min()
+        let stale_version = if view.freshness.is_current() {
+            None
+        } else {
+            view.freshness.version
+        };
+        stale_version
+            .into_iter()
+            .chain(self.input_version(view))
+            .min()
     }
 
     /// Returns the oldest version among the stale views that a view depends on.
@@ -387,10 +419,8 @@ impl MaterializedViews {
     /// # Errors
     /// Fails if the table of definitions cannot be written.
     pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
-        catalog::write(
-            writer,
-            &self.list.iter().map(View::stored).collect::<Vec<_>>(),
-        )
+        let stored: Vec<_> = self.list.iter().map(View::stored).collect();
+        catalog::write(writer, &stored)
     }
 
     /// Returns true if the statement that failed belongs to this view.
@@ -404,15 +434,17 @@ impl MaterializedViews {
     /// error; a retry then rebuilds or stops that view.
     pub fn undo(&mut self, before: &MaterializedViews, error: &Error) -> bool {
         let running = self.running.take();
-        let failed = self
+        let failed_view = self
             .list
             .iter()
             .find(|view| Some(&view.name) == running.as_ref());
-        let failed = failed
-            .filter(|view| !view.may_retry(error))
-            .map(|view| (view.name.clone(), view.state.clone()));
+        let to_blame = match failed_view {
+            Some(view) if !view.may_retry(error) => Some((view.name.clone(), view.state.clone())),
+            _ => None,
+        };
         *self = before.clone();
-        let Some((name, state)) = failed else {
+
+        let Some((name, state)) = to_blame else {
             return false;
         };
         let reason = error.summary();
@@ -421,14 +453,15 @@ impl MaterializedViews {
             return false;
         }
         tracing::warn!(view = name, kind = ?error.kind(), "maintenance of a materialized view failed");
-        let view = self.list.iter_mut().find(|view| view.name == name);
-        let blamed = view.map(|view| {
-            view.state = match state {
-                ViewState::Live => ViewState::NeedsRebuild,
-                _ => ViewState::Failed(reason),
-            }
-        });
-        blamed.is_some()
+        let Some(view) = self.list.iter_mut().find(|view| view.name == name) else {
+            // The failed transaction had created the view.
+            return false;
+        };
+        view.state = match state {
+            ViewState::Live => ViewState::NeedsRebuild,
+            _ => ViewState::Failed(reason),
+        };
+        true
     }
 
     /// Drops all backing tables and schedules their rebuild, for a reload of the whole mirror.
@@ -440,22 +473,21 @@ impl MaterializedViews {
             view.drop(writer)?;
             view.state = ViewState::NeedsRebuild;
         }
-        if self.list.is_empty() {
-            Ok(())
-        } else {
-            self.write(writer)
+        if !self.list.is_empty() {
+            self.write(writer)?;
         }
+        Ok(())
     }
 
     /// Returns true if both have the same definitions.
     pub fn has_same_definitions(&self, other: &MaterializedViews) -> bool {
-        let is_known = |view: &View| {
+        let is_in_other = |view: &View| {
             other
                 .list
                 .iter()
-                .any(|known| known.request() == view.request())
+                .any(|other_view| other_view.request() == view.request())
         };
-        self.list.len() == other.list.len() && self.list.iter().all(is_known)
+        self.list.len() == other.list.len() && self.list.iter().all(is_in_other)
     }
 
     /// Drops these views, and schedules a build of the `other` ones instead.

@@ -18,8 +18,14 @@ use maniac_model::sql::{Sql, sql};
 use maniac_sink::netting::{Net, NetTable};
 use maniac_sink::{Connection, RowWriter, upsert};
 
-/// The index of a view, and the index of one of its steps.
-type StepId = (usize, usize);
+/// Identifies a step within [`MaterializedViews`].
+#[derive(Clone, Copy)]
+struct StepId {
+    /// The index of the view.
+    view: usize,
+    /// The index among the steps of that view.
+    step: usize,
+}
 
 impl MaterializedViews {
     /// Returns true if an incremental view needs the old and the new rows of these changes.
@@ -106,10 +112,10 @@ impl MaterializedViews {
         let dependents = table
             .history()
             .map_or(Vec::new(), |history| self.dependents(&history.name));
-        let history = (!dependents.is_empty())
-            .then(|| history_of(connection, table))
-            .flatten();
-        let Some(history) = history else {
+        if dependents.is_empty() {
+            return change();
+        }
+        let Some(history) = history_of(connection, table) else {
             return change();
         };
         capture_rows(connection, &history, keys, -1, true)?;
@@ -132,27 +138,27 @@ impl MaterializedViews {
         let steps = self.list[view].steps.iter().enumerate();
         steps
             .filter(|(_, step)| step.plan.reads(name))
-            .map(|(step, _)| (view, step))
+            .map(|(step, _)| StepId { view, step })
             .collect()
     }
 
     /// Returns true if the delta of a step is needed, by a later step or by another view.
-    fn is_read(&self, (view, step): StepId) -> bool {
+    fn is_read(&self, StepId { view, step }: StepId) -> bool {
         step + 1 < self.list[view].steps.len() || self.has_dependents(&self.list[view].name)
     }
 
     /// Returns what the readers of a step need to know of its change.
-    fn demand(&self, id @ (view, step): StepId) -> Demand {
-        let name = &self.list[view].steps[step].name;
-        let later = &self.list[view].steps[step + 1..];
-        match self.is_read(id) {
-            false => Demand::Nothing,
-            true if later.is_empty()
-                || later.iter().any(|step| step.plan.reads_around_delta(name)) =>
-            {
-                Demand::Keys
-            }
-            true => Demand::Difference,
+    fn demand(&self, id: StepId) -> Demand {
+        if !self.is_read(id) {
+            return Demand::Nothing;
+        }
+        let steps = &self.list[id.view].steps;
+        let name = &steps[id.step].name;
+        let later = &steps[id.step + 1..];
+        if later.is_empty() || later.iter().any(|step| step.plan.reads_around_delta(name)) {
+            Demand::Keys
+        } else {
+            Demand::Difference
         }
     }
 
@@ -168,10 +174,10 @@ impl MaterializedViews {
             session, target, ..
         } = connection;
         let mut remaining = Vec::new();
-        for id @ (view, step) in self.dependents(&table.name) {
-            let name = self.list[view].name.clone();
+        for id in self.dependents(&table.name) {
+            let name = self.list[id.view].name.clone();
             let is_read = self.is_read(id);
-            let step = &mut self.list[view].steps[step];
+            let step = &mut self.list[id.view].steps[id.step];
             if !is_affected(&step.plan, table, changes) {
                 continue;
             }
@@ -179,33 +185,30 @@ impl MaterializedViews {
                 remaining.push(id);
                 continue;
             }
+
             self.running = Some(name.clone());
             let _announced = session.announce(&name);
             let plan = &step.backfilled_plan();
-            let rows = ViewTable::new(
-                session,
-                Statements {
-                    target,
-                    name: &step.name,
-                    plan,
-                },
-                Demand::Nothing,
-            );
-            let is_added = rows.apply_small_delta(
-                &TableDelta {
-                    target,
-                    table,
-                    delta,
-                },
-                step.index.exists,
-            )?;
+            let statements = Statements {
+                target,
+                name: &step.name,
+                plan,
+            };
+            let rows = ViewTable::new(session, statements, Demand::Nothing);
+            let table_delta = TableDelta {
+                target,
+                table,
+                delta,
+            };
+            let is_applied = rows.apply_small_delta(&table_delta, step.index.exists)?;
             step.bloat.dead += rows.dead_rows.get();
-            step.incremental_updates += u64::from(is_added);
             self.running = None;
-            if is_added {
-                self.invalidate_readers(&name)
+
+            if is_applied {
+                step.incremental_updates += 1;
+                self.invalidate_readers(&name);
             } else {
-                remaining.push(id)
+                remaining.push(id);
             }
         }
         Ok(remaining)
@@ -225,10 +228,10 @@ impl MaterializedViews {
         } = connection;
         let max_removed = changes.map_or(u64::MAX, |changes| changes.deleted() as u64);
         let is_mixed = changes.is_some_and(|changes| may_have_irrelevant_updates(table, changes));
-        for &(view, index) in steps {
-            let is_read = self.is_read((view, index));
-            let View { name, steps, .. } = &mut self.list[view];
-            let step = &mut steps[index];
+        for &id in steps {
+            let is_read = self.is_read(id);
+            let View { name, steps, .. } = &mut self.list[id.view];
+            let step = &mut steps[id.step];
             let interrupted = self.running.replace(name.clone());
             let _announced = session.announce(name);
             let all = TableDelta {
@@ -236,17 +239,21 @@ impl MaterializedViews {
                 table,
                 delta: DELTA,
             };
-            // Filtering pays only if one changed row can cause work on many rows.
+
+            // Filter out irrelevant updates only if one changed row can cause work on many rows.
+            // Otherwise, the filter would not pay.
             let relevant =
                 (is_mixed && step.plan.cost > Cost::Change).then(|| all.relevant_to(&step.plan));
             let changed = TableDelta {
                 delta: relevant.as_ref().unwrap_or(DELTA),
                 ..all
             };
+
             if !step.is_stale && step.backfill.is_none() {
                 step.is_stale = self.costs.prefers_recomputing(
                     connection,
-                    (&step.plan, is_read),
+                    &step.plan,
+                    is_read,
                     &changed,
                     max_removed,
                 )?;
@@ -257,10 +264,9 @@ impl MaterializedViews {
                     name: &step.name,
                     plan: &step.backfilled_plan(),
                 };
-                let statements =
-                    rows.propagate(&changed, &pending_delta(view, index), !step.has_changes);
-                for statement in statements.iter() {
-                    session.run(statement).map(drop)?;
+                let pending = pending_delta(id.view, id.step);
+                for statement in rows.propagate(&changed, &pending, !step.has_changes) {
+                    session.run(&statement)?;
                 }
             }
             step.has_changes = true;
@@ -277,8 +283,9 @@ impl MaterializedViews {
                 continue;
             }
             let _announced = writer.connection().session.announce(&self.list[view].name);
-            let is_read = self.is_read((view, index));
-            let demand = self.demand((view, index));
+            let id = StepId { view, step: index };
+            let is_read = self.is_read(id);
+            let demand = self.demand(id);
             let View {
                 name,
                 plan: Some(plan),
@@ -291,9 +298,13 @@ impl MaterializedViews {
             let can_replace =
                 self.costs
                     .can_replace(writer.connection(), &steps[index].plan, is_read)?;
-            if !steps[index].update(writer, &pending_delta(view, index), demand, can_replace)? {
+            let pending = pending_delta(view, index);
+            let has_changed = steps[index].update(writer, &pending, demand, can_replace)?;
+            if !has_changed {
                 continue;
             }
+
+            // The delta of an inner step goes to later steps, and that of the last to other views.
             let (table, readers) = if index + 1 < steps.len() {
                 let table = steps[index].plan.as_table(&steps[index].name);
                 let readers = self.readers_in(view, &table.name);
@@ -335,13 +346,10 @@ fn may_have_irrelevant_updates(table: &MirrorTable, changes: &NetTable) -> bool 
 }
 
 /// Turns `DELTA` of a view's last step into that of the view. Returns false if it is empty.
-fn project_delta(
-    Connection {
+fn project_delta(connection: &Connection, name: &str, plan: &ViewPlan) -> Result<bool> {
+    let Connection {
         session, target, ..
-    }: &Connection,
-    name: &str,
-    plan: &ViewPlan,
-) -> Result<bool> {
+    } = connection;
     let Some(Graph { projection, .. }) = plan.projected_graph() else {
         return Ok(true);
     };
@@ -375,12 +383,8 @@ fn capture_rows(
         session, target, ..
     } = connection;
     upsert::of_keys(session, target, table, keys, |rows| {
-        session
-            .run(&append_delta(
-                &sql!("(SELECT t.* FROM {rows})"),
-                weight,
-                is_new,
-            ))
-            .map(drop)
+        let selected = sql!("(SELECT t.* FROM {rows})");
+        session.run(&append_delta(&selected, weight, is_new))?;
+        Ok(())
     })
 }

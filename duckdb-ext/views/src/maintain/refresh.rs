@@ -24,6 +24,7 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Each running query takes a connection from a fixed pool.
 const MAX_RUNNING: usize = 3;
+/// The in-memory database that holds the results.
 const DATABASE: &str = "_maniac_refreshes";
 
 /// The running refreshes of one mirror.
@@ -55,10 +56,14 @@ impl Refreshes {
                 POLL_INTERVAL
             }
         });
-        let waiting = views.list.iter().filter(|_| self.0.len() < MAX_RUNNING);
-        running
-            .chain(waiting.filter_map(|view| time_to_refresh(views, view)))
-            .min()
+        if self.0.len() >= MAX_RUNNING {
+            return running.min();
+        }
+        let waiting = views
+            .list
+            .iter()
+            .filter_map(|view| time_to_refresh(views, view));
+        running.chain(waiting).min()
     }
 
     /// Starts the refreshes that are due. Call this outside a transaction, when the mirror shows
@@ -105,17 +110,12 @@ impl Refreshes {
 impl MaterializedViews {
     /// Makes the refresh of a view due now, unless its rows are current. Returns true if it does.
     pub fn request_refresh(&mut self, name: &str) -> bool {
-        let is_stale = |view: &&mut View| {
-            view.is_whole() && view.stores_rows() && !view.freshness.is_current()
-        };
-        let Some(view) = self
-            .list
-            .iter_mut()
-            .find(|view| view.is_named(name))
-            .filter(is_stale)
-        else {
+        let Some(view) = self.list.iter_mut().find(|view| view.is_named(name)) else {
             return false;
         };
+        if !view.is_whole() || !view.stores_rows() || view.freshness.is_current() {
+            return false;
+        }
         view.freshness = Freshness::new(view.freshness.version, true, Duration::ZERO);
         true
     }
@@ -146,38 +146,43 @@ fn time_to_refresh(views: &MaterializedViews, view: &View) -> Option<Duration> {
         next,
         ..
     } = view.freshness;
-    let is_wanted = view.state == ViewState::Live
+    let needs_refresh = view.state == ViewState::Live
         && view.is_whole()
         && view.stores_rows()
         && is_stale
         && running_since.is_none();
-    let lacks_input = || {
-        views
-            .list
-            .iter()
-            .any(|input| input.is_awaiting_rows() && view.reads(&input.name))
-    };
-    (is_wanted && !lacks_input()).then(|| next.saturating_duration_since(Instant::now()))
+    if !needs_refresh {
+        return None;
+    }
+    let lacks_input = views
+        .list
+        .iter()
+        .any(|input| input.is_awaiting_rows() && view.reads(&input.name));
+    if lacks_input {
+        return None;
+    }
+    Some(next.saturating_duration_since(Instant::now()))
 }
 
 impl Refresh {
-    fn start(
-        view: &View,
-        Connection {
-            session, target, ..
-        }: &Connection,
-        version: Version,
-    ) -> Result<Refresh> {
+    /// Starts the query of `view` on another connection, in a snapshot that shows `version`.
+    fn start(view: &View, connection: &Connection, version: Version) -> Result<Refresh> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
+        let Connection {
+            session, target, ..
+        } = connection;
+
+        // Build the query, which yields either all rows or their difference from the stored ones.
         let plan = view
             .plan
             .as_ref()
             .ok_or_else(|| Error::input("the view has no plan"))?;
         let is_delta = !plan.replaces_all && !view.is_awaiting_rows();
         let mut query = plan.definition.query(target);
-        let check = plan
-            .is_volatile
-            .then(|| check_columns(&query, &plan.definition.columns));
+        let mut statements = Vec::new();
+        if plan.is_volatile {
+            statements.push(check_columns(&query, &plan.definition.columns));
+        }
         if is_delta {
             let columns = (0..plan.definition.columns.len())
                 .map(|index| sql!("r{index}"))
@@ -188,32 +193,34 @@ impl Refresh {
                 target.table(&view.name)
             );
         }
+
         let session = session
             .another()
             .ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
-        // DuckDB 1.4 cannot hide a database.
+        // DuckDB 1.4 cannot hide a database, so attach it visibly if the first attempt fails.
         let attach = sql!("ATTACH IF NOT EXISTS ':memory:' AS {DATABASE}");
-        session
-            .run(&sql!("{attach} (HIDDEN true)"))
-            .or_else(|_| session.run(&attach))?;
+        if session.run(&sql!("{attach} (HIDDEN true)")).is_err() {
+            session.run(&attach)?;
+        }
+
         session.run("BEGIN")?;
-        // The first read of a database fixes the snapshot.
+        // The first read of a database fixes the snapshot, so read now, before the next batch.
         let first_read = session.value(&sql!(
             "SELECT max(view_name) FROM {}",
             target.table(VIEWS_TABLE)
         ));
-        first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
+        if let Err(error) = first_read {
+            let _ = session.run("ROLLBACK");
+            return Err(error);
+        }
+
         let result = sql!(
             "{DATABASE}.main.result_{}",
             COUNT.fetch_add(1, Ordering::Relaxed)
         );
-        let create = sql!("CREATE TABLE {result} AS {query}");
+        statements.push(sql!("CREATE TABLE {result} AS {query}"));
         let cleanup = sql!("DROP TABLE IF EXISTS {result}");
-        let statement = BackgroundStatement::start(
-            session,
-            check.into_iter().chain([create]).collect(),
-            cleanup,
-        )?;
+        let statement = BackgroundStatement::start(session, statements, cleanup)?;
         Ok(Refresh {
             view: view.name.clone(),
             started: Instant::now(),
@@ -231,13 +238,11 @@ impl Refresh {
 
     /// Returns the index of the view, unless it has been dropped, stopped or rebuilt meanwhile.
     fn position(&self, views: &MaterializedViews) -> Option<usize> {
-        let is_it = |view: &View| {
-            view.name == self.view && view.freshness.running_since == Some(self.started)
-        };
-        views
-            .list
-            .iter()
-            .position(|view| is_it(view) && view.state == ViewState::Live)
+        views.list.iter().position(|view| {
+            view.name == self.view
+                && view.freshness.running_since == Some(self.started)
+                && view.state == ViewState::Live
+        })
     }
 
     /// Returns the error of the query, once.
@@ -245,7 +250,10 @@ impl Refresh {
     /// # Errors
     /// Fails if the query has failed.
     pub fn outcome(&self) -> Result<()> {
-        self.statement.take_error().map_or(Ok(()), Err)
+        match self.statement.take_error() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Stages the result in the current transaction. The caller must then call
@@ -266,7 +274,10 @@ impl Refresh {
         let is_stale = view.freshness.is_stale || view.is_volatile();
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
         view.computed_at = Some(self.started);
-        if let Some(step) = view.steps.first_mut().filter(|_| self.is_delta) {
+
+        if self.is_delta
+            && let Some(step) = view.steps.first_mut()
+        {
             step.has_changes = true;
             step.has_removed = true;
             let stage = sql!(
@@ -274,7 +285,8 @@ impl Refresh {
                 pending_delta(index, 0),
                 self.result
             );
-            return writer.connection().session.run(&stage).map(drop);
+            writer.connection().session.run(&stage)?;
+            return Ok(());
         }
         view.create(writer, Some(&sql!("FROM {}", self.result)))?;
         views.table_reloaded(&self.view);

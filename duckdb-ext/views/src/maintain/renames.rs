@@ -38,8 +38,10 @@ impl Renames {
         {
             *current = to.into();
         }
-        self.0
-            .extend(is_read.then(|| (from.to_ascii_lowercase(), to.into())));
+        if is_read {
+            self.0.insert(from.to_ascii_lowercase(), to.into());
+        }
+        // A table that has its former name again needs no entry.
         self.0
             .retain(|former, current| !former.eq_ignore_ascii_case(current));
         *self != before
@@ -48,23 +50,27 @@ impl Renames {
     /// Returns the query with current names, or `None` if it is to be used as it is.
     pub(crate) fn apply(
         &self,
-        Connection {
-            session, target, ..
-        }: &Connection,
+        connection: &Connection,
         sql: &str,
         exists: impl Fn(&str) -> bool,
     ) -> Option<Sql> {
-        let found = (!self.0.is_empty())
-            .then(|| references(session, sql))?
-            .ok()?
-            .into_iter()
-            .filter_map(|reference| {
-                let is_own = reference.schema.is_empty()
-                    || reference.schema.eq_ignore_ascii_case(&target.schema);
-                let current = self.0.get(&reference.table.to_ascii_lowercase())?;
-                (is_own && !exists(&reference.table) && exists(current))
-                    .then(|| (reference, ident(current)))
-            });
-        replace(sql, found.collect()).ok()
+        if self.0.is_empty() {
+            return None;
+        }
+        let Connection {
+            session, target, ..
+        } = connection;
+        let mut replacements = Vec::new();
+        for reference in references(session, sql).ok()? {
+            let Some(current) = self.0.get(&reference.table.to_ascii_lowercase()) else {
+                continue;
+            };
+            let is_in_mirror = reference.schema.is_empty()
+                || reference.schema.eq_ignore_ascii_case(&target.schema);
+            if is_in_mirror && !exists(&reference.table) && exists(current) {
+                replacements.push((reference, ident(current)));
+            }
+        }
+        replace(sql, replacements).ok()
     }
 }

@@ -30,13 +30,16 @@ impl Resolver {
         &self,
         connection: &Connection,
         tables: &Tables,
-        (readable, all): (&[&View], &[View]),
+        readable: &[&View],
+        all: &[View],
         request: &ViewRequest<'_>,
         prefix: &str,
     ) -> PlanResult<ViewPlan> {
         let Connection {
             session, target, ..
         } = connection;
+
+        // Describe everything that the query may read.
         let of_table = |table: &Arc<MirrorTable>| Relation {
             name: table.name.clone(),
             columns: table
@@ -47,13 +50,9 @@ impl Resolver {
             from: Some(target.table(&table.name)),
             size: Size::Table,
         };
-        let of_view = |view: &&View| match view
-            .plan
-            .as_ref()
-            .filter(|_| matches!(view.state, ViewState::Live | ViewState::NeedsRebuild))
-        {
-            Some(plan) => plan.as_relation(&view.name),
-            None => Relation {
+        let of_view = |view: &&View| match (&view.plan, &view.state) {
+            (Some(plan), ViewState::Live | ViewState::NeedsRebuild) => plan.as_relation(&view.name),
+            _ => Relation {
                 name: view.name.clone(),
                 columns: Vec::new(),
                 from: None,
@@ -82,6 +81,7 @@ impl Resolver {
             later_views: &later_views,
             clock_views: &clock_views,
         };
+
         let sql = self.renames.apply(connection, request.sql, |name| {
             relations
                 .iter()
@@ -93,6 +93,7 @@ impl Resolver {
             request.mode(),
             prefix,
         )?;
+
         if !request.partition_by.is_empty() {
             plan = partitioned(&planner, plan, request.partition_by, prefix)?;
             let is_in_lake = |name: &str| {
@@ -114,29 +115,25 @@ impl Resolver {
                 return Err(PlanError::fatal(reason));
             }
         }
+
         if request.mode() == Mode::Query {
             return Ok(plan);
         }
+
+        // Refuse a plan whose rows cannot be stored, or whose inputs cannot be read.
         let mut stored = plan
             .steps(request.name)
             .into_iter()
             .filter(|(_, step)| step.class != Class::Query);
-        let unsupported = stored.find_map(|(_, step)| step.unsupported_type(target));
-        let unreadable =
-            readable.iter().filter(|view| plan.definition.reads(&view.name)).find_map(|view @ View { name, .. }| {
-                if view.request().mode() == Mode::Query {
-                    return Some(format!(
-                        "it reads {name}, which stores no rows: make that one with maniac_view first"
-                    ));
-                }
-                (view.is_deferred && !request.is_deferred).then(|| {
-                    format!("it reads {name}, which is deferred: give deferred := true for both or for neither")
-                })
-            });
-        match unsupported.map(str::to_string).or(unreadable) {
-            Some(reason) => Err(PlanError::fatal(reason)),
-            None => Ok(plan),
+        if let Some(reason) = stored.find_map(|(_, step)| step.unsupported_type(target)) {
+            return Err(PlanError::fatal(reason.to_string()));
         }
+        for view in readable {
+            if plan.definition.reads(&view.name) {
+                check_readable(view, request)?;
+            }
+        }
+        Ok(plan)
     }
 
     /// Plans all views again after a schema change. A view is rebuilt if its plan has changed, and
@@ -144,15 +141,16 @@ impl Resolver {
     pub(crate) fn replan(&self, views: &mut [View], connection: &Connection, tables: &Tables) {
         for index in 0..views.len() {
             let earlier: Vec<&View> = views[..index].iter().collect();
-            let own = views[index]
-                .step_names()
-                .next()
-                .map(|name| name.trim_end_matches(char::is_numeric).to_string());
-            let prefix = own.unwrap_or_else(|| unused_prefix(views));
+            // Keep the prefix of the view's existing steps, so that their names stay the same.
+            let prefix = match views[index].step_names().next() {
+                Some(name) => name.trim_end_matches(char::is_numeric).to_string(),
+                None => unused_prefix(views),
+            };
             let plan = self.plan_of(
                 connection,
                 tables,
-                (&earlier, views),
+                &earlier,
+                views,
                 &views[index].request(),
                 &prefix,
             );
@@ -162,7 +160,8 @@ impl Resolver {
                 Err(error) => {
                     let reason = error.message(&view.sql);
                     view.plan = None;
-                    // Nothing reports that a missing table outside the mirror has appeared.
+                    // Nothing reports that a missing table outside the mirror has appeared, so try
+                    // again later.
                     if matches!(view.request().mode(), Mode::MayRefresh | Mode::Deferred) {
                         view.restart.schedule();
                     }
@@ -183,7 +182,8 @@ impl Resolver {
         request: &ViewRequest<'_>,
     ) -> PlanResult<ViewPlan> {
         // A view must not read the views that depend on it. That rules out cycles.
-        let (mut dependents, mut others): (Vec<&View>, Vec<&View>) = Default::default();
+        let mut dependents: Vec<&View> = Vec::new();
+        let mut others: Vec<&View> = Vec::new();
         for view in views.iter().filter(|view| !view.is_shadow_or_old()) {
             if view.is_named(request.name) || dependents.iter().any(|input| view.reads(&input.name))
             {
@@ -195,11 +195,28 @@ impl Resolver {
         self.plan_of(
             connection,
             tables,
-            (&others, views),
+            &others,
+            views,
             request,
             &unused_prefix(views),
         )
     }
+}
+
+/// Fails if the requested view must not read the view `input`.
+fn check_readable(input: &View, request: &ViewRequest<'_>) -> PlanResult<()> {
+    let name = &input.name;
+    if input.request().mode() == Mode::Query {
+        return Err(PlanError::fatal(format!(
+            "it reads {name}, which stores no rows: make that one with maniac_view first"
+        )));
+    }
+    if input.is_deferred && !request.is_deferred {
+        return Err(PlanError::fatal(format!(
+            "it reads {name}, which is deferred: give deferred := true for both or for neither"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns a prefix for the names of steps that none of `views` has.

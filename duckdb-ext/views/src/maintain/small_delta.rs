@@ -28,10 +28,11 @@ impl ViewTable<'_> {
         changed: &TableDelta<'_>,
         has_index: bool,
     ) -> Result<bool> {
-        // In a lake every statement reads files, so one statement per group is slower.
-        let (Shape::Aggregation(aggregation), false) =
-            (&self.statements.plan.shape, self.statements.target.lake)
-        else {
+        // In a lake every statement reads files, so one statement per group would be slower.
+        if self.statements.target.lake {
+            return Ok(false);
+        }
+        let Shape::Aggregation(aggregation) = &self.statements.plan.shape else {
             return Ok(false);
         };
         let joined = self
@@ -46,10 +47,12 @@ impl ViewTable<'_> {
                 .keys
                 .iter()
                 .all(|data_type| round_trips(data_type));
-        let Some(joined) = joined.filter(|_| is_eligible) else {
-            return Ok(false);
+        let joined = match joined {
+            Some(joined) if is_eligible => joined,
+            _ => return Ok(false),
         };
 
+        // Fetch the delta of the joined rows: their keys, their terms and their weights.
         let added: Vec<Accumulator> = aggregation
             .accumulators(self.statements.target)
             .into_iter()
@@ -67,29 +70,21 @@ impl ViewTable<'_> {
             joined.concat().iter().joined(" UNION ALL "),
             MAX_JOINED + 1
         ))?;
+
         let is_irreversible = |row: &TextRow| {
             added
                 .iter()
                 .zip(&row[aggregation.keys.len()..])
                 .any(|(state, term)| !state.is_reversible && term.is_some())
         };
-        if rows.len() > MAX_JOINED
-            || rows.iter().any(is_irreversible)
-            || rows
-                .iter()
-                .flatten()
-                .flatten()
-                .any(|text| text.contains('\0'))
-        {
+        let has_nul = |row: &TextRow| row.iter().flatten().any(|text| text.contains('\0'));
+        if rows.len() > MAX_JOINED || rows.iter().any(is_irreversible) || rows.iter().any(has_nul) {
             return Ok(false);
         }
+
         for (keys, terms) in groups(&rows, aggregation.keys.len()) {
-            self.add_to_group(
-                aggregation,
-                keys,
-                &added.iter().zip(terms).collect::<Vec<_>>(),
-                has_index,
-            )?;
+            let changes: Vec<_> = added.iter().zip(terms).collect();
+            self.add_to_group(aggregation, keys, &changes, has_index)?;
         }
         Ok(true)
     }
@@ -112,6 +107,7 @@ impl ViewTable<'_> {
         {
             return Ok(());
         }
+
         let state = aggregation.accumulators_with(self.statements.target, &|name| {
             change_of(name).unwrap_or(Sql::new("0"))
         });
@@ -128,11 +124,15 @@ impl ViewTable<'_> {
         let set: Vec<Sql> = changing
             .map(|state| sql!("{} = {}", state.name, state.merged))
             .collect();
-        if self.session.run(&sql!(
+        let updated_rows = self.session.run(&sql!(
             "UPDATE {backing_table} AS v SET {} WHERE {is_group}",
             set.iter().joined(", ")
-        ))? == 0
-        {
+        ))?;
+
+        let (_, row_count_terms) = &added[0];
+        let has_shrunk = row_count_terms.values().sum::<i64>() < 0;
+        if updated_rows == 0 {
+            // The group is new. Compute its state by adding the changes to a state of zeroes.
             let values = keys
                 .iter()
                 .map(|key| key.clone().unwrap_or(Sql::new("NULL")));
@@ -147,8 +147,9 @@ impl ViewTable<'_> {
             self.session.run(&sql!(
                 "INSERT INTO {backing_table} SELECT {values} FROM (SELECT {zeroes}) AS v"
             ))?;
-        } else if !keys.is_empty() && added[0].1.values().sum::<i64>() < 0 {
-            // A plain `n = 0` would stop DuckDB from using the index on the key.
+        } else if !keys.is_empty() && has_shrunk {
+            // Delete the group if it has no rows left. A plain `n = 0` would stop DuckDB from using
+            // the index on the key, so compare rows instead.
             let is_empty = "row(v.n, v.k0) IS NOT DISTINCT FROM row(0, v.k0)";
             self.delete(&sql!(
                 "DELETE FROM {backing_table} AS v WHERE {is_group} AND {is_empty}"
@@ -158,11 +159,11 @@ impl ViewTable<'_> {
     }
 }
 
-/// Groups rows that consist of `keys` key columns, the terms and a weight.
-fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Terms<'_>>> {
+/// Groups rows that consist of `key_count` key columns, the terms and a weight.
+fn groups(rows: &[TextRow], key_count: usize) -> BTreeMap<&[Option<String>], Vec<Terms<'_>>> {
     let mut groups = BTreeMap::new();
     for (weight, row) in rows.iter().filter_map(|row| row.split_last()) {
-        let (keys, values) = row.split_at(keys);
+        let (keys, values) = row.split_at(key_count);
         let weight = if weight.as_deref() == Some("1") {
             1
         } else {
@@ -172,7 +173,7 @@ fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Term
             .entry(keys)
             .or_insert_with(|| vec![Terms::new(); values.len()]);
         for (terms, value) in columns.iter_mut().zip(values) {
-            for value in value.iter() {
+            if let Some(value) = value {
                 *terms.entry(value).or_default() += weight;
             }
         }
@@ -201,8 +202,8 @@ fn total(terms: &Terms<'_>, data_type: &Sql) -> Option<Sql> {
     (!total.is_empty()).then(|| sql!("(0{total})"))
 }
 
-/// The condition that `v` has these keys. DuckDB uses an index only if no other column has a
-/// condition of its own.
+/// Returns the condition that `v` has these keys. DuckDB uses an index only if no other column has
+/// a condition of its own, so with an index the later keys are compared as rows.
 fn is_group(keys: &[Option<Sql>], has_index: bool) -> Sql {
     all(keys.iter().enumerate().map(|(index, key)| match key {
         _ if has_index && index > 0 => {

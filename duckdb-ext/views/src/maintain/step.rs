@@ -18,10 +18,15 @@ use maniac_sink::{Connection, RowWriter, Sink};
 const REPLACEMENT: &str = "_maniac_replacement";
 /// After a comparison has found that most rows differ, this many updates write without one.
 const SKIPPED_COMPARISONS: u32 = 20;
+/// The table is replaced if the changed partitions have more than this share of its rows.
+const REPLACE_ABOVE_PERCENT: u64 = 60;
+/// The same share if most recomputed rows differ. It is lower because rows that differ are also
+/// deleted, and cause compactions.
+const REPLACE_DIFFERING_ABOVE_PERCENT: u64 = 20;
 
 /// A stored relation that is maintained by one plan. A simple view is its own only step.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct StepState {
     pub name: String,
     pub plan: Arc<StepPlan>,
     /// True if the current transaction has a pending delta for this step.
@@ -34,6 +39,7 @@ pub(crate) struct Step {
     pub backfill: Option<Backfill>,
     pub index: Index,
     pub bloat: Bloat,
+    /// The number of further updates that write recomputed rows without comparing them.
     pub comparisons_to_skip: u32,
     /// The number of batches that were applied as deltas.
     pub incremental_updates: u64,
@@ -41,11 +47,11 @@ pub(crate) struct Step {
     pub recomputations: u64,
 }
 
-impl Step {
-    pub(crate) fn new(name: &str, plan: &Arc<StepPlan>) -> Step {
+impl StepState {
+    pub(crate) fn new(name: &str, plan: &Arc<StepPlan>) -> StepState {
         let name = name.to_string();
         let plan = plan.clone();
-        Step {
+        StepState {
             name,
             plan,
             has_changes: false,
@@ -62,10 +68,10 @@ impl Step {
 
     /// Returns the plan, restricted to the slices that have been backfilled.
     pub(crate) fn backfilled_plan(&self) -> Arc<StepPlan> {
-        self.backfill.as_ref().map_or_else(
-            || self.plan.clone(),
-            |slices| Arc::new(slices.completed_plan(&self.plan)),
-        )
+        match &self.backfill {
+            Some(slices) => Arc::new(slices.completed_plan(&self.plan)),
+            None => self.plan.clone(),
+        }
     }
 
     /// Returns the plan by which the step gets its first rows: `rows`, or else those of its inputs.
@@ -77,7 +83,7 @@ impl Step {
         plan
     }
 
-    /// Like [`Step::create`], for a backing table that exists in a lake.
+    /// Like [`StepState::create`], for a backing table that exists in a lake.
     pub(crate) fn refill(&self, connection: &Connection, rows: Option<&Sql>) -> Result<()> {
         let statements = Statements {
             target: &connection.target,
@@ -103,11 +109,11 @@ impl Step {
             target,
             name: &self.name,
             plan: &plan,
+        };
+        for statement in statements.creation() {
+            session.run(&statement)?;
         }
-        .creation();
-        statements
-            .iter()
-            .try_for_each(|statement| session.run(statement).map(drop))
+        Ok(())
     }
 
     /// Applies the pending delta in `changes`. Returns false if the rows are known to be unchanged.
@@ -123,18 +129,19 @@ impl Step {
         let Connection {
             session, target, ..
         } = writer.connection();
-        let table = ViewTable::new(
-            session,
-            Statements {
-                target,
-                name: &self.name,
-                plan,
-            },
-            demand,
-        );
+        let statements = Statements {
+            target,
+            name: &self.name,
+            plan,
+        };
+        let table = ViewTable::new(session, statements, demand);
         let skips_comparison = self.comparisons_to_skip > 0;
-        self.comparisons_to_skip -= u32::from(skips_comparison);
+        if skips_comparison {
+            self.comparisons_to_skip -= 1;
+        }
         table.most_rows_differ.set(skips_comparison);
+
+        // Write a new table, rewrite all rows in place, or apply the delta.
         let has_partitions = matches!(plan.shape, Shape::Groups { .. }) && self.backfill.is_none();
         let is_replaced = can_replace
             && (self.is_stale || (has_partitions && is_worth_replacing(&table, changes)?));
@@ -155,6 +162,7 @@ impl Step {
             self.bloat.dead += table.dead_rows.get();
             changed
         };
+
         if is_replaced || self.is_stale || plan.class == Class::Whole {
             self.recomputations += 1
         } else {
@@ -184,7 +192,9 @@ impl Step {
         self.bloat.dead = 0;
         sink.begin()?;
         let replaced = self.replace_table(sink, &rows);
-        sink.end(replaced.is_ok()).and(replaced)?;
+        // End the transaction in any case. If both fail, its error is the one that is returned.
+        sink.end(replaced.is_ok())?;
+        replaced?;
         self.index = Index::default();
         Ok(())
     }
@@ -200,10 +210,9 @@ impl Step {
             target,
             name: &self.name,
             plan: &self.plan,
-        }
-        .create_table(&new, rows);
-        for statement in statements.iter() {
-            session.run(statement).map(drop)?;
+        };
+        for statement in statements.create_table(&new, rows) {
+            session.run(&statement)?;
         }
         writer.drop_table(&name, true)?;
         writer
@@ -221,8 +230,11 @@ fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
         statements,
         ..
     } = table;
-    // Rows that differ are also deleted, and cause compactions.
-    let min_percent = if table.most_rows_differ.get() { 20 } else { 60 };
+    let min_percent = if table.most_rows_differ.get() {
+        REPLACE_DIFFERING_ABOVE_PERCENT
+    } else {
+        REPLACE_ABOVE_PERCENT
+    };
     let rows = count(session, &statements.backing_table())?;
     if rows < MIN_ROWS {
         return Ok(false);
@@ -231,5 +243,6 @@ fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
     else {
         return Ok(false);
     };
-    Ok(count(session, &statements.stored_groups(Some(&groups)))? * 100 > rows * min_percent)
+    let changed_rows = count(session, &statements.stored_groups(Some(&groups)))?;
+    Ok(changed_rows * 100 > rows * min_percent)
 }

@@ -7,7 +7,7 @@ use crate::plan::aggregation::{Aggregate, Aggregation};
 use crate::plan::delta::{append_delta, net_change};
 use crate::plan::statements::{COMPUTED, LOST_EXTREMES, NET, NET_EXPANDED, Statements};
 use crate::plan::step_plan::Shape;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::KeyFilter;
@@ -63,14 +63,12 @@ impl<'v> ViewTable<'v> {
             let Some(is_removed) = session.value(&top.effect(changes))? else {
                 return Ok(false);
             };
-            return self.rewrite(
-                &if is_removed == "true" {
-                    top.recomputed()
-                } else {
-                    top.merged(changes)
-                },
-                None,
-            );
+            let rows = if is_removed == "true" {
+                top.recomputed()
+            } else {
+                top.merged(changes)
+            };
+            return self.rewrite(&rows, None);
         }
         match &statements.plan.shape {
             Shape::Aggregation(aggregation) => {
@@ -83,9 +81,10 @@ impl<'v> ViewTable<'v> {
             _ if !has_removed && self.demand == Demand::Nothing => {
                 Ok(session.run(&statements.insert_rows(changes))? > 0)
             }
-            _ => session
-                .run(&statements.net(changes))
-                .and_then(|_| self.apply_net()),
+            _ => {
+                session.run(&statements.net(changes))?;
+                self.apply_net()
+            }
         }
     }
 
@@ -95,36 +94,45 @@ impl<'v> ViewTable<'v> {
         let session = self.session;
         let statements = &self.statements;
         let replace = |rows: &Sql| {
-            let all = || statements.target.table(statements.name);
-            let output = groups.map_or_else(all, |groups| {
-                statements.affected_rows(groups, &statements.plan.keys())
-            });
+            let output = match groups {
+                Some(groups) => statements.affected_rows(groups, &statements.plan.keys()),
+                None => statements.target.table(statements.name),
+            };
             self.capturing(&output, || self.replace_groups(rows, groups))
         };
         if self.most_rows_differ.get() {
-            return replace(rows).map(|()| true);
+            replace(rows)?;
+            return Ok(true);
         }
-        for sql in statements.difference(rows, groups).iter() {
-            session.run(sql).map(drop)?;
+
+        // Compute the rows into `COMPUTED`, and their difference from the stored ones into `NET`.
+        for statement in statements.difference(rows, groups) {
+            session.run(&statement)?;
         }
         let computed = count(session, COMPUTED)?;
-        let [different, removed_copies] = numbers(
+        let mut net = single_row(
             session,
             &sql!("SELECT count(*)::VARCHAR, greatest(-min(w), 0)::VARCHAR FROM {NET}"),
         )?;
+        let different: u64 = net.get()?;
+        let removed_copies: u64 = net.optional()?.unwrap_or(0);
+
+        // Write whichever is smaller.
         if different > computed {
             self.most_rows_differ.set(computed >= MIN_ROWS);
             replace(&sql!("FROM {COMPUTED}"))?;
-        } else if different > 0
-            && (removed_copies > 1 || self.needs_capture() || statements.target.lake)
-        {
-            self.apply_net()?;
         } else if different > 0 {
-            self.write_net((removed_copies > 0).then(|| statements.delete_by_rowid()))?;
+            if removed_copies > 1 || self.needs_capture() || statements.target.lake {
+                self.apply_net()?;
+            } else {
+                let deletion = (removed_copies > 0).then(|| statements.delete_by_rowid());
+                self.write_net(deletion)?;
+            }
         }
+
         if computed.max(different) > MAX_KEPT_ROWS {
-            for table in [COMPUTED, NET].iter() {
-                session.run(&sql!("DROP TABLE {table}")).map(drop)?;
+            for table in [COMPUTED, NET] {
+                session.run(&sql!("DROP TABLE {table}"))?;
             }
         }
         Ok(different > 0)
@@ -132,7 +140,9 @@ impl<'v> ViewTable<'v> {
 
     /// Runs a DELETE, and counts its rows as dead.
     pub(crate) fn delete(&self, statement: &Sql) -> Result<()> {
-        self.session.run(statement).map(|rows| self.add_dead(rows))
+        let deleted_rows = self.session.run(statement)?;
+        self.add_dead(deleted_rows);
+        Ok(())
     }
 
     fn add_dead(&self, rows: u64) {
@@ -169,11 +179,10 @@ impl<'v> ViewTable<'v> {
             return Ok(false);
         };
         let write = || {
-            self.write_net(
-                affected
-                    .may_remove
-                    .then(|| statements.delete_rows(&affected)),
-            )
+            let deletion = affected
+                .may_remove
+                .then(|| statements.delete_rows(&affected));
+            self.write_net(deletion)
         };
         if self.needs_capture() {
             self.capturing(&statements.affected_rows(&affected, &positions), write)?
@@ -183,8 +192,9 @@ impl<'v> ViewTable<'v> {
         Ok(true)
     }
 
+    /// Runs `deletion`, inserts the rows that `NET` adds, and derives the readers' delta from it.
     fn write_net(&self, deletion: Option<Sql>) -> Result<()> {
-        for statement in deletion.iter() {
+        if let Some(statement) = &deletion {
             self.delete(statement)?;
         }
         self.session.run(&self.statements.insert_rows(NET))?;
@@ -210,12 +220,11 @@ impl<'v> ViewTable<'v> {
     ) -> Result<bool> {
         let session = self.session;
         let statements = &self.statements;
-        let target = self.statements.target;
-        // A row that the batch both added and removed must not become a minimum or maximum.
+        // A row that the batch both added and removed must not become a minimum or maximum, so
+        // cancel such pairs first.
         let changes = if has_removed && aggregation.has_extremes() {
-            session
-                .run(&statements.net(changes))
-                .map(|_| NET_EXPANDED)?
+            session.run(&statements.net(changes))?;
+            NET_EXPANDED
         } else {
             changes
         };
@@ -223,66 +232,84 @@ impl<'v> ViewTable<'v> {
             return Ok(false);
         };
         let has_removed = has_removed && affected.may_remove;
-        self.capturing(
-            &statements.affected_rows(&affected, &aggregation.positions),
-            || {
-                let table = statements.backing_table();
-                let lost = match aggregation
-                    .lost_extremes(&table, changes)
-                    .filter(|_| has_removed)
-                {
-                    Some(lost) => {
-                        session.run(&sql!(
-                            "CREATE OR REPLACE TEMP TABLE {LOST_EXTREMES} AS {lost}"
-                        ))?;
-                        AffectedKeys::find(session, LOST_EXTREMES, statements.key_types())?
-                    }
-                    None => None,
-                };
-                let affected = if has_index {
-                    affected.by_first_column()
-                } else {
-                    affected
-                };
-                let merged = target.change(
-                    session,
-                    &aggregation.merge(target, &table, changes, &affected),
-                )?;
-                // A minimum or maximum may be a text or a list, which is not overwritten in place.
-                if aggregation.parts.iter().any(Aggregate::is_extreme) {
-                    self.add_dead(merged);
-                }
-                if let Some(lost) = lost {
-                    self.replace_groups(&statements.group_rows(&lost), Some(&lost))?;
-                }
-                let find_shrunk = || {
-                    session
-                        .query(&statements.shrunk_groups(changes))
-                        .map(|rows| !rows.is_empty())
-                };
-                let has_shrunk = has_removed && affected.has_shrunk.map_or_else(find_shrunk, Ok)?;
-                for delete_rows in if has_shrunk {
-                    statements.delete_empty_groups(&affected)
-                } else {
-                    Vec::new()
-                } {
-                    self.add_dead(target.change(session, &delete_rows)?);
-                }
-                Ok(())
-            },
-        )?;
-        // A change of a group's state often leaves its row as it is, such as under DISTINCT.
+        let output = statements.affected_rows(&affected, &aggregation.positions);
+        self.capturing(&output, || {
+            self.merge_groups(aggregation, changes, affected, has_removed, has_index)
+        })?;
+
+        // A change of a group's state often leaves its row as it is, such as under DISTINCT. Check
+        // for that, so that the readers can be skipped.
         Ok(self.demand == Demand::Nothing || session.value(&net_change())?.is_some())
     }
 
+    /// Runs the statements of [`Self::merge`] that change the `affected` groups.
+    fn merge_groups(
+        &self,
+        aggregation: &Aggregation,
+        changes: &Sql,
+        mut affected: AffectedKeys,
+        has_removed: bool,
+        has_index: bool,
+    ) -> Result<()> {
+        let session = self.session;
+        let statements = &self.statements;
+        let target = statements.target;
+        let table = statements.backing_table();
+
+        // Before the merge, find the groups that lose their minimum or maximum.
+        let mut lost_groups = None;
+        if has_removed && let Some(lost) = aggregation.lost_extremes(&table, changes) {
+            session.run(&sql!(
+                "CREATE OR REPLACE TEMP TABLE {LOST_EXTREMES} AS {lost}"
+            ))?;
+            lost_groups = AffectedKeys::find(session, LOST_EXTREMES, statements.key_types())?;
+        }
+
+        if has_index {
+            affected = affected.by_first_column();
+        }
+        let merged = target.change(
+            session,
+            &aggregation.merge(target, &table, changes, &affected),
+        )?;
+        // A minimum or maximum may be a text or a list, which is not overwritten in place. Count
+        // the old rows as dead.
+        if aggregation.parts.iter().any(Aggregate::is_extreme) {
+            self.add_dead(merged);
+        }
+
+        // A lost extreme cannot be derived from the delta, so recompute its group.
+        if let Some(groups) = lost_groups {
+            self.replace_groups(&statements.group_rows(&groups), Some(&groups))?;
+        }
+
+        // Delete the groups that have no rows left.
+        if !has_removed {
+            return Ok(());
+        }
+        let has_shrunk = match affected.has_shrunk {
+            Some(has_shrunk) => has_shrunk,
+            None => !session
+                .query(&statements.shrunk_groups(changes))?
+                .is_empty(),
+        };
+        if has_shrunk {
+            for deletion in statements.delete_empty_groups(&affected) {
+                self.add_dead(target.change(session, &deletion)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys in `changes`, or `None` if there are none.
     fn affected(&self, changes: &Sql, types: Vec<Sql>) -> Result<Option<AffectedKeys>> {
-        let affected = AffectedKeys::find_changed(self.session, changes, types)?;
-        Ok(if self.statements.target.lake {
-            affected
-                .map(|affected| affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys)))
-        } else {
-            affected
-        })
+        let Some(mut affected) = AffectedKeys::find_changed(self.session, changes, types)? else {
+            return Ok(None);
+        };
+        if self.statements.target.lake {
+            affected = affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys));
+        }
+        Ok(Some(affected))
     }
 
     /// Runs `change`. For dependents, it captures the FROM item `output` before and after.
@@ -299,16 +326,10 @@ impl<'v> ViewTable<'v> {
 
 /// Counts the rows of a FROM item, which may have a WHERE clause.
 pub(crate) fn count(session: &Session, rows: &Sql) -> Result<u64> {
-    numbers(session, &sql!("SELECT count(*)::VARCHAR FROM {rows}")).map(|[count]| count)
+    single_row(session, &sql!("SELECT count(*)::VARCHAR FROM {rows}"))?.get()
 }
 
-/// Runs a query for one row of counts, which are texts. NULL is 0.
-pub(crate) fn numbers<const N: usize>(session: &Session, query: &Sql) -> Result<[u64; N]> {
-    let row = session.query(query)?.concat();
-    Ok(std::array::from_fn(|index| {
-        row[index]
-            .as_ref()
-            .and_then(|count| count.parse().ok())
-            .unwrap_or(0)
-    }))
+/// Runs a query whose result is one row of texts.
+pub(crate) fn single_row(session: &Session, query: &Sql) -> Result<Row> {
+    Ok(Row::from(session.query(query)?.concat()))
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::backfill::Backfill;
 use super::catalog::{StoredStep, StoredView};
 use super::freshness::Freshness;
-use super::step::Step;
+use super::step::StepState;
 use crate::plan::step_plan::Class;
 use crate::view_plan::{Mode, ViewPlan};
 use maniac_base::{Backoff, Version};
@@ -70,7 +70,7 @@ pub(crate) struct View {
     pub stored_steps: Vec<StoredStep>,
     pub plan: Option<Arc<ViewPlan>>,
     /// The steps of `plan` that have been created. Only a shadow may lack some.
-    pub steps: Vec<Step>,
+    pub steps: Vec<StepState>,
     pub state: ViewState,
     /// The refresh interval, used if the query cannot be maintained incrementally.
     pub refresh: Option<Duration>,
@@ -128,25 +128,28 @@ impl View {
 
     /// Restores a stored view. Shadows and views without a table must be rebuilt.
     pub(crate) fn from_stored(stored: StoredView) -> View {
-        let made = if stored.backing_table.is_empty() || stored.name.starts_with(SHADOW) {
-            ViewState::NeedsRebuild
-        } else {
-            ViewState::Live
+        let state = match stored.stopped {
+            Some(reason) => ViewState::Stopped(reason),
+            None if stored.backing_table.is_empty() || stored.name.starts_with(SHADOW) => {
+                ViewState::NeedsRebuild
+            }
+            None => ViewState::Live,
         };
         let refresh = stored.refresh.map(Duration::from_secs);
+        // A refreshed view that already has rows waits for one interval before its next refresh.
+        let delay = match refresh {
+            Some(interval) if stored.version.is_some() => interval,
+            _ => Duration::ZERO,
+        };
         View {
             sql: stored.sql,
             backing_table: stored.backing_table,
             stored_steps: stored.steps,
-            state: stored.stopped.map_or(made, ViewState::Stopped),
+            state,
             refresh,
             is_deferred: stored.is_deferred,
             partition_by: stored.partition_by,
-            freshness: Freshness::new(
-                stored.version,
-                true,
-                stored.version.and(refresh).unwrap_or_default(),
-            ),
+            freshness: Freshness::new(stored.version, true, delay),
             ..View::new(&stored.name)
         }
     }
@@ -165,6 +168,7 @@ impl View {
         is_shadow_or_old(&self.name)
     }
 
+    /// Returns false for a plain view, whose query runs when it is read.
     pub(crate) fn stores_rows(&self) -> bool {
         self.refresh != Some(ALWAYS)
             && self
@@ -205,17 +209,20 @@ impl View {
         }
     }
 
+    /// Returns true if the view is recomputed as a whole, by refreshes.
     pub(crate) fn is_whole(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.is_whole())
     }
 
+    /// Returns true for a refreshed view whose result can change without a change of the mirror.
     pub(crate) fn is_volatile(&self) -> bool {
         self.plan
             .as_ref()
             .is_some_and(|plan| plan.is_whole() && plan.is_volatile)
     }
 
-    /// Returns true if a retry may succeed. A file that the query reads may be missing for good.
+    /// Returns true if a retry may succeed. A file that a volatile query reads may be missing for
+    /// good, so such a view is retried only after an interrupt.
     pub(crate) fn may_retry(&self, error: &Error) -> bool {
         if self.is_volatile() {
             error.is_interrupt()
@@ -249,25 +256,29 @@ impl View {
     /// Replaces the plan. The view must be rebuilt unless its tables are those of the new plan.
     pub(crate) fn set_plan(&mut self, plan: ViewPlan, target: &Target) {
         let is_same = self.plan.as_deref().is_none_or(|before| *before == plan)
-            && (self.is_awaiting_rows()
-                || (self.backing_table == plan.backing_table(&self.name, target)
-                    && self.stored_steps == stored_steps(&plan, target)
-                    && self.freshness.version.is_some()
-                        == (plan.definition.class == Class::Whole)));
+            && (self.is_awaiting_rows() || self.has_tables_of(&plan, target));
         match self.state {
-            // A view that has just failed would fail again.
+            // A view that has just failed would fail again, so do not rebuild it.
             ViewState::Failed(_) => {}
             ViewState::Live if is_same && self.steps.is_empty() => {
                 self.steps = plan
                     .steps(&self.name)
                     .into_iter()
-                    .map(|(name, plan)| Step::new(name, plan))
+                    .map(|(name, plan)| StepState::new(name, plan))
                     .collect();
             }
             ViewState::Live if is_same => {}
             _ => self.state = ViewState::NeedsRebuild,
         }
         self.plan = Some(Arc::new(plan));
+    }
+
+    /// Returns true if the stored tables are those that `plan` would create.
+    fn has_tables_of(&self, plan: &ViewPlan, target: &Target) -> bool {
+        let was_refreshed = self.freshness.version.is_some();
+        self.backing_table == plan.backing_table(&self.name, target)
+            && self.stored_steps == stored_steps(plan, target)
+            && was_refreshed == (plan.definition.class == Class::Whole)
     }
 
     /// Returns false if a user has dropped or replaced the view or its backing table.
@@ -284,6 +295,7 @@ impl View {
                 .is_ok()
     }
 
+    /// Drops the tables and the SQL views that belong to this view.
     pub(crate) fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
         self.drop_tables(writer, OwnTable::New)
     }
@@ -303,15 +315,17 @@ impl View {
             if !is_kept && writer.connection().has_table(table) {
                 writer.drop_table(table, true)?;
             }
-            let connection @ Connection {
+            let connection = writer.connection();
+            let Connection {
                 session, target, ..
-            } = writer.connection();
+            } = connection;
             // If a user has replaced the view with a table, that table stays. DROP VIEW would fail.
             if table != name && !connection.has_table(name) {
                 session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
             }
         }
-        (self.backing_table, self.stored_steps) = Default::default();
+        self.backing_table.clear();
+        self.stored_steps.clear();
         Ok(())
     }
 
@@ -326,9 +340,9 @@ impl View {
         }
         self.computed_at = Some(Instant::now());
         self.create(writer, None)?;
-        let version = Some(version).filter(|_| self.is_whole() && self.stores_rows());
+        let is_refreshed = self.is_whole() && self.stores_rows();
         self.freshness = Freshness::new(
-            version,
+            is_refreshed.then_some(version),
             self.is_volatile(),
             self.refresh.unwrap_or_default(),
         );
@@ -351,8 +365,8 @@ impl View {
         Ok(())
     }
 
-    /// A lake keeps a table that readers know by the view's name, so that its change feed
-    /// continues.
+    /// Decides whether to reuse the table that has the view's name. A lake keeps a table that
+    /// readers know by that name, so that its change feed continues.
     fn own_table(&self, connection: &Connection) -> Result<OwnTable> {
         let next_table = self
             .plan
@@ -382,9 +396,9 @@ impl View {
         for (name, plan) in &planned[self.steps.len()..] {
             let is_sliced =
                 self.name.starts_with(SHADOW) && !matches!(plan.class, Class::Whole | Class::Query);
-            let step = Step {
+            let step = StepState {
                 backfill: is_sliced.then(Backfill::default),
-                ..Step::new(name, plan)
+                ..StepState::new(name, plan)
             };
             if own_table == OwnTable::Reused && *name == self.name {
                 step.refill(writer.connection(), rows)?;
@@ -396,6 +410,8 @@ impl View {
                 break;
             }
         }
+
+        // Once all steps exist, a SQL view presents the last one under the view's name.
         let Connection {
             session, target, ..
         } = writer.connection();
@@ -419,10 +435,10 @@ impl View {
         } = writer.connection();
         let backing_table = plan.backing_table(name, target);
         let stores_rows = self.stores_rows();
-        if let Some(step) = self
-            .steps
-            .last_mut()
-            .filter(|_| plan.projected_graph().is_none())
+
+        // Without a projection, the last step has the view's name, and is renamed with it.
+        if plan.projected_graph().is_none()
+            && let Some(step) = self.steps.last_mut()
         {
             step.name = name.to_string();
             if stores_rows {
@@ -447,25 +463,25 @@ impl View {
     /// Returns the names of all tables that store the view's rows or those of its steps.
     pub(crate) fn tables(&self) -> Vec<String> {
         if self.stored_steps.is_empty() {
-            Vec::from_iter(
-                (self.stores_rows() && !self.backing_table.is_empty())
-                    .then(|| self.backing_table.clone()),
-            )
-        } else {
-            let created = if self.steps.is_empty() {
-                usize::MAX
-            } else {
-                self.steps.len()
-            };
-            let own = Some(&self.backing_table).filter(|table| **table == self.name);
-            self.stored_steps
-                .iter()
-                .map(|step| &step.table)
-                .chain(own)
-                .take(created)
-                .cloned()
-                .collect()
+            if self.stores_rows() && !self.backing_table.is_empty() {
+                return vec![self.backing_table.clone()];
+            }
+            return Vec::new();
         }
+
+        let mut tables: Vec<String> = self
+            .stored_steps
+            .iter()
+            .map(|step| step.table.clone())
+            .collect();
+        if self.backing_table == self.name {
+            tables.push(self.backing_table.clone());
+        }
+        // A shadow creates its steps one at a time, so leave out the tables that it still lacks.
+        if !self.steps.is_empty() {
+            tables.truncate(self.steps.len());
+        }
+        tables
     }
 
     /// Returns the names of the hidden steps, the planned ones before the stored ones.

@@ -25,6 +25,7 @@ pub(crate) fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
 }
 
 impl PlanError {
+    /// The query cannot be maintained incrementally because of `node`, but may be refreshed.
     pub(crate) fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
         let offset = node
             .get("query_location")
@@ -42,6 +43,7 @@ impl PlanError {
         PlanError::not_incremental("a part of the query is not incremental", &Json::Null)
     }
 
+    /// The query cannot be a view at all, because of `node`.
     pub fn invalid(reason: impl Into<String>, node: &Json) -> PlanError {
         PlanError {
             is_final: true,
@@ -57,22 +59,25 @@ impl PlanError {
     /// Returns the reason with an excerpt of the query.
     pub fn message(&self, sql: &str) -> String {
         const EXCERPT_CHARS: usize = 30;
-        let excerpt = self
-            .offset
-            .and_then(|offset| Some((offset, sql.get(offset..)?)))
-            .filter(|(_, rest)| !rest.is_empty());
-        match excerpt {
-            Some((offset, rest)) => {
-                let start: String = rest.chars().take(EXCERPT_CHARS).collect();
-                let more = if start.len() < rest.len() { "..." } else { "" };
-                format!(
-                    "{} (at character {}: {start}{more})",
-                    self.reason,
-                    sql[..offset].chars().count() + 1
-                )
-            }
-            None => self.reason.clone(),
+        let Some(offset) = self.offset else {
+            return self.reason.clone();
+        };
+        let rest = sql.get(offset..).unwrap_or_default();
+        if rest.is_empty() {
+            return self.reason.clone();
         }
+
+        let excerpt: String = rest.chars().take(EXCERPT_CHARS).collect();
+        let ellipsis = if excerpt.len() < rest.len() {
+            "..."
+        } else {
+            ""
+        };
+        let position = sql[..offset].chars().count() + 1;
+        format!(
+            "{} (at character {position}: {excerpt}{ellipsis})",
+            self.reason
+        )
     }
 }
 

@@ -52,6 +52,7 @@ pub struct OuterJoin {
 pub struct Equality {
     /// The index of the source that the left side reads.
     pub source: usize,
+    /// The expression over `source`, and then the one over the joined table.
     pub sides: [Json; 2],
     pub is_null_safe: bool,
 }
@@ -79,6 +80,7 @@ impl OuterJoin {
         node: &Json,
     ) -> PlanResult<OuterJoin> {
         keys.retain(|key| !sources[key.source].is_function());
+        // All keys share one operator. If both kinds occur, keep those with `=`.
         let is_null_safe = keys.iter().all(|key| key.is_null_safe);
         keys.retain(|key| key.is_null_safe == is_null_safe);
         let outer = keys
@@ -91,13 +93,12 @@ impl OuterJoin {
                 node,
             )
         })?;
-        let of_outer = keys.into_iter().filter(|key| key.source == outer);
-        let keys = of_outer.map(
-            |Equality {
-                 sides: [left, right],
-                 ..
-             }| Ok((parser.expression(&left)?, parser.expression(&right)?)),
-        );
+
+        let mut printed = Vec::new();
+        for key in keys.iter().filter(|key| key.source == outer) {
+            let [left, right] = &key.sides;
+            printed.push((parser.expression(left)?, parser.expression(right)?));
+        }
         let operator = if is_null_safe {
             "IS NOT DISTINCT FROM"
         } else {
@@ -105,7 +106,7 @@ impl OuterJoin {
         };
         Ok(OuterJoin {
             outer,
-            keys: keys.collect::<PlanResult<Vec<_>>>()?,
+            keys: printed,
             operator,
         })
     }

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
 use super::tree::{arguments, children, columns, items, text};
-use maniac_duckdb_host::{Executor, Session};
+use maniac_duckdb_host::{Executor, Row, Session};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
 
@@ -78,36 +78,31 @@ impl Functions {
              WHEN bool_or(function_type = 'scalar' AND stability = 'CONSISTENT') THEN 'scalar' \
              WHEN bool_or(function_type IN ('scalar', 'table')) THEN 'volatile' ELSE 'macro' END, \
              (max(list_position(parameter_types, 'LAMBDA')) - 1)::VARCHAR FROM duckdb_functions() WHERE function_type <> 'pragma' GROUP BY 1"))?;
-        let known = rows
-            .into_iter()
-            .filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
-                Ok([Some(name), Some(kind), lambda]) => {
-                    let kind = match kind.as_str() {
-                        "aggregate" => FunctionKind::Aggregate,
-                        "macro" if is_among(&name, AGGREGATE_MACROS) => FunctionKind::Aggregate,
-                        "macro" if !is_among(&name, SCALAR_MACROS) => FunctionKind::Macro,
-                        "volatile" if !PURE_TABLE_FUNCTIONS.contains(&name.as_str()) => {
-                            FunctionKind::Volatile
-                        }
-                        _ if SESSION_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
-                        _ => lambda
-                            .and_then(|index| index.parse().ok())
-                            .map_or(FunctionKind::Scalar, FunctionKind::WithLambda),
-                    };
-                    Some((name, kind))
-                }
-                _ => None,
-            });
-        let by_name = KEYWORD_FUNCTIONS
-            .iter()
-            .map(|name| (name.to_string(), FunctionKind::Volatile));
-        Ok(Functions(known.chain(by_name).collect()))
+        let mut kinds = HashMap::new();
+        for row in rows {
+            let mut row = Row::from(row);
+            let Some(name) = row.optional::<String>()? else {
+                continue;
+            };
+            let category: String = row.get()?;
+            // A negative index means that the function takes no lambda, as NULL does.
+            let lambda_index = row
+                .optional::<i64>()?
+                .and_then(|index| usize::try_from(index).ok());
+            let kind = classify(&name, &category, lambda_index);
+            kinds.insert(name, kind);
+        }
+        for name in KEYWORD_FUNCTIONS {
+            kinds.insert(name.to_string(), FunctionKind::Volatile);
+        }
+        Ok(Functions(kinds))
     }
 
     /// Classifies a call with this number of arguments. Returns `None` for an unknown function.
     pub(crate) fn kind(&self, name: &str, arguments: usize) -> Option<FunctionKind> {
         let name = name.to_lowercase();
-        // With one value, `age` uses the current date. `born.age()` has no argument in the tree.
+        // With one value, `age` uses the current date. `born.age()` has no argument in the tree, so
+        // count that as volatile too.
         if name == "age" && arguments < 2 {
             return Some(FunctionKind::Volatile);
         }
@@ -126,15 +121,27 @@ impl Functions {
     }
 }
 
+/// Corrects the category that [`Functions::query`] has derived from DuckDB's catalog.
+fn classify(name: &str, category: &str, lambda_index: Option<usize>) -> FunctionKind {
+    match category {
+        "aggregate" => FunctionKind::Aggregate,
+        "macro" if is_among(name, AGGREGATE_MACROS) => FunctionKind::Aggregate,
+        "macro" if !is_among(name, SCALAR_MACROS) => FunctionKind::Macro,
+        "volatile" if !PURE_TABLE_FUNCTIONS.contains(&name) => FunctionKind::Volatile,
+        _ if SESSION_FUNCTIONS.contains(&name) => FunctionKind::Volatile,
+        _ => lambda_index.map_or(FunctionKind::Scalar, FunctionKind::WithLambda),
+    }
+}
+
 /// Rejects calls of volatile functions and macros. A bare name such as `current_date` counts as a
-/// call unless a table has a column of that name. With `allows_clock`, the current time is accepted.
+/// call unless a table has a column of that name. `allows_clock` accepts the current time.
 pub(crate) fn check_functions(
     functions: &Functions,
     is_column: &dyn Fn(&str) -> bool,
     allows_clock: bool,
     tree: &Json,
 ) -> PlanResult<()> {
-    let refuse = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
+    let check = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
         _ if allows_clock && is_clock(node) => Ok(()),
         Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(
             format!("{name} is not deterministic"),
@@ -146,21 +153,26 @@ pub(crate) fn check_functions(
         )),
         _ => Ok(()),
     };
-    calls(tree).try_for_each(|call| refuse(text(call, "function_name"), call))?;
+    for call in calls(tree) {
+        check(text(call, "function_name"), call)?;
+    }
+
     let is_function =
         |name: &str| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name);
-    columns(tree)
-        .into_iter()
-        .try_for_each(|node| match items(node, "column_names") {
-            [Json::String(name)] if is_function(name) => refuse(name, node),
-            _ => Ok(()),
-        })
+    for node in columns(tree) {
+        if let [Json::String(name)] = items(node, "column_names")
+            && is_function(name)
+        {
+            check(name, node)?;
+        }
+    }
+    Ok(())
 }
 
 fn is_among(name: &str, names: &str) -> bool {
     names
         .split(' ')
-        .any(|known| known.eq_ignore_ascii_case(name))
+        .any(|listed| listed.eq_ignore_ascii_case(name))
 }
 
 /// Returns true for a call that reads the current time, and for a bare name that may be one.
@@ -180,32 +192,27 @@ pub(crate) fn lateral_columns(node: &Json) -> Option<Vec<String>> {
     const JSON_COLUMNS: [&str; 8] = [
         "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
     ];
+    if text(node, "with_ordinality") == "WITH_ORDINALITY" || !node["sample"].is_null() {
+        return None;
+    }
+
     let call = &node["function"];
     let aliases = items(node, "column_name_alias");
-    let others = match (
-        text(call, "function_name"),
-        arguments(call).len(),
-        aliases.len(),
-    ) {
-        _ if text(node, "with_ordinality") == "WITH_ORDINALITY" || !node["sample"].is_null() => {
-            return None;
-        }
-        ("json_each" | "json_tree", _, named) => JSON_COLUMNS.get(named..)?,
-        ("unnest", 1, 1) | ("range" | "generate_series", _, 1) => &[],
+    let unaliased: &[&str] = match text(call, "function_name") {
+        "json_each" | "json_tree" => JSON_COLUMNS.get(aliases.len()..)?,
+        "unnest" if arguments(call).len() == 1 && aliases.len() == 1 => &[],
+        "range" | "generate_series" if aliases.len() == 1 => &[],
         _ => return None,
     };
-    Some(
-        aliases
-            .iter()
-            .filter_map(Json::as_str)
-            .chain(others.iter().copied())
-            .map(str::to_string)
-            .collect(),
-    )
+    let names = aliases
+        .iter()
+        .filter_map(Json::as_str)
+        .chain(unaliased.iter().copied());
+    Some(names.map(str::to_string).collect())
 }
 
 /// Returns all function calls in a tree.
 pub(crate) fn calls(tree: &Json) -> Box<dyn Iterator<Item = &Json> + '_> {
-    let own = (text(tree, "class") == "FUNCTION").then_some(tree);
-    Box::new(own.into_iter().chain(children(tree).flat_map(calls)))
+    let root_call = (text(tree, "class") == "FUNCTION").then_some(tree);
+    Box::new(root_call.into_iter().chain(children(tree).flat_map(calls)))
 }

@@ -40,10 +40,18 @@ impl<'s> Parser<'s> {
     fn replace_cross_joins(&self, tree: &mut Json, is_in_join: bool) -> PlanResult<()> {
         if is_in_join && text(tree, "ref_type") == "CROSS" {
             tree["ref_type"] = Json::from("REGULAR");
-            tree["condition"] = self.parse("SELECT true")?["node"]["select_list"][0].take();
+            tree["condition"] = self.parse_expression("true")?;
         }
         let is_join = text(tree, "type") == "JOIN" && text(tree, "ref_type") != "CROSS";
-        children_mut(tree).try_for_each(|child| self.replace_cross_joins(child, is_join))
+        for child in children_mut(tree) {
+            self.replace_cross_joins(child, is_join)?;
+        }
+        Ok(())
+    }
+
+    fn parse_expression(&self, sql: &str) -> PlanResult<Json> {
+        let mut statement = self.parse(&format!("SELECT {sql}"))?;
+        Ok(statement["node"]["select_list"][0].take())
     }
 
     fn parse(&self, sql: &str) -> PlanResult<Json> {
@@ -71,33 +79,34 @@ impl<'s> Parser<'s> {
     /// Adds casts to numbers that would change type when printed: DuckDB prints the DOUBLE 1e-1 as
     /// 0.1, and the DECIMAL 100. as 100.
     fn cast_numbers(&self, tree: &mut Json) -> PlanResult<()> {
-        let first = |sql: String| {
-            Ok::<_, PlanError>(
-                self.parse(&format!("SELECT {sql}"))?["node"]["select_list"][0].take(),
-            )
+        let data_type = if text(tree, "class") == "CONSTANT" {
+            &tree["value"]["type"]
+        } else {
+            &Json::Null
         };
-        let data_type = tree
-            .pointer("/value/type")
-            .filter(|_| text(tree, "class") == "CONSTANT")
-            .unwrap_or(&Json::Null);
         let cast = match text(data_type, "id") {
             "DOUBLE" => Some(format!("CAST('{}' AS DOUBLE)", tree["value"]["value"])),
             "DECIMAL" => {
                 let printed = self.expression(tree)?;
                 let width = &data_type["type_info"]["width"];
                 let scale = &data_type["type_info"]["scale"];
-                let is_another = first(printed.to_string())?["value"]["type"] != *data_type;
-                is_another.then(|| format!("CAST('{printed}' AS DECIMAL({width}, {scale}))"))
+                let reparsed = self.parse_expression(&printed)?;
+                let changes_type = reparsed["value"]["type"] != *data_type;
+                changes_type.then(|| format!("CAST('{printed}' AS DECIMAL({width}, {scale}))"))
             }
             _ => None,
         };
         if let Some(cast) = cast {
             let alias = tree["alias"].take();
-            *tree = first(cast)?;
+            *tree = self.parse_expression(&cast)?;
             tree["alias"] = alias;
             return Ok(());
         }
-        children_mut(tree).try_for_each(|child| self.cast_numbers(child))
+
+        for child in children_mut(tree) {
+            self.cast_numbers(child)?;
+        }
+        Ok(())
     }
 
     /// Prints a query.

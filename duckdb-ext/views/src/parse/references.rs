@@ -21,6 +21,18 @@ pub struct Reference {
     has_alias: bool,
 }
 
+impl Reference {
+    /// Returns the offset after the name in `sql`, or `None` if the name is not at its offset.
+    fn name_end(&self, sql: &str) -> Option<usize> {
+        let qualifiers = [&self.catalog, &self.schema]
+            .iter()
+            .filter(|part| !part.is_empty())
+            .count();
+        let (table, end) = name_at(sql, self.offset, qualifiers + 1)?;
+        (table == self.table).then_some(end)
+    }
+}
+
 /// Returns the tables that a query reads, without common table expressions.
 ///
 /// # Errors
@@ -40,7 +52,7 @@ pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
 pub(crate) fn tables_in(tree: &Json) -> Vec<Reference> {
     let mut finder = Finder::default();
     finder.walk(tree);
-    finder.found
+    finder.references
 }
 
 /// Replaces table references in the user's query with FROM items, aliased as the tables.
@@ -49,24 +61,18 @@ pub(crate) fn tables_in(tree: &Json) -> Vec<Reference> {
 /// Returns [`Error::Input`] if a name is not found at its offset.
 pub fn replace(sql: &str, mut sources: Vec<(Reference, Sql)>) -> Result<Sql> {
     sources.sort_by_key(|(reference, _)| reference.offset);
-    // The parser repeats the operand of a CASE for each WHEN.
+    // The parser repeats the operand of a CASE for each WHEN, so a reference may be listed twice.
     sources.dedup_by_key(|(reference, _)| reference.offset);
+
     let mut replaced = String::new();
     let mut end = 0;
     for (reference, source) in &sources {
-        let parts = [&reference.catalog, &reference.schema]
-            .iter()
-            .filter(|part| !part.is_empty())
-            .count()
-            + 1;
-        let name =
-            name_at(sql, reference.offset, parts).filter(|(last, _)| *last == reference.table);
-        let (_, name_end) = name.ok_or_else(|| {
-            Error::input(format!(
+        let Some(name_end) = reference.name_end(sql) else {
+            return Err(Error::input(format!(
                 "cannot locate the table name {} in the query",
                 reference.table
-            ))
-        })?;
+            )));
+        };
         replaced.push_str(&before_source(&sql[end..reference.offset]));
         replaced.push_str(source);
         if !reference.has_alias {
@@ -101,7 +107,7 @@ fn is_letter(letter: char) -> bool {
 
 #[derive(Default)]
 struct Finder {
-    found: Vec<Reference>,
+    references: Vec<Reference>,
     /// The common table expressions in scope, in lower case.
     local: Vec<String>,
 }
@@ -109,18 +115,26 @@ struct Finder {
 impl Finder {
     fn walk(&mut self, tree: &Json) {
         let Json::Object(fields) = tree else {
-            return children(tree).for_each(|item| self.walk(item));
+            for item in children(tree) {
+                self.walk(item);
+            }
+            return;
         };
         let in_scope = self.local.len();
         // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
-        self.local
-            .extend(tree["cte_name"].as_str().map(str::to_ascii_lowercase));
+        if let Some(name) = tree["cte_name"].as_str() {
+            self.local.push(name.to_ascii_lowercase());
+        }
         for local in items(&tree["cte_map"], "map") {
             self.walk(&local["value"]);
-            self.local
-                .extend(local["key"].as_str().map(str::to_ascii_lowercase));
+            if let Some(name) = local["key"].as_str() {
+                self.local.push(name.to_ascii_lowercase());
+            }
         }
-        self.found.extend(self.reference(tree));
+
+        if let Some(reference) = self.reference(tree) {
+            self.references.push(reference);
+        }
         for (_, field) in fields.iter().filter(|(name, _)| *name != "cte_map") {
             self.walk(field);
         }
@@ -149,35 +163,38 @@ impl Finder {
 
 /// Parses a dotted name with `parts` parts. Returns its last part and its end offset.
 fn name_at(sql: &str, offset: usize, parts: usize) -> Option<(String, usize)> {
-    let mut last = (String::new(), offset);
+    let mut name = String::new();
+    let mut end = offset;
     for part in 0..parts {
-        let mut rest = sql.get(last.1..)?.trim_start();
+        let mut rest = sql.get(end..)?.trim_start();
         if part > 0 {
             rest = rest.strip_prefix('.')?.trim_start();
         }
-        let start = sql.len() - rest.len();
-        last = match rest.strip_prefix('"') {
-            Some(quoted) => {
-                let mut name = String::new();
-                let mut letters = quoted.char_indices().peekable();
-                let end = loop {
-                    match letters.next()? {
-                        (_, '"') if letters.next_if(|(_, next)| *next == '"').is_some() => {
-                            name.push('"')
-                        }
-                        (end, '"') => break end,
-                        (_, letter) => name.push(letter),
-                    }
-                };
-                (name, start + end + 2)
-            }
-            None => {
-                let length = rest.find(|letter| !is_letter(letter)).unwrap_or(rest.len());
-                (rest[..length].to_string(), start + length)
-            }
-        };
+        let (identifier, length) = leading_identifier(rest)?;
+        name = identifier;
+        end = sql.len() - rest.len() + length;
     }
-    Some(last)
+    Some((name, end))
+}
+
+/// Parses the identifier at the start of `text`. Returns its value and its length in `text`, or
+/// `None` if it lacks its closing quote.
+fn leading_identifier(text: &str) -> Option<(String, usize)> {
+    if !text.starts_with('"') {
+        let length = text.find(|letter| !is_letter(letter)).unwrap_or(text.len());
+        return Some((text[..length].to_string(), length));
+    }
+
+    let mut name = String::new();
+    let mut letters = text.char_indices().skip(1).peekable();
+    loop {
+        let (offset, letter) = letters.next()?;
+        // A doubled quote stands for one quote. A single one ends the identifier.
+        if letter == '"' && letters.next_if(|(_, next)| *next == '"').is_none() {
+            return Some((name, offset + 1));
+        }
+        name.push(letter);
+    }
 }
 
 #[cfg(test)]
@@ -229,7 +246,7 @@ mod tests {
         let mut finder = Finder::default();
         finder.walk(&serde_json::json!([tree, table("b", 6)]));
         let found: Vec<_> = finder
-            .found
+            .references
             .iter()
             .map(|found| (found.table.as_str(), found.offset))
             .collect();

@@ -11,6 +11,7 @@ use super::tree::{
     argument_mut, children_mut, column, columns, items, normalized, qualifier, text,
 };
 
+/// The tables and aliases that are visible in one SELECT.
 pub(crate) struct Scope<'f> {
     functions: &'f Functions,
     pub sources: Vec<FromItem>,
@@ -70,11 +71,12 @@ impl<'f> Scope<'f> {
 
     /// Returns the source that an expression reads, if it reads exactly one.
     pub(crate) fn only_source(&self, tree: &Json) -> Option<usize> {
-        let found = self.sources_of(tree);
-        found
-            .first()
-            .copied()
-            .filter(|first| found.iter().all(|source| source == first))
+        let sources = self.sources_of(tree);
+        let first = *sources.first()?;
+        sources
+            .iter()
+            .all(|source| *source == first)
+            .then_some(first)
     }
 
     /// Returns true if equalities in `conditions` and USING connect all sources. Otherwise a
@@ -86,6 +88,9 @@ impl<'f> Scope<'f> {
             .flat_map(|condition| self.equated_sources(condition))
             .chain(using)
             .collect();
+
+        // Follow the edges from the first source. A table function needs no edge, because it reads
+        // the sources before it.
         let mut reached: Vec<usize> = (0..self.sources.len())
             .filter(|index| *index == 0 || self.sources[*index].is_function())
             .collect();
@@ -139,33 +144,36 @@ impl<'f> Scope<'f> {
         if text(tree, "class") != "STAR" {
             return Ok(vec![tree.clone()]);
         }
-        let plain = [
+        let modifier_lists = [
             "exclude_list",
             "replace_list",
             "qualified_exclude_list",
             "rename_list",
         ];
         if tree["columns"] == Json::Bool(true)
-            || plain.iter().any(|list| !items(tree, list).is_empty())
+            || modifier_lists
+                .iter()
+                .any(|list| !items(tree, list).is_empty())
         {
             return Err(PlanError::needs_steps());
         }
-        let of = text(tree, "relation_name");
-        let sources = self.sources.iter().enumerate();
-        let chosen =
-            sources.filter(|(_, source)| of.is_empty() || source.alias.eq_ignore_ascii_case(of));
-        let columns = chosen.flat_map(|(index, source)| {
-            self.tables[index]
-                .columns
-                .iter()
-                .map(move |name| (index, source, name))
-        });
-        let is_merged =
-            |index: usize, name: &str| self.merges(name).any(|(_, right)| right == index);
-        let output = columns.filter(|(index, _, name)| !of.is_empty() || !is_merged(*index, name));
-        Ok(output
-            .map(|(_, source, name)| column(&[&source.alias, name]))
-            .collect())
+
+        let table = text(tree, "relation_name");
+        let mut expanded = Vec::new();
+        for (index, source) in self.sources.iter().enumerate() {
+            if !table.is_empty() && !source.alias.eq_ignore_ascii_case(table) {
+                continue;
+            }
+            for name in &self.tables[index].columns {
+                // A bare `*` lists a USING column only once, for the left side.
+                let is_merged =
+                    table.is_empty() && self.merges(name).any(|(_, right)| right == index);
+                if !is_merged {
+                    expanded.push(column(&[&source.alias, name]));
+                }
+            }
+        }
+        Ok(expanded)
     }
 
     /// Rejects constructs that are not incremental, and qualifies all column references.
@@ -175,24 +183,20 @@ impl<'f> Scope<'f> {
 
     /// Like `check`, for the condition of a join whose first source is `first`.
     pub(crate) fn check_on(&self, tree: &mut Json, first: usize) -> PlanResult<()> {
-        self.check_part(
-            tree,
-            &Context {
-                first,
-                ..Context::default()
-            },
-        )
+        let context = Context {
+            first,
+            ..Context::default()
+        };
+        self.check_part(tree, &context)
     }
 
     /// Like `check`, for a HAVING clause.
     pub(crate) fn check_having(&self, tree: &mut Json, groups: &Groups) -> PlanResult<()> {
-        self.check_part(
-            tree,
-            &Context {
-                groups: Some(groups),
-                ..Context::default()
-            },
-        )
+        let context = Context {
+            groups: Some(groups),
+            ..Context::default()
+        };
+        self.check_part(tree, &context)
     }
 
     fn check_part(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
@@ -211,31 +215,43 @@ impl<'f> Scope<'f> {
     }
 
     fn check_within(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
-        children_mut(tree).try_for_each(|child| self.check_part(child, context))
+        for child in children_mut(tree) {
+            self.check_part(child, context)?;
+        }
+        Ok(())
     }
 
-    /// JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes the two.
+    /// Checks a function call. JSON's `->` is also parsed as a lambda, so an argument counts as one
+    /// only if the function takes a lambda in that position.
     fn check_call(&self, call: &mut Json, mut context: Context<'_>) -> PlanResult<()> {
         let name = text(call, "function_name");
-        context.groups = context
-            .groups
-            .filter(|_| !self.functions.is_aggregate(name));
+        if self.functions.is_aggregate(name) {
+            // The arguments of an aggregate read the input rows, and not the groups.
+            context.groups = None;
+        }
+
+        // Take the lambda out while the other arguments are checked, because only it sees its
+        // parameters.
         let index = self.functions.lambda_index(name);
-        let lambda = index
-            .and_then(|index| argument_mut(call, index))
-            .filter(|given| text(given, "class") == "LAMBDA");
-        let lambda = lambda.map(Json::take);
+        let lambda = match index.and_then(|index| argument_mut(call, index)) {
+            Some(argument) if text(argument, "class") == "LAMBDA" => Some(argument.take()),
+            _ => None,
+        };
         self.check_within(call, &context)?;
-        let (Some(mut lambda), Some(given)) =
-            (lambda, index.and_then(|index| argument_mut(call, index)))
-        else {
+        let Some(mut lambda) = lambda else {
             return Ok(());
         };
+        let Some(slot) = index.and_then(|index| argument_mut(call, index)) else {
+            return Ok(());
+        };
+
         context
             .parameters
             .extend(columns(&lambda["lhs"]).into_iter().flat_map(names_of));
         self.check_part(&mut lambda["expr"], &context)?;
-        // The parameter would shadow the table alias that now qualifies a column.
+
+        // A parameter must not shadow a table alias that now qualifies a column. Leave such a query
+        // to the decomposition.
         let read = self.sources_of(&lambda["expr"]);
         if context
             .parameters
@@ -244,7 +260,7 @@ impl<'f> Scope<'f> {
         {
             return Err(PlanError::needs_steps());
         }
-        *given = lambda;
+        *slot = lambda;
         Ok(())
     }
 
@@ -252,32 +268,38 @@ impl<'f> Scope<'f> {
     /// alias precedes a column unless GROUP BY names the column.
     fn resolve(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
         let names = names_of(tree);
-        if names.first().is_none_or(|first| {
-            context
-                .parameters
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(first))
-        }) {
+        let Some(first_name) = names.first() else {
+            return Ok(());
+        };
+        if context
+            .parameters
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(first_name))
+        {
             return Ok(());
         }
+
         let Some(qualified) = self.qualified(&names, context.first) else {
-            let missing =
-                PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree);
-            return self.substitute_alias(tree).then_some(()).ok_or(missing);
+            if self.substitute_alias(tree) {
+                return Ok(());
+            }
+            let reason = format!("there is no column {}", names.join("."));
+            return Err(PlanError::not_incremental(reason, tree));
         };
-        let mut found = tree.clone();
-        found["column_names"] = qualified.into();
+        let mut resolved = tree.clone();
+        resolved["column_names"] = qualified.into();
+
         if let Some(Groups { keys, by_all }) = context.groups {
-            let is_key = keys.contains(&normalized(&found));
+            let is_key = keys.contains(&normalized(&resolved));
             if (*by_all || !is_key) && self.substitute_alias(tree) {
                 return Ok(());
             }
-            // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not.
+            // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not, so reject it.
             if *by_all && !is_key {
                 return Err(PlanError::needs_steps());
             }
         }
-        *tree = found;
+        *tree = resolved;
         Ok(())
     }
 
@@ -290,23 +312,27 @@ impl<'f> Scope<'f> {
                 .columns
                 .iter()
                 .find(|column| column.eq_ignore_ascii_case(name))?;
-            Some(
-                [&self.sources[index].alias, column]
-                    .into_iter()
-                    .chain(fields)
-                    .cloned()
-                    .collect(),
-            )
+            let parts = [&self.sources[index].alias, column]
+                .into_iter()
+                .chain(fields);
+            Some(parts.cloned().collect())
         };
+
+        // Try the first name as the alias of a source.
         let (name, rest) = names.split_first()?;
+        if let Some(index) = self.named(name)
+            && let Some(qualified) = of_source(index, rest)
+        {
+            return Some(qualified);
+        }
+
+        // Otherwise it is a column. The left side of USING has precedence.
         let merged = self
             .merges(name)
             .map(|(left, _)| left)
             .filter(|left| *left >= first);
         let mut sources = merged.chain(first..self.tables.len()).chain(0..first);
-        self.named(name)
-            .and_then(|index| of_source(index, rest))
-            .or_else(|| sources.find_map(|index| of_source(index, names)))
+        sources.find_map(|index| of_source(index, names))
     }
 
     /// Replaces a reference to an alias with its expression. Returns false if it is no alias.

@@ -35,6 +35,7 @@ pub(crate) enum Grouping {
     By(Vec<usize>),
 }
 
+/// A SELECT whose columns are all qualified with the aliases of its sources.
 #[derive(Clone, Debug)]
 pub(crate) struct Select {
     pub sources: Vec<FromItem>,
@@ -64,6 +65,8 @@ pub(crate) fn read(
     let distinct = reader.check_clauses(node)?;
     let mut from = node.get("from_table").cloned().unwrap_or_default();
     reader.join(parser, &mut from)?;
+
+    // Resolve the select list, whose aliases the other clauses may use.
     let mut listed = Vec::new();
     for tree in items(node, "select_list") {
         for mut tree in reader.scope.expand(tree)? {
@@ -75,10 +78,11 @@ pub(crate) fn read(
             });
         }
     }
+
     let clause = |name: &str| node.get(name).filter(|tree| !tree.is_null()).cloned();
     let mut filter = clause("where_clause");
     let mut having = clause("having");
-    for tree in filter.iter_mut() {
+    if let Some(tree) = &mut filter {
         reader.scope.check(tree)?;
     }
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
@@ -87,15 +91,15 @@ pub(crate) fn read(
             .iter()
             .map(|index| normalized(&listed[*index].tree))
             .collect();
-        reader.scope.check_having(
-            having,
-            &Groups {
-                keys,
-                by_all: groups_by_all(node),
-            },
-        )?;
+        let groups = Groups {
+            keys,
+            by_all: groups_by_all(node),
+        };
+        reader.scope.check_having(having, &groups)?;
     }
-    // Strings that are equal under a collation would be grouped in some statements only.
+
+    // Strings that are equal under a collation would be grouped in some statements only, so refuse
+    // a collation in anything that is stored or grouped.
     if let Some(tree) = listed
         .iter()
         .map(|item| &item.tree)
@@ -104,6 +108,7 @@ pub(crate) fn read(
     {
         return Err(PlanError::not_incremental(STORED_COLLATION, tree));
     }
+
     let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter).collect();
     let is_cross_join = !reader.scope.is_connected(&conditions)
         && reader
@@ -116,20 +121,18 @@ pub(crate) fn read(
             reader.hide_inequalities(parser, tree)?;
         }
     }
-    let (filter, filter_tree) = (
-        filter
-            .as_ref()
-            .map(|tree| parser.expression(tree))
-            .transpose()?,
-        filter,
-    );
-    let (from, from_tree, sources) = (parser.tables(&from)?, from, reader.scope.sources);
+
+    let filter_text = match &filter {
+        Some(tree) => Some(parser.expression(tree)?),
+        None => None,
+    };
+    let from_text = parser.tables(&from)?;
     Ok(Select {
-        sources,
-        from,
-        filter,
-        from_tree,
-        filter_tree,
+        sources: reader.scope.sources,
+        from: from_text,
+        filter: filter_text,
+        from_tree: from,
+        filter_tree: filter,
         items: listed,
         grouping,
         having,
@@ -184,51 +187,56 @@ impl Reader<'_> {
         match text(node, "type") {
             "BASE_TABLE" => self.source(node),
             "TABLE_FUNCTION" => self.function(node),
-            "JOIN" => {
-                let plain = matches!(text(node, "ref_type"), "REGULAR" | "CROSS");
-                let left_join = text(node, "join_type") == "LEFT";
-                if !plain || (!left_join && text(node, "join_type") != "INNER") {
-                    return Err(PlanError::needs_steps());
-                }
-                let first = self.scope.sources.len();
-                self.join(parser, &mut node["left"])?;
-                let before = self.scope.sources.len();
-                if left_join && text(&node["right"], "type") != "BASE_TABLE" {
-                    return Err(PlanError::needs_steps());
-                }
-                self.join(parser, &mut node["right"])?;
-                let mut keys = Vec::new();
-                for name in items(node, "using_columns").iter().filter_map(Json::as_str) {
-                    // USING ignores tables that a comma separates from the join.
-                    let find = |from: usize, to: usize| {
-                        (from..to).find(|index| self.scope.tables[*index].has(name))
-                    };
-                    if let (Some(left), Some(right)) =
-                        (find(first, before), find(before, self.scope.tables.len()))
-                    {
-                        let side = |index: usize| column(&[&self.scope.sources[index].alias, name]);
-                        keys.push(Equality {
-                            source: left,
-                            sides: [side(left), side(right)],
-                            is_null_safe: false,
-                        });
-                        self.scope
-                            .merged
-                            .push((name.to_ascii_lowercase(), left, right));
-                    }
-                }
-                if let Some(condition) = node.get_mut("condition").filter(|tree| !tree.is_null()) {
-                    self.scope.check_on(condition, first)?;
-                    self.equalities(condition, before, &mut keys);
-                }
-                if left_join {
-                    self.scope.sources[before].outer_join =
-                        Some(OuterJoin::new(parser, keys, &self.scope.sources, node)?);
-                }
-                Ok(())
-            }
+            "JOIN" => self.binary_join(parser, node),
             _ => Err(PlanError::needs_steps()),
         }
+    }
+
+    /// Records both sides of a JOIN node. For a LEFT JOIN, it also records the equalities.
+    fn binary_join(&mut self, parser: &Parser<'_>, node: &mut Json) -> PlanResult<()> {
+        let is_regular = matches!(text(node, "ref_type"), "REGULAR" | "CROSS");
+        let is_left_join = text(node, "join_type") == "LEFT";
+        if !is_regular || (!is_left_join && text(node, "join_type") != "INNER") {
+            return Err(PlanError::needs_steps());
+        }
+
+        let first_left = self.scope.sources.len();
+        self.join(parser, &mut node["left"])?;
+        let first_right = self.scope.sources.len();
+        if is_left_join && text(&node["right"], "type") != "BASE_TABLE" {
+            return Err(PlanError::needs_steps());
+        }
+        self.join(parser, &mut node["right"])?;
+
+        // Collect the equalities of USING and ON.
+        let mut keys = Vec::new();
+        for name in items(node, "using_columns").iter().filter_map(Json::as_str) {
+            // USING ignores tables that a comma separates from the join, so search only its sides.
+            let has_column = |index: &usize| self.scope.tables[*index].has(name);
+            if let Some(left) = (first_left..first_right).find(has_column)
+                && let Some(right) = (first_right..self.scope.tables.len()).find(has_column)
+            {
+                let side = |index: usize| column(&[&self.scope.sources[index].alias, name]);
+                keys.push(Equality {
+                    source: left,
+                    sides: [side(left), side(right)],
+                    is_null_safe: false,
+                });
+                self.scope
+                    .merged
+                    .push((name.to_ascii_lowercase(), left, right));
+            }
+        }
+        if let Some(condition) = node.get_mut("condition").filter(|tree| !tree.is_null()) {
+            self.scope.check_on(condition, first_left)?;
+            self.equalities(condition, first_right, &mut keys);
+        }
+
+        if is_left_join {
+            let outer_join = OuterJoin::new(parser, keys, &self.scope.sources, node)?;
+            self.scope.sources[first_right].outer_join = Some(outer_join);
+        }
+        Ok(())
     }
 
     /// Records a table function that reads the sources before it.
@@ -253,6 +261,7 @@ impl Reader<'_> {
         Ok(())
     }
 
+    /// Records a table, and replaces its name with a placeholder.
     fn source(&mut self, node: &mut Json) -> PlanResult<()> {
         let name = text(node, "table_name").to_string();
         let relation = (self.relations)(&name)
@@ -319,18 +328,21 @@ impl Reader<'_> {
     /// Collects the equalities between the source at `index` and a single earlier source.
     fn equalities(&self, condition: &Json, index: usize, keys: &mut Vec<Equality>) {
         match text(condition, "type") {
-            "CONJUNCTION_AND" => items(condition, "children")
-                .iter()
-                .for_each(|part| self.equalities(part, index, keys)),
-            // Keys are looked up without the collation, which would miss matches.
+            "CONJUNCTION_AND" => {
+                for part in items(condition, "children") {
+                    self.equalities(part, index, keys);
+                }
+            }
+            // Keys are looked up without the collation, which would miss matches. An equality with
+            // a collation is therefore no key.
             comparison @ ("COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM")
                 if !has_collation(condition) =>
             {
                 let left = &condition["left"];
                 let right = &condition["right"];
                 for (outer, inner) in [(left, right), (right, left)] {
-                    if let (Some(source), Some(joined)) =
-                        (self.scope.only_source(outer), self.scope.only_source(inner))
+                    if let Some(source) = self.scope.only_source(outer)
+                        && let Some(joined) = self.scope.only_source(inner)
                         && source < index
                         && joined == index
                     {
@@ -346,24 +358,26 @@ impl Reader<'_> {
         }
     }
 
+    /// Finds the select items by which the query is grouped. DISTINCT groups by all of them.
     fn grouping(
         &self,
         node: &Json,
         listed: &[Item],
-        having: bool,
-        distinct: bool,
+        has_having: bool,
+        is_distinct: bool,
     ) -> PlanResult<Grouping> {
         let expressions = items(node, "group_expressions");
-        let all = groups_by_all(node);
+        let by_all = groups_by_all(node);
         let has_aggregate = listed.iter().any(|item| item.is_aggregate);
-        let is_grouped = all || having || !items(node, "group_sets").is_empty() || has_aggregate;
-        if distinct && is_grouped {
+        let is_grouped =
+            by_all || has_having || !items(node, "group_sets").is_empty() || has_aggregate;
+        if is_distinct && is_grouped {
             return Err(PlanError::needs_steps());
         }
-        if distinct {
+        if is_distinct {
             return Ok(Grouping::By((0..listed.len()).collect()));
         }
-        if all {
+        if by_all {
             // Constants are not keys: with only constants there is one group, even without rows.
             let is_key = |index: &usize| {
                 !listed[*index].is_aggregate
@@ -378,15 +392,17 @@ impl Reader<'_> {
         if !is_grouped {
             return Ok(Grouping::None);
         }
+
+        // Each expression of GROUP BY must be a select item, by its position or by its value.
         let mut keys = Vec::new();
         for expression in expressions {
             let position = ordinal(expression)
                 .filter(|index| (1..=listed.len()).contains(index))
                 .map(|index| index - 1);
-            let mut resolved = expression.clone();
             let index = match position {
                 Some(index) => Some(index),
                 None => {
+                    let mut resolved = expression.clone();
                     self.scope.check(&mut resolved)?;
                     listed
                         .iter()
@@ -402,7 +418,7 @@ impl Reader<'_> {
     }
 }
 
-/// The number of a `GROUP BY 1`.
+/// Returns the number in `GROUP BY 1`, or `None` for any other expression.
 pub(crate) fn ordinal(expression: &Json) -> Option<usize> {
     let value = &expression["value"];
     let literal = &expression["literal"];

@@ -48,12 +48,12 @@ pub(crate) fn arguments(node: &Json) -> Vec<&Json> {
 }
 
 pub(crate) fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
-    match call.get("children") {
-        Some(_) => call.get_mut("children")?.get_mut(index),
-        None => call
-            .get_mut("arguments")?
+    if call.get("children").is_some() {
+        call.get_mut("children")?.get_mut(index)
+    } else {
+        call.get_mut("arguments")?
             .get_mut(index)?
-            .get_mut("expression"),
+            .get_mut("expression")
     }
 }
 
@@ -62,7 +62,9 @@ pub(crate) fn rewrite_method_calls(tree: &mut Json) {
     if text(tree, "class") == "FUNCTION" {
         rewrite_method_call(tree);
     }
-    children_mut(tree).for_each(rewrite_method_calls);
+    for child in children_mut(tree) {
+        rewrite_method_calls(child);
+    }
 }
 
 fn rewrite_method_call(call: &mut Json) {
@@ -70,12 +72,12 @@ fn rewrite_method_call(call: &mut Json) {
         .into_iter()
         .filter(|name| !name.is_empty())
         .collect();
-    let has_functions = |name: &&str| {
+    let is_function_schema = |name: &&str| {
         ["system", "main", "pg_catalog"]
             .iter()
-            .any(|own| own.eq_ignore_ascii_case(name))
+            .any(|schema| schema.eq_ignore_ascii_case(name))
     };
-    if names.iter().all(has_functions) {
+    if names.iter().all(is_function_schema) {
         return;
     }
     let mut value = column(&names);
@@ -156,20 +158,25 @@ fn remove_offsets(node: &mut Json) {
     if let Json::Object(fields) = node {
         fields.retain(|name, _| !name.starts_with("query_location"));
     }
-    children_mut(node).for_each(remove_offsets);
+    for child in children_mut(node) {
+        remove_offsets(child);
+    }
 }
 
 /// Maps a table's qualifier, name and node to its new name. `None` keeps the table.
 pub(crate) type Renaming<'r> = &'r mut dyn FnMut(&str, &str, &Json) -> PlanResult<Option<String>>;
 
 /// Renames the tables that a query reads. The old name becomes the default alias.
-pub(crate) fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
+pub(crate) fn rename_tables(node: &mut Json, new_name: Renaming<'_>) -> PlanResult<()> {
     if text(node, "type") != "BASE_TABLE" {
-        return children_mut(node).try_for_each(|child| rename_tables(child, each));
+        for child in children_mut(node) {
+            rename_tables(child, new_name)?;
+        }
+        return Ok(());
     }
     let prefix = [text(node, "catalog_name"), text(node, "schema_name")].join(".");
     let name = text(node, "table_name").to_string();
-    let Some(to) = each(prefix.trim_matches('.'), &name, node)? else {
+    let Some(to) = new_name(prefix.trim_matches('.'), &name, node)? else {
         return Ok(());
     };
     if text(node, "alias").is_empty() {

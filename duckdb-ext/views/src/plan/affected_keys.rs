@@ -36,13 +36,37 @@ const ROUND_TRIP_TYPES: [&str; 18] = [
     "BLOB",
 ];
 
+/// The distinct values of one key column.
+struct ValueList {
+    /// The values other than NULL.
+    literals: Vec<Sql>,
+    has_null: bool,
+}
+
+impl ValueList {
+    fn of_column(rows: &[TextRow], index: usize, data_type: &Sql) -> ValueList {
+        let mut values: Vec<&str> = rows
+            .iter()
+            .filter_map(|row| row[index].as_deref())
+            .collect();
+        values.sort_unstable();
+        values.dedup();
+        ValueList {
+            literals: values
+                .into_iter()
+                .map(|value| value_literal(value, data_type))
+                .collect(),
+            has_null: rows.iter().any(|row| row[index].is_none()),
+        }
+    }
+}
+
 /// The distinct values of the key columns `r0`, `r1`, ... of a relation.
 pub struct AffectedKeys {
     relation: Sql,
     types: Vec<Sql>,
-    /// For each column, its literals and whether it has NULL. `None` if there are too many values,
-    /// or if they have no exact literal.
-    lists: Option<Vec<(Vec<Sql>, bool)>>,
+    /// The values of each column. `None` if there are too many, or if they have no exact literal.
+    lists: Option<Vec<ValueList>>,
     /// The values of the first column. If set, `pruning` uses it instead of `lists`.
     filter: Option<KeyFilter>,
     /// Whether some key has a negative net weight, if known.
@@ -78,7 +102,7 @@ impl AffectedKeys {
         Ok(AffectedKeys::of(relation, types, &rows))
     }
 
-    /// Like `find`, for weighted rows. Also sets `has_shrunk` and `may_remove` if there are few rows.
+    /// Like `find`, for weighted rows. With few rows, it also sets `has_shrunk` and `may_remove`.
     pub(crate) fn find_changed(
         executor: &dyn Executor,
         relation: &Sql,
@@ -92,25 +116,23 @@ impl AffectedKeys {
         if rows.len() > SMALL_DELTA_ROWS {
             return AffectedKeys::find(executor, relation, types);
         }
-        let mut grown: HashMap<&[Option<String>], i64> = HashMap::new();
+
+        let mut net_weights: HashMap<&[Option<String>], i64> = HashMap::new();
         for (weight, keys) in rows.iter().filter_map(|row| row.split_last()) {
-            *grown.entry(keys).or_default() += weight
-                .as_ref()
-                .and_then(|weight| weight.parse().ok())
-                .unwrap_or(0);
+            let weight = weight.as_ref().and_then(|weight| weight.parse().ok());
+            *net_weights.entry(keys).or_default() += weight.unwrap_or(0);
         }
-        let has_shrunk = Some(grown.values().any(|grown| *grown < 0));
+        let has_shrunk = Some(net_weights.values().any(|weight| *weight < 0));
         let may_remove = rows
             .iter()
             .filter_map(|row| row.last()?.as_ref())
             .any(|weight| weight.starts_with('-'));
-        Ok(
-            AffectedKeys::of(relation, types, &rows).map(|affected| AffectedKeys {
-                has_shrunk,
-                may_remove,
-                ..affected
-            }),
-        )
+        let affected = AffectedKeys::of(relation, types, &rows);
+        Ok(affected.map(|affected| AffectedKeys {
+            has_shrunk,
+            may_remove,
+            ..affected
+        }))
     }
 
     fn of(relation: &Sql, types: Vec<Sql>, rows: &[TextRow]) -> Option<AffectedKeys> {
@@ -125,22 +147,11 @@ impl AffectedKeys {
                 .flatten()
                 .any(|text| text.contains('\0'));
         let lists = can_be_listed.then(|| {
-            let of_column = |(index, data_type): (usize, &Sql)| {
-                let mut values: Vec<&str> = rows
-                    .iter()
-                    .filter_map(|row| row[index].as_deref())
-                    .collect();
-                values.sort_unstable();
-                values.dedup();
-                let values = values
-                    .into_iter()
-                    .map(|value| value_literal(value, data_type));
-                (
-                    values.collect(),
-                    rows.iter().any(|row| row[index].is_none()),
-                )
-            };
-            types.iter().enumerate().map(of_column).collect()
+            types
+                .iter()
+                .enumerate()
+                .map(|(index, data_type)| ValueList::of_column(rows, index, data_type))
+                .collect()
         });
         Some(AffectedKeys {
             lists,
@@ -150,7 +161,7 @@ impl AffectedKeys {
 
     /// Restricts conditions to the first column, so that DuckDB can use its index.
     pub(crate) fn by_first_column(mut self) -> AffectedKeys {
-        for lists in self.lists.iter_mut() {
+        if let Some(lists) = &mut self.lists {
             lists.truncate(1);
         }
         self
@@ -158,40 +169,50 @@ impl AffectedKeys {
 
     /// Adds a filter that DuckLake pushes into its scan, if that is faster than a list.
     pub(crate) fn for_lake(
-        self,
+        mut self,
         register: impl FnOnce(Vec<i64>) -> Option<KeyFilter>,
     ) -> AffectedKeys {
-        let filter = || {
-            let (values, has_null) = self.lists.as_ref()?.first()?;
-            let numbers = numbers(values).filter(|_| self.types[0] == "BIGINT" && !has_null)?;
-            KeyFilter::pays_in_lake(numbers.iter().copied()).then(|| register(numbers))?
+        self.filter = match self.first_column_integers() {
+            Some(numbers) if KeyFilter::pays_in_lake(numbers.iter().copied()) => register(numbers),
+            _ => None,
         };
-        AffectedKeys {
-            filter: filter(),
-            ..self
+        self
+    }
+
+    /// Returns the listed values of the first column, if it is a BIGINT without NULL.
+    fn first_column_integers(&self) -> Option<Vec<i64>> {
+        let first = self.lists.as_ref()?.first()?;
+        if self.types[0] != "BIGINT" || first.has_null {
+            return None;
         }
+        numbers(&first.literals)
     }
 
     /// Returns a cheap condition on the key expressions `texts` that matches at least these keys.
     pub fn pruning(&self, texts: &[Sql]) -> Sql {
-        match self.filter.as_ref().zip(texts.first()) {
-            Some((filter, first)) => filter.condition(first),
-            None => self.by_columns(texts, &|values| {
-                range(values).unwrap_or_else(|| list(values))
-            }),
+        if let Some(filter) = &self.filter
+            && let Some(first) = texts.first()
+        {
+            return filter.condition(first);
         }
+        self.by_columns(texts, &|values| {
+            range(values).unwrap_or_else(|| list(values))
+        })
     }
 
-    /// `among` turns values into a predicate such as `IN (...)`.
+    /// Returns a condition on each column's values, or `true` if they are not listed. `among` turns
+    /// values into a predicate such as `IN (...)`.
     fn by_columns(&self, texts: &[Sql], among: &dyn Fn(&[Sql]) -> Sql) -> Sql {
         let Some(lists) = &self.lists else {
             return Sql::new("true");
         };
-        let conditions = texts.iter().zip(lists).map(|(text, (values, has_null))| {
-            match (values.as_slice(), has_null) {
-                ([], _) => sql!("{text} IS NULL"),
-                (values, false) => sql!("{text} {}", among(values)),
-                (values, true) => sql!("({text} {} OR {text} IS NULL)", among(values)),
+        let conditions = texts.iter().zip(lists).map(|(text, values)| {
+            if values.literals.is_empty() {
+                sql!("{text} IS NULL")
+            } else if values.has_null {
+                sql!("({text} {} OR {text} IS NULL)", among(&values.literals))
+            } else {
+                sql!("{text} {}", among(&values.literals))
             }
         });
         all(conditions)
@@ -251,6 +272,7 @@ fn texts(types: &[Sql]) -> Sql {
     }
 }
 
+/// Returns true if a value of this type can be cast to text and back without a change.
 pub(crate) fn round_trips(data_type: &str) -> bool {
     ROUND_TRIP_TYPES.contains(&data_type) || data_type.starts_with("DECIMAL(")
 }

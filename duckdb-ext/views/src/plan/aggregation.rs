@@ -17,6 +17,7 @@ use super::float_sum;
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
 
+/// The aggregates that can be maintained from a delta. `Rows` is `count(*)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AggregateKind {
     Rows,
@@ -39,6 +40,7 @@ pub struct Aggregate {
     pub data_type: Sql,
 }
 
+/// The plan of a grouped query whose aggregates are all additive.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Aggregation {
     /// The types of the keys.
@@ -49,7 +51,7 @@ pub struct Aggregation {
     /// The view's columns, as expressions over the select list that `values` returns.
     pub output: Vec<Sql>,
     pub having: Option<Sql>,
-    /// `n` counts the rows of both parts of a `split`.
+    /// True if the joined rows are the two parts of a `split`. `n` then counts the rows of both.
     pub is_split: bool,
 }
 
@@ -67,6 +69,16 @@ pub(crate) struct Accumulator {
     pub merged: Sql,
     /// The condition that a delta leaves this column unchanged.
     is_unchanged: Sql,
+}
+
+/// The SQL with which a minimum or a maximum is maintained.
+struct ExtremeSql {
+    /// The aggregate over rows.
+    aggregate: &'static str,
+    /// The function that combines two values.
+    function: &'static str,
+    /// The comparison that is true if its left side is at least as extreme as its right side.
+    reaches: &'static str,
 }
 
 impl Aggregate {
@@ -99,10 +111,18 @@ impl Aggregate {
         matches!(self.kind, AggregateKind::Min | AggregateKind::Max)
     }
 
-    fn extreme(&self) -> (&'static str, &'static str, &'static str) {
+    fn extreme(&self) -> ExtremeSql {
         match self.kind {
-            AggregateKind::Min => ("min", "least", "<="),
-            _ => ("max", "greatest", ">="),
+            AggregateKind::Min => ExtremeSql {
+                aggregate: "min",
+                function: "least",
+                reaches: "<=",
+            },
+            _ => ExtremeSql {
+                aggregate: "max",
+                function: "greatest",
+                reaches: ">=",
+            },
         }
     }
 }
@@ -128,11 +148,21 @@ impl Aggregation {
         (0..self.keys.len()).map(|index| sql!("k{index}")).collect()
     }
 
+    /// Returns the key columns of the relation with this alias.
+    fn keys_of(&self, alias: &'static str) -> Vec<Sql> {
+        self.key_names()
+            .iter()
+            .map(|key| sql!("{alias}.{key}"))
+            .collect()
+    }
+
     /// Returns the accumulators, for a delta with the alias `d`.
     pub(crate) fn accumulators(&self, target: &Target) -> Vec<Accumulator> {
         self.accumulators_with(target, &|name| sql!("d.{name}"))
     }
 
+    /// Returns the accumulators in the order of their columns. `change_of` maps the name of one to
+    /// the expression for its change.
     pub(crate) fn accumulators_with(
         &self,
         target: &Target,
@@ -150,6 +180,7 @@ impl Aggregation {
             is_unchanged: sql!("{name} = 0"),
             name,
         };
+
         let mut state = vec![added(
             Sql::new("n"),
             Sql::new("1"),
@@ -158,6 +189,8 @@ impl Aggregation {
         )];
         for (index, part) in self.parts.iter().enumerate() {
             let value = part.value();
+
+            // The number of values that are not NULL.
             if part.kind == AggregateKind::Count
                 || part.is_summed()
                 || (part.kind == AggregateKind::Rows && part.filter.is_some())
@@ -167,7 +200,11 @@ impl Aggregation {
                 let total = sql!("sum(w) FILTER (WHERE {counts})");
                 state.push(added(sql!("c{index}"), term, total, &Sql::new("BIGINT")));
             }
-            if let Some(data_type) = sum_type(&part.data_type).filter(|_| part.is_summed()) {
+
+            // An exact sum.
+            if part.is_summed()
+                && let Some(data_type) = sum_type(&part.data_type)
+            {
                 let value = if data_type == "HUGEINT" {
                     sql!("CAST({value} AS HUGEINT)")
                 } else {
@@ -176,6 +213,8 @@ impl Aggregation {
                 let total = sql!("sum(CASE WHEN w > 0 THEN {value} ELSE -({value}) END)");
                 state.push(added(sql!("s{index}"), value, total, &data_type));
             }
+
+            // The parts of a floating-point sum, an exact average, or an extreme.
             if part.is_float_sum() {
                 for (name, term) in ["h", "s", "l"]
                     .into_iter()
@@ -205,7 +244,11 @@ impl Aggregation {
                     is_unchanged: Sql::new("true"),
                 });
             } else if part.is_extreme() {
-                let (aggregate, function, _) = part.extreme();
+                let ExtremeSql {
+                    aggregate,
+                    function,
+                    ..
+                } = part.extreme();
                 state.push(Accumulator {
                     name: sql!("m{index}"),
                     data_type: stored_type(target, &part.data_type).clone(),
@@ -228,21 +271,18 @@ impl Aggregation {
             .iter()
             .enumerate()
             .map(|(index, data_type)| sql!("k{index} {}", stored_type(target, data_type)));
-        let state = self.accumulators(target).into_iter().map(
-            |Accumulator {
-                 name, data_type, ..
-             }| {
-                let is_large = data_type == "HUGEINT" || data_type.starts_with("DECIMAL(38,");
-                sql!(
-                    "{name} {data_type}{}",
-                    if is_large {
-                        " USING COMPRESSION uncompressed"
-                    } else {
-                        ""
-                    }
-                )
-            },
-        );
+        let state = self.accumulators(target).into_iter().map(|accumulator| {
+            let Accumulator {
+                name, data_type, ..
+            } = accumulator;
+            let is_large = data_type == "HUGEINT" || data_type.starts_with("DECIMAL(38,");
+            let compression = if is_large {
+                " USING COMPRESSION uncompressed"
+            } else {
+                ""
+            };
+            sql!("{name} {data_type}{compression}")
+        });
         keys.chain(state).joined(", ")
     }
 
@@ -273,7 +313,8 @@ impl Aggregation {
 
     /// Returns the select list that derives keys `k0`, ... and results `a0`, ... from the state.
     pub fn values(&self) -> Sql {
-        // A lake stores a HUGEINT as a DECIMAL, for which operators such as `//` differ.
+        // A lake stores a HUGEINT as a DECIMAL, for which operators such as `//` differ. Cast it
+        // back.
         let typed = |name: Sql, data_type: &Sql| {
             if data_type == "HUGEINT" {
                 sql!("CAST({name} AS HUGEINT)")
@@ -317,7 +358,7 @@ impl Aggregation {
                 sql!("{} AS k{index}", typed(sql!("k{index}"), data_type))
             });
         let values = keys.chain(aggregates).collect::<Vec<_>>();
-        // A view may have no columns but constants.
+        // A view may have no columns but constants. A select list cannot be empty, so select `n`.
         if values.is_empty() {
             Sql::new("n")
         } else {
@@ -334,15 +375,11 @@ impl Aggregation {
         affected: &AffectedKeys,
     ) -> Sql {
         let keys = self.key_names();
-        let of = |side: &'static str| {
-            keys.iter()
-                .map(|key| sql!("{side}.{key}"))
-                .collect::<Vec<_>>()
-        };
+        let stored_keys = self.keys_of("v");
         let same = sql!(
             "{} AND {}",
-            same(&of("v"), &of("d")),
-            affected.pruning(&of("v"))
+            same(&stored_keys, &self.keys_of("d")),
+            affected.pruning(&stored_keys)
         );
         let state = self.accumulators(target);
         let idle = state
@@ -392,7 +429,9 @@ impl Aggregation {
         let mut lost = Vec::new();
         for (index, part) in self.parts.iter().enumerate() {
             if part.is_extreme() {
-                let (aggregate, _, beyond) = part.extreme();
+                let ExtremeSql {
+                    aggregate, reaches, ..
+                } = part.extreme();
                 let value = part.value();
                 columns.push(sql!(
                     "{aggregate}({value}) FILTER (WHERE w > 0) AS m{index}"
@@ -401,7 +440,7 @@ impl Aggregation {
                     "{aggregate}({value}) FILTER (WHERE w < 0) AS g{index}"
                 ));
                 lost.push(sql!(
-                    "d.g{index} {beyond} v.m{index} AND NOT coalesce(d.m{index} {beyond} d.g{index}, false)"
+                    "d.g{index} {reaches} v.m{index} AND NOT coalesce(d.m{index} {reaches} d.g{index}, false)"
                 ));
             } else if part.is_float_sum() {
                 columns.push(sql!(
@@ -414,19 +453,15 @@ impl Aggregation {
         if lost.is_empty() {
             return None;
         }
-        let keys = self.key_names();
-        let of = |side: &'static str| {
-            keys.iter()
-                .map(|key| sql!("{side}.{key}"))
-                .collect::<Vec<_>>()
-        };
-        let same = same(&of("v"), &of("d"));
-        let listed = of("d")
-            .into_iter()
+
+        let delta_keys = self.keys_of("d");
+        let same = same(&self.keys_of("v"), &delta_keys);
+        let listed = delta_keys
+            .iter()
             .enumerate()
             .map(|(index, key)| sql!("{key} AS r{index}"))
             .collect::<Vec<_>>();
-        let listed = if keys.is_empty() {
+        let listed = if listed.is_empty() {
             Sql::new("1")
         } else {
             listed.iter().joined(", ")
@@ -452,16 +487,12 @@ pub(crate) fn sum_type(data_type: &str) -> Option<Sql> {
         "USMALLINT",
         "UINTEGER",
     ];
-    match data_type
-        .strip_prefix("DECIMAL(")
-        .and_then(|rest| rest.split_once(','))
-    {
-        Some((_, scale)) => Some(sql!(
-            "DECIMAL(38,{})",
-            scale.strip_suffix(')')?.parse::<u8>().ok()?
-        )),
-        None => INTEGERS.contains(&data_type).then(|| Sql::new("HUGEINT")),
+    if let Some(parameters) = data_type.strip_prefix("DECIMAL(") {
+        let (_, scale) = parameters.strip_suffix(')')?.split_once(',')?;
+        let scale: u8 = scale.parse().ok()?;
+        return Some(sql!("DECIMAL(38,{scale})"));
     }
+    INTEGERS.contains(&data_type).then(|| Sql::new("HUGEINT"))
 }
 
 #[cfg(test)]

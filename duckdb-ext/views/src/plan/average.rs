@@ -21,7 +21,10 @@ type LongDouble = Double;
 /// The SQL function `_maniac_average(sum, count)`. The sum is text, which carries its scale.
 const AVERAGE: &str = "_maniac_average";
 
-/// Registers that function. Fails if DuckDB rejects it.
+/// Registers the SQL function with which views compute exact averages.
+///
+/// # Errors
+/// Fails if DuckDB rejects the function.
 pub fn register_average(session: &Session) -> Result<()> {
     register_row_function(session, AVERAGE, [Varchar, BigInt], |row| {
         average(row.text(0), row.integer(1))
@@ -33,7 +36,8 @@ pub(crate) fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql
     let decimal = data_type
         .strip_prefix("DECIMAL(")
         .and_then(|rest| rest.strip_suffix(')')?.split_once(','));
-    // DuckDB averages 16-bit types in DOUBLE.
+    // DuckDB averages 16-bit types in DOUBLE, so plain SQL reproduces those. A DECIMAL of at most
+    // four digits is such a type.
     let scale = match decimal {
         Some(("1" | "2" | "3" | "4", scale)) => scale.parse().ok(),
         _ => (data_type == "SMALLINT").then_some(0),
@@ -48,16 +52,20 @@ pub(crate) fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql
     }
 }
 
+/// Divides a decimal number by `count`. Returns `None`, which is NULL, unless that is positive.
 fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static str> {
     let (whole, fraction) = sum.split_once('.').unwrap_or((sum, ""));
-    let digits = format!("{whole}{fraction}")
+    const INVALID_SUM: &str = "_maniac_average is an internal function";
+    let sum: i128 = format!("{whole}{fraction}")
         .parse()
-        .ok()
-        .zip(10_i128.checked_pow(fraction.len() as u32));
-    let (sum, unit) = digits.ok_or("_maniac_average is an internal function")?;
+        .map_err(|_| INVALID_SUM)?;
+    let unit = 10_i128
+        .checked_pow(fraction.len() as u32)
+        .ok_or(INVALID_SUM)?;
     if count <= 0 {
         return Ok(None);
     }
+
     let unit: LongDouble = of_hugeint::<Double>(unit).convert(&mut false).value;
     let divisor = (LongDouble::from_i128(count.into()).value * unit).value;
     let quotient: Double = (of_hugeint::<LongDouble>(sum) / divisor)
@@ -67,7 +75,7 @@ fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static s
     Ok(Some(f64::from_bits(quotient.to_bits() as u64)))
 }
 
-/// DuckDB converts the two halves of 64 bits one by one, and rounds after each step.
+/// Converts a HUGEINT as DuckDB does: each half of 64 bits separately, rounding after each step.
 fn of_hugeint<F: Float>(number: i128) -> F {
     let upper = number >> 64;
     let lower = i128::from(number as u64);

@@ -26,7 +26,7 @@ pub(crate) struct Calls<'f> {
     functions: &'f Functions,
     keys: Vec<Json>,
     /// The normalized tree of each call, and its description.
-    found: Vec<(Json, Aggregate)>,
+    distinct_calls: Vec<(Json, Aggregate)>,
     /// The distinct arguments of the calls. In a joined row they follow the group keys.
     pub arguments: Vec<Json>,
 }
@@ -37,7 +37,7 @@ impl<'f> Calls<'f> {
         Calls {
             functions,
             keys,
-            found: Vec::new(),
+            distinct_calls: Vec::new(),
             arguments: Vec::new(),
         }
     }
@@ -76,9 +76,14 @@ impl<'f> Calls<'f> {
 
     /// Records an aggregate call and returns its index.
     fn call(&mut self, tree: &Json, plain: Json) -> Result<usize, String> {
-        if let Some(index) = self.found.iter().position(|(call, _)| *call == plain) {
+        if let Some(index) = self
+            .distinct_calls
+            .iter()
+            .position(|(call, _)| *call == plain)
+        {
             return Ok(index);
         }
+
         let name = text(tree, "function_name").to_lowercase();
         let values = arguments(tree);
         if tree["distinct"] == json!(true) && !matches!(name.as_str(), "min" | "max") {
@@ -89,32 +94,34 @@ impl<'f> Calls<'f> {
         }
         let kind =
             additive_kind(&name, values.len()).ok_or_else(|| format!("{name} is not additive"))?;
-        let mut position = |argument: &Json| {
-            let known = self
-                .arguments
-                .iter()
-                .position(|known| normalized(known) == normalized(argument));
-            let index = known.unwrap_or_else(|| {
+
+        let mut aggregate = Aggregate {
+            kind,
+            value: None,
+            filter: None,
+            data_type: Sql::default(),
+        };
+        if let Some(value) = values.first() {
+            aggregate.value = Some(self.add_argument(value));
+        }
+        if !tree["filter"].is_null() {
+            aggregate.filter = Some(self.add_argument(&tree["filter"]));
+        }
+        self.distinct_calls.push((plain, aggregate));
+        Ok(self.distinct_calls.len() - 1)
+    }
+
+    /// Records an argument unless an equal one exists, and returns its index in a joined row.
+    fn add_argument(&mut self, argument: &Json) -> usize {
+        let is_equal = |earlier: &Json| normalized(earlier) == normalized(argument);
+        let index = match self.arguments.iter().position(is_equal) {
+            Some(index) => index,
+            None => {
                 self.arguments.push(argument.clone());
                 self.arguments.len() - 1
-            });
-            self.keys.len() + index
+            }
         };
-        let value = values.first().map(|value| position(value));
-        let filter = tree
-            .get("filter")
-            .filter(|filter| !filter.is_null())
-            .map(&mut position);
-        self.found.push((
-            plain,
-            Aggregate {
-                kind,
-                value,
-                filter,
-                data_type: Sql::default(),
-            },
-        ));
-        Ok(self.found.len() - 1)
+        self.keys.len() + index
     }
 
     /// Builds the aggregation, or fails if a type has no exact sum. `types` describes the joined
@@ -131,7 +138,7 @@ impl<'f> Calls<'f> {
             .map(|column| column.data_type.clone())
             .collect();
         let mut parts = Vec::new();
-        for (_, mut part) in self.found {
+        for (_, mut part) in self.distinct_calls {
             part.data_type = part
                 .value
                 .and_then(|index| types.get(index))

@@ -10,7 +10,8 @@ pub struct Column {
     pub data_type: Sql,
 }
 
-/// Returns the type in which a column is stored. Parquet would store a HUGEINT as a DOUBLE.
+/// Returns the type in which a column is stored. Parquet would store a HUGEINT as a DOUBLE, so a
+/// target without that type gets a DECIMAL.
 pub(crate) fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
     const DECIMAL: &Sql = &Sql::new("DECIMAL(38,0)");
     match data_type.as_str() {

@@ -112,22 +112,20 @@ impl TableDelta<'_> {
                 self.table_at(joined, position, index)
             }
         };
-        joined.select(
-            &joined.columns(&sql!("{}.{WEIGHT}", ident(&joined.sources[position].alias))),
-            &table,
-            None,
-        )
+        let weight = sql!("{}.{WEIGHT}", ident(&joined.sources[position].alias));
+        joined.select(&joined.columns(&weight), &table, None)
     }
 
     /// Returns the delta query of each position, or `None` if one is the right side of a LEFT JOIN.
     pub(crate) fn queries(&self, joined: &JoinedRows) -> Option<Vec<Sql>> {
-        let query = |position: usize| {
-            joined.sources[position]
-                .outer_join
-                .is_none()
-                .then(|| self.query(joined, position))
-        };
-        self.positions(joined).into_iter().map(query).collect()
+        let mut queries = Vec::new();
+        for position in self.positions(joined) {
+            if joined.sources[position].outer_join.is_some() {
+                return None;
+            }
+            queries.push(self.query(joined, position));
+        }
+        Some(queries)
     }
 
     /// Returns the statements that append the delta of the join to the table `into`. With `is_new`,
@@ -135,41 +133,58 @@ impl TableDelta<'_> {
     pub(crate) fn statements(&self, joined: &JoinedRows, into: &Sql, mut is_new: bool) -> Vec<Sql> {
         let mut statements = Vec::new();
         for position in self.positions(joined) {
-            let table = |index| self.table_at(joined, position, index);
-            let alias = ident(&joined.sources[position].alias);
-            let rows = match &joined.sources[position].outer_join {
+            let source = &joined.sources[position];
+            let rows = match &source.outer_join {
                 None => self.query(joined, position),
                 Some(outer_join) => {
+                    let alias = ident(&source.alias);
                     statements.push(self.collect_neighbors(joined, outer_join, &alias));
-                    let outer = ident(&joined.sources[outer_join.outer].alias);
-                    let join_keys = self.join_keys(outer_join, &alias);
-                    let matches = has_changed_keys(outer_join, |(outer, _)| outer);
-                    // Filtering the right side of another LEFT JOIN would produce false NULL rows,
-                    // so the condition then applies after the join.
-                    let filters_after_join = joined.sources[outer_join.outer].outer_join.is_some();
-                    let condition = filters_after_join
-                        .then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {matches})"));
-                    let part = |sign: &'static str, weight: &'static str| {
-                        let table = |index| match index {
-                            index if index == position => {
-                                sql!("(SELECT * FROM {NEIGHBORS} WHERE {WEIGHT} {sign} 0)")
-                            }
-                            index if index == outer_join.outer && !filters_after_join => {
-                                sql!(
-                                    "(SELECT * FROM {} AS {outer} SEMI JOIN {join_keys} ON {matches})",
-                                    table(index)
-                                )
-                            }
-                            index => table(index),
-                        };
-                        joined.select(&joined.columns(weight), &table, condition.as_ref())
-                    };
-                    sql!("{} UNION ALL {}", part(">=", "1"), part("<=", "-1"))
+                    self.left_join_query(joined, position, outer_join, &alias)
                 }
             };
-            statements.push(append(into, &rows, std::mem::take(&mut is_new)));
+            statements.push(append(into, &rows, is_new));
+            is_new = false;
         }
         statements
+    }
+
+    /// Returns the delta of the join for the right side of a LEFT JOIN: the new join minus the old
+    /// one, for the join keys of the changed rows. `NEIGHBORS` must have been filled.
+    fn left_join_query(
+        &self,
+        joined: &JoinedRows,
+        position: usize,
+        outer_join: &OuterJoin,
+        alias: &Sql,
+    ) -> Sql {
+        let outer = ident(&joined.sources[outer_join.outer].alias);
+        let join_keys = self.join_keys(outer_join, alias);
+        let matches = has_changed_keys(outer_join, |(outer, _)| outer);
+
+        // Filtering the right side of another LEFT JOIN would produce false NULL rows, so the
+        // condition then applies after the join.
+        let filters_after_join = joined.sources[outer_join.outer].outer_join.is_some();
+        let condition =
+            filters_after_join.then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {matches})"));
+
+        // The unchanged neighbors have weight 0, so they belong to both the new and the old rows.
+        let part = |sign: &'static str, weight: &'static str| {
+            let table = |index| {
+                if index == position {
+                    return sql!("(SELECT * FROM {NEIGHBORS} WHERE {WEIGHT} {sign} 0)");
+                }
+                let table = self.table_at(joined, position, index);
+                if index == outer_join.outer && !filters_after_join {
+                    sql!("(SELECT * FROM {table} AS {outer} SEMI JOIN {join_keys} ON {matches})")
+                } else {
+                    table
+                }
+            };
+            joined.select(&joined.columns(weight), &table, condition.as_ref())
+        };
+        let new_rows = part(">=", "1");
+        let old_rows = part("<=", "-1");
+        sql!("{new_rows} UNION ALL {old_rows}")
     }
 
     /// Returns the statement that fills `NEIGHBORS`. Unchanged rows have weight 0. They only decide
@@ -184,11 +199,11 @@ impl TableDelta<'_> {
             .map(qualified)
             .joined(", ");
         let columns = read.iter().joined(", ");
-        let own = read.iter().map(qualified);
+        let selected = read.iter().map(qualified);
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT DISTINCT ON ({compared}) {}, 0 AS {WEIGHT} \
              FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
-            own.joined(", "),
+            selected.joined(", "),
             self.name(),
             self.join_keys(outer_join, alias),
             has_changed_keys(outer_join, |(_, inner)| inner),

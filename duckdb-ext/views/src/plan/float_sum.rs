@@ -11,7 +11,9 @@
 
 use maniac_model::sql::{Sql, sql};
 
+/// 2^62.
 const SCALE: &str = "CAST(4611686018427387904 AS DOUBLE)";
+/// A smaller absolute value is an outlier.
 const MIN_EXACT: &str = "1e-21";
 
 pub(crate) fn is_float(data_type: &str) -> bool {

@@ -76,24 +76,20 @@ impl Graph {
             .unwrap_or(Cost::Change);
         let quantity = match cost {
             Cost::Change => {
-                return (
-                    cost,
-                    format!("it has {count}, whose cost follows the change"),
-                );
+                let description = format!("it has {count}, whose cost follows the change");
+                return (cost, description);
             }
             Cost::Matches => "the matches of a join",
             Cost::Group => "the size of a group",
             Cost::Data => "the data",
         };
-        let step = self
+        let earlier_steps = self
             .steps
             .iter()
             .take_while(|step| step.plan.cost != cost)
-            .count()
-            + 1;
-        (
-            cost,
-            format!("it has {count}, and the cost of step {step} follows {quantity}"),
-        )
+            .count();
+        let step = earlier_steps + 1;
+        let description = format!("it has {count}, and the cost of step {step} follows {quantity}");
+        (cost, description)
     }
 }

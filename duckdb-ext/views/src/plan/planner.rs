@@ -16,11 +16,12 @@ use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
 use crate::parse::tree::{
     self, has_table_function, items, normalized, operands, rename_tables, text,
 };
-use maniac_duckdb_host::{Executor, TextRow};
+use maniac_duckdb_host::{Executor, Row, TextRow};
 use maniac_model::error::{DatabaseCause, Error};
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
 
+/// The reason that users are given for a step of `Shape::Rows`.
 const ROWS: &str = "each joined row is one row of the view";
 
 /// The inputs of planning.
@@ -48,22 +49,38 @@ struct Strategy {
     is_single_group: bool,
 }
 
+/// A query in which placeholders stand for the mirror's tables.
+struct ResolvedQuery {
+    query: Sql,
+    /// The table of each placeholder.
+    reads: Vec<String>,
+    /// An error for the first table that is not the mirror's.
+    foreign: Option<PlanError>,
+}
+
 impl Planner<'_> {
     /// Plans a generated query as a single step.
     pub fn step(&self, query: &Sql) -> PlanResult<StepPlan> {
         let statement = self.parser.read(query)?;
-        self.incremental(&statement, self.unplanned(&statement)?.0)
+        let (whole, _) = self.unplanned(&statement)?;
+        self.incremental(&statement, whole)
     }
 
     /// Plans the full recomputation of a generated query.
     pub fn whole(&self, query: &Sql) -> PlanResult<StepPlan> {
-        Ok(self.unplanned(&self.parser.read(query)?)?.0)
+        let statement = self.parser.read(query)?;
+        let (whole, _) = self.unplanned(&statement)?;
+        Ok(whole)
     }
 
     /// Resolves the tables and the columns of a query, and plans its full recomputation. Also
     /// returns an error for the first table that is not the mirror's, if there is one.
     pub(crate) fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
-        let (query, reads, foreign) = self.query(statement)?;
+        let ResolvedQuery {
+            query,
+            reads,
+            foreign,
+        } = self.resolve_tables(statement)?;
         let described = if foreign.is_some() || has_table_function(statement) {
             self.describe_separately(&query, &reads)
         } else {
@@ -72,6 +89,7 @@ impl Planner<'_> {
             }))
         };
         let columns = match (described, &foreign) {
+            // If a table outside the mirror does not exist, a refresh cannot read it either.
             (Err(error), Some(foreign))
                 if error.database_cause() == Some(&DatabaseCause::MissingObject) =>
             {
@@ -82,24 +100,19 @@ impl Planner<'_> {
             }
             (columns, _) => columns?,
         };
-        let class = Class::Whole;
-        let cost = Cost::Data;
-        let reason = String::new();
-        let joined = Vec::new();
-        Ok((
-            StepPlan {
-                class,
-                cost,
-                reason,
-                query,
-                reads,
-                columns,
-                joined,
-                shape: Shape::Whole,
-                partitions: None,
-            },
-            foreign,
-        ))
+
+        let plan = StepPlan {
+            class: Class::Whole,
+            cost: Cost::Data,
+            reason: String::new(),
+            query,
+            reads,
+            columns,
+            joined: Vec::new(),
+            shape: Shape::Whole,
+            partitions: None,
+        };
+        Ok((plan, foreign))
     }
 
     /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
@@ -117,6 +130,8 @@ impl Planner<'_> {
             Shape::Groups { .. } => Class::Groups,
             _ => Class::Additive,
         };
+
+        // Find out whether a change can make the step read all its input, and tell the user why.
         let scan = match &shape {
             _ if is_cross_join => Some("; a join has no equality, so its cost follows the data"),
             _ if is_single_group && class == Class::Groups => {
@@ -129,7 +144,10 @@ impl Planner<'_> {
             }
             _ => None,
         };
-        reason.extend(scan);
+        if let Some(scan) = scan {
+            reason.push_str(scan);
+        }
+
         let cost = match &shape {
             _ if scan.is_some() || class == Class::Whole => Cost::Data,
             Shape::Groups { .. } => Cost::Group,
@@ -166,13 +184,11 @@ impl Planner<'_> {
                 is_single_group,
             })
         };
+
         let listed = select.items.iter().map(|item| &item.tree);
         let Grouping::By(keys) = &select.grouping else {
-            return strategy(
-                ROWS,
-                vec![joined_of(&select, self.expressions(listed)?)],
-                Shape::Rows,
-            );
+            let row = self.expressions(listed)?;
+            return strategy(ROWS, vec![joined_of(&select, row)], Shape::Rows);
         };
         let reason = match self.aggregation(&select, keys)? {
             Ok((joined, aggregation)) => {
@@ -184,11 +200,16 @@ impl Planner<'_> {
             }
             Err(reason) => reason,
         };
+
+        // The aggregates are not additive, so the groups with changed rows are recomputed.
         let row = self.expressions(keys.iter().map(|index| &select.items[*index].tree))?;
-        // GROUP BY would read a bare number as a column position.
+        // GROUP BY would read a bare number as a column position, so wrap one in a cast.
         let cast = |text: &Sql| {
-            text.parse::<i128>()
-                .map_or(text.clone(), |_| sql!("CAST({text} AS VARCHAR)"))
+            if text.parse::<i128>().is_ok() {
+                sql!("CAST({text} AS VARCHAR)")
+            } else {
+                text.clone()
+            }
         };
         let mut clauses = if row.is_empty() {
             Sql::default()
@@ -256,6 +277,8 @@ impl Planner<'_> {
                 node,
             ));
         }
+
+        // Find the types of both sides of each key, by selecting them in pairs.
         let links = select
             .sources
             .iter()
@@ -277,13 +300,10 @@ impl Planner<'_> {
             .flat_map(|outer_join| &mut outer_join.keys)
             .zip(types.chunks(2))
         {
-            if let [outer, own] = types
-                && outer.data_type != own.data_type
-                && (["VARCHAR", "JSON"].contains(&own.data_type.as_str())
-                    || (["DOUBLE", "FLOAT"].contains(&outer.data_type.as_str())
-                        && own.data_type != "DOUBLE"))
+            if let [outer_column, inner_column] = types
+                && is_compared_as(&inner_column.data_type, &outer_column.data_type)
             {
-                *inner = sql!("CAST({} AS {})", *inner, outer.data_type);
+                *inner = sql!("CAST({} AS {})", *inner, outer_column.data_type);
             }
         }
         Ok(select)
@@ -296,10 +316,8 @@ impl Planner<'_> {
             .iter()
             .filter(|item| !item.is_aggregate)
             .map(|item| &item.tree);
-        let joined = joined_of(
-            select,
-            self.expressions(plain.filter(|tree| text(tree, "function_name") == "unnest"))?,
-        );
+        let unnests = plain.filter(|tree| text(tree, "function_name") == "unnest");
+        let joined = joined_of(select, self.expressions(unnests)?);
         if joined.row.is_empty() {
             return Ok(false);
         }
@@ -325,26 +343,33 @@ impl Planner<'_> {
             .unwrap_or_default()
     }
 
-    /// Returns the query with placeholders for the mirror's tables, the names of those tables, and
-    /// an error for the first other table.
-    fn query(&self, statement: &Json) -> PlanResult<(Sql, Vec<String>, Option<PlanError>)> {
+    /// Replaces the mirror's tables with placeholders. Fails if the query reads a view that has
+    /// stopped or that could form a cycle.
+    fn resolve_tables(&self, statement: &Json) -> PlanResult<ResolvedQuery> {
         let tables = tables_in(statement);
         let mut reads = Vec::new();
         let mut foreign = None;
         let mut named = statement.clone();
-        let own = [
+        let mirror_prefixes = [
             self.target.schema.to_ascii_lowercase(),
             self.target.display_name().to_ascii_lowercase(),
         ];
         rename_tables(&mut named, &mut |prefix, name, node| {
+            // A reference that `tables_in` has not listed names a WITH query.
             if !tables
                 .iter()
                 .any(|table| table.table == name && node["query_location"] == table.offset)
             {
                 return Ok(None);
             }
-            let is_own = prefix.is_empty() || own.contains(&prefix.to_ascii_lowercase());
-            match self.relation(name).filter(|_| is_own) {
+            let is_in_mirror =
+                prefix.is_empty() || mirror_prefixes.contains(&prefix.to_ascii_lowercase());
+            let relation = if is_in_mirror {
+                self.relation(name)
+            } else {
+                None
+            };
+            match relation {
                 Some(Relation { from: None, .. }) => Err(PlanError::invalid(
                     format!("it reads {name}, which has stopped"),
                     node,
@@ -360,7 +385,7 @@ impl Planner<'_> {
                     let reason = format!(
                         "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
                     );
-                    if is_own
+                    if is_in_mirror
                         && self
                             .later_views
                             .iter()
@@ -368,12 +393,19 @@ impl Planner<'_> {
                     {
                         return Err(PlanError::invalid(reason, node));
                     }
-                    foreign.get_or_insert_with(|| PlanError::not_incremental(reason, node));
+                    if foreign.is_none() {
+                        foreign = Some(PlanError::not_incremental(reason, node));
+                    }
                     Ok(None)
                 }
             }
         })?;
-        Ok((self.parser.query(&named)?, reads, foreign))
+        let query = self.parser.query(&named)?;
+        Ok(ResolvedQuery {
+            query,
+            reads,
+            foreign,
+        })
     }
 
     /// Returns the result columns of a query.
@@ -412,26 +444,28 @@ impl Planner<'_> {
         select: &Select,
         keys: &[usize],
     ) -> PlanResult<Result<(Vec<JoinedRows>, Aggregation), String>> {
-        let mut calls = Calls::new(
-            self.functions,
-            keys.iter()
-                .map(|index| normalized(&select.items[*index].tree))
-                .collect(),
-        );
-        let listed = select
-            .items
+        // Replace the keys and the aggregate calls with the columns of the state.
+        let key_trees = keys
             .iter()
-            .map(|item| calls.take(&item.tree))
-            .collect::<Result<Vec<Json>, String>>();
-        let having = select
-            .having
-            .as_ref()
-            .map(|tree| calls.take(tree))
-            .transpose();
-        let (listed, having) = match (listed, having) {
-            (Ok(listed), Ok(having)) => (listed, having),
-            (Err(reason), _) | (_, Err(reason)) => return Ok(Err(reason)),
+            .map(|index| normalized(&select.items[*index].tree))
+            .collect();
+        let mut calls = Calls::new(self.functions, key_trees);
+        let mut listed = Vec::new();
+        for item in &select.items {
+            match calls.take(&item.tree) {
+                Ok(tree) => listed.push(tree),
+                Err(reason) => return Ok(Err(reason)),
+            }
+        }
+        let having = match &select.having {
+            Some(tree) => match calls.take(tree) {
+                Ok(tree) => Some(tree),
+                Err(reason) => return Ok(Err(reason)),
+            },
+            None => None,
         };
+
+        // A joined row has the keys, and then the arguments of the calls.
         let arguments = calls.arguments.clone();
         let row: Vec<&Json> = keys
             .iter()
@@ -440,15 +474,18 @@ impl Planner<'_> {
             .collect();
         let joined = joined_of(select, self.expressions(row.iter().copied())?);
         let types = self.describe_joined(&joined)?;
+
         let output = self.expressions(listed.iter())?;
-        let having = having
-            .map(|tree| self.parser.expression(&tree))
-            .transpose()?;
+        let having = match &having {
+            Some(tree) => Some(self.parser.expression(tree)?),
+            None => None,
+        };
         let aggregation = match calls.aggregation(&types, output, having) {
             Ok(aggregation) => aggregation,
             Err(reason) => return Ok(Err(reason)),
         };
-        let parts = split(self.parser, select, (&joined, &aggregation), (&row, &types))?;
+
+        let parts = split(self.parser, select, &joined, &aggregation, &row, &types)?;
         let aggregation = Aggregation {
             positions: keys.to_vec(),
             is_split: parts.is_some(),
@@ -458,6 +495,14 @@ impl Planner<'_> {
     }
 }
 
+/// Returns true if a LEFT JOIN key of type `inner` must be cast to `outer`, because the join may
+/// match different values of it with the same outer value.
+fn is_compared_as(inner: &str, outer: &str) -> bool {
+    let is_text = matches!(inner, "VARCHAR" | "JSON");
+    let is_rounded = matches!(outer, "DOUBLE" | "FLOAT") && inner != "DOUBLE";
+    inner != outer && (is_text || is_rounded)
+}
+
 fn columns_of(
     query: &Sql,
     run: impl FnOnce(&Sql) -> Result<Vec<TextRow>, Error>,
@@ -465,16 +510,17 @@ fn columns_of(
     let rows = run(&sql!(
         "SELECT column_name, column_type FROM (DESCRIBE {query})"
     ))?;
-    let columns = rows
-        .into_iter()
-        .filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
-            Ok([Some(name), Some(data_type)]) => Some(Column {
-                name,
-                data_type: Sql::unchecked(data_type),
-            }),
-            _ => None,
+    let mut columns = Vec::new();
+    for row in rows {
+        let mut row = Row::from(row);
+        let name = row.get()?;
+        let data_type: String = row.get()?;
+        columns.push(Column {
+            name,
+            data_type: Sql::unchecked(data_type),
         });
-    Ok(columns.collect())
+    }
+    Ok(columns)
 }
 
 fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {
@@ -500,6 +546,7 @@ fn parts_of<'n>(node: &'n Json, parts: &mut Vec<&'n Json>) -> PlanResult<bool> {
     }
     let distinct = node["setop_all"] != Json::Bool(true);
     for side in operands(node) {
+        // A UNION within a UNION ALL removes the duplicates of some parts only, so it needs a step.
         if parts_of(side, parts)? && !distinct {
             return Err(PlanError::needs_steps());
         }

@@ -49,19 +49,28 @@ impl JoinedRows {
 
 /// Returns true if `text` has `alias.column`, or `column` without a qualifier, as in USING.
 fn names(text: &str, alias: &str, column: &str) -> bool {
-    let [text, alias, column] =
-        [text, alias, column].map(|text| text.replace('"', "").to_ascii_lowercase());
+    let normalize = |text: &str| text.replace('"', "").to_ascii_lowercase();
+    let text = normalize(text);
+    let alias = normalize(alias);
+    let column = normalize(column);
+    if column.is_empty() {
+        return true;
+    }
+
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     text.char_indices().any(|(start, _)| {
         let (before, rest) = text.split_at(start);
-        rest.strip_prefix(&column)
-            .is_some_and(|after| !after.starts_with(is_word))
-            && before
-                .strip_suffix('.')
-                .map_or(!before.ends_with(is_word), |qualifier| {
-                    qualifier.ends_with(&alias)
-                })
-    }) || column.is_empty()
+        let Some(after) = rest.strip_prefix(&column) else {
+            return false;
+        };
+        if after.starts_with(is_word) {
+            return false;
+        }
+        match before.strip_suffix('.') {
+            Some(qualifier) => qualifier.ends_with(&alias),
+            None => !before.ends_with(is_word),
+        }
+    })
 }
 
 #[cfg(test)]

@@ -23,12 +23,17 @@ use maniac_model::sql::sql;
 pub(crate) fn split(
     parser: &Parser<'_>,
     select: &Select,
-    (joined, aggregation): (&JoinedRows, &Aggregation),
-    (row, types): (&[&Json], &[Column]),
+    joined: &JoinedRows,
+    aggregation: &Aggregation,
+    row: &[&Json],
+    types: &[Column],
 ) -> PlanResult<Option<Vec<JoinedRows>>> {
     let Some((last, others)) = select.sources.split_last() else {
         return Ok(None);
     };
+
+    // The join qualifies if an unmatched row adds to no aggregate, and if neither the keys nor the
+    // filter read the right side.
     let keys = aggregation.keys.len();
     let adds_nothing = aggregation.parts.iter().all(|part| {
         (part.kind == AggregateKind::Count || part.is_summed())
@@ -45,6 +50,7 @@ pub(crate) fn split(
     if text(&select.from_tree, "join_type") != "LEFT" || !adds_nothing || !reads_others {
         return Ok(None);
     }
+
     let mut outer = JoinedRows {
         sources: others.to_vec(),
         from: parser.tables(&select.from_tree["left"])?,
@@ -53,24 +59,20 @@ pub(crate) fn split(
     for (value, Column { data_type, .. }) in outer.row.iter_mut().zip(types).skip(keys) {
         *value = sql!("CAST(NULL AS {data_type})");
     }
+
     let mut from = select.from_tree.clone();
     from["join_type"] = "INNER".into();
-    let sources = [
-        others,
-        &[FromItem {
-            outer_join: None,
-            ..last.clone()
-        }],
-    ]
-    .concat();
-    Ok(Some(vec![
-        outer,
-        JoinedRows {
-            sources,
-            from: parser.tables(&from)?,
-            ..joined.clone()
-        },
-    ]))
+    let mut sources = others.to_vec();
+    sources.push(FromItem {
+        outer_join: None,
+        ..last.clone()
+    });
+    let inner = JoinedRows {
+        sources,
+        from: parser.tables(&from)?,
+        ..joined.clone()
+    };
+    Ok(Some(vec![outer, inner]))
 }
 
 /// Returns true if the expression must be NULL when all columns of `source` are NULL.

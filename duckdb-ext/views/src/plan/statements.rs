@@ -10,6 +10,7 @@ use maniac_sink::Target;
 
 /// The joined rows of a batch whose net weight is not zero.
 pub(crate) const NET: &Sql = &Sql::new("temp.main._maniac_net");
+/// The rows of `NET` that are removed.
 const REMOVED: &str = "(SELECT * FROM temp.main._maniac_net WHERE w < 0)";
 /// `NET`, expanded into rows of weight 1 or -1.
 pub(crate) const NET_EXPANDED: &Sql = &Sql::new(
@@ -56,9 +57,12 @@ impl Statements<'_> {
             return aggregation.totals(target, &sql!("({})", plan.rows(target)));
         }
         let columns = plan.columns.iter().map(|Column { name, data_type }| {
-            match (ident(name), stored_type(target, data_type)) {
-                (name, stored) if stored == data_type && plan.partitions.is_none() => name,
-                (name, stored) => sql!("CAST({name} AS {stored}) AS {name}"),
+            let name = ident(name);
+            let stored = stored_type(target, data_type);
+            if stored == data_type && plan.partitions.is_none() {
+                name
+            } else {
+                sql!("CAST({name} AS {stored}) AS {name}")
             }
         });
         sql!(
@@ -70,19 +74,22 @@ impl Statements<'_> {
 
     /// Sorts a query for stored rows by their groups, which lets later updates skip row groups.
     pub(crate) fn sorted(&self, query: &Sql) -> Sql {
-        match (&self.plan.shape, self.own_keys()) {
-            (Shape::Aggregation(_) | Shape::Groups { .. }, keys) if !keys.is_empty() => {
-                sql!("{query} ORDER BY {}", keys.iter().joined(", "))
-            }
-            _ => query.clone(),
+        let is_grouped = matches!(
+            self.plan.shape,
+            Shape::Aggregation(_) | Shape::Groups { .. }
+        );
+        let keys = self.stored_keys();
+        if !is_grouped || keys.is_empty() {
+            return query.clone();
         }
+        sql!("{query} ORDER BY {}", keys.iter().joined(", "))
     }
 
     /// Returns the statements that create a backing table with the rows of `query`.
     pub(crate) fn create_table(&self, table: &Sql, query: &Sql) -> Vec<Sql> {
         let create = match &self.plan.shape {
-            // A lake must keep its schema cached during a DDL statement, so that statement is
-            // short.
+            // A lake must keep its schema cached during a DDL statement. To keep that statement
+            // short, create an empty table and fill it afterwards.
             _ if self.target.lake => sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0"),
             Shape::Aggregation(aggregation) => sql!(
                 "CREATE TABLE {table} ({})",
@@ -165,13 +172,14 @@ impl Statements<'_> {
                 &self.group_rows(&affected(changes)),
                 Some(&affected(changes)),
             ),
-            Shape::Top { .. } => self.top().map_or(Vec::new(), |top| {
-                [
-                    vec![top.effect(changes)],
-                    self.explain_rewrite(&top.merged(changes), None),
-                ]
-                .concat()
-            }),
+            Shape::Top { .. } => {
+                let Some(top) = self.top() else {
+                    return Vec::new();
+                };
+                let mut statements = vec![top.effect(changes)];
+                statements.extend(self.explain_rewrite(&top.merged(changes), None));
+                statements
+            }
             Shape::Aggregation(aggregation) => {
                 let merge = aggregation.merge(
                     self.target,
@@ -206,7 +214,7 @@ impl Statements<'_> {
     }
 
     /// Returns the names of the key columns in the backing table.
-    fn own_keys(&self) -> Vec<Sql> {
+    fn stored_keys(&self) -> Vec<Sql> {
         match &self.plan.shape {
             Shape::Aggregation(aggregation) => aggregation.key_names(),
             _ => self
@@ -219,7 +227,7 @@ impl Statements<'_> {
     }
 
     /// Returns the names of all columns of the backing table.
-    fn own_columns(&self) -> Vec<Sql> {
+    fn stored_columns(&self) -> Vec<Sql> {
         match &self.plan.shape {
             Shape::Aggregation(aggregation) => {
                 let state = aggregation
@@ -240,7 +248,7 @@ impl Statements<'_> {
     /// Returns the query that computes the stored rows of the affected groups.
     pub(crate) fn group_rows(&self, affected: &AffectedKeys) -> Sql {
         let condition =
-            |joined: &JoinedRows| affected.condition(&joined.row[..self.own_keys().len()]);
+            |joined: &JoinedRows| affected.condition(&joined.row[..self.stored_keys().len()]);
         match (&self.plan.shape, self.plan.joined.as_slice()) {
             (
                 Shape::Groups {
@@ -249,14 +257,12 @@ impl Statements<'_> {
                 [joined],
             ) => {
                 let current = |index: usize| self.target.table(&joined.sources[index].table);
-                sql!(
-                    "{}{clauses}",
-                    joined.select(
-                        &columns.iter().joined(", "),
-                        &current,
-                        Some(&condition(joined))
-                    )
-                )
+                let select = joined.select(
+                    &columns.iter().joined(", "),
+                    &current,
+                    Some(&condition(joined)),
+                );
+                sql!("{select}{clauses}")
             }
             (Shape::Aggregation(aggregation), parts) => {
                 let rows = parts
@@ -271,19 +277,21 @@ impl Statements<'_> {
     /// Returns a FROM item with a WHERE clause for the stored rows of `groups`, or for all rows.
     pub(crate) fn stored_groups(&self, groups: Option<&AffectedKeys>) -> Sql {
         // The names are qualified because the delta may have columns of the same names.
-        let own: Vec<Sql> = self
-            .own_keys()
+        let keys: Vec<Sql> = self
+            .stored_keys()
             .iter()
             .map(|name| sql!("v.{name}"))
             .collect();
-        let condition = groups.map_or(Sql::new("true"), |groups| groups.condition(&own));
+        let condition = groups.map_or(Sql::new("true"), |groups| groups.condition(&keys));
         sql!("{} AS v WHERE {condition}", self.backing_table())
     }
 
     /// Returns the statements that store `rows` in `COMPUTED`, and in `NET` their difference from
     /// the stored rows of `groups`. Its column `place` is the rowid of one stored copy.
     pub(crate) fn difference(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> [Sql; 2] {
-        let columns = numbered("", self.own_columns().len()).iter().joined(", ");
+        let columns = numbered("", self.stored_columns().len())
+            .iter()
+            .joined(", ");
         [
             sql!("CREATE OR REPLACE TEMP TABLE {COMPUTED} AS FROM ({rows}) AS computed({columns})"),
             sql!(
@@ -334,19 +342,17 @@ impl Statements<'_> {
         sql!("SELECT 'one' FROM {changes}{groups} HAVING sum(w) < 0 LIMIT 1")
     }
 
-    /// Returns the statements that delete empty groups.
+    /// Returns the statements that delete empty groups. An aggregation without keys keeps its row.
     pub(crate) fn delete_empty_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
-        let keys = self.own_keys();
-        let delete_rows = sql!(
+        let keys = self.stored_keys();
+        if keys.is_empty() {
+            return Vec::new();
+        }
+        vec![sql!(
             "DELETE FROM {} WHERE n = 0 AND {}",
             self.backing_table(),
             affected.pruning(&keys)
-        );
-        if keys.is_empty() {
-            Vec::new()
-        } else {
-            vec![delete_rows]
-        }
+        )]
     }
 
     fn joined_columns(&self) -> Sql {
@@ -369,20 +375,20 @@ impl Statements<'_> {
 
     /// Returns the statement that deletes one copy of a row per unit of negative weight.
     pub(crate) fn delete_rows(&self, affected: &AffectedKeys) -> Sql {
-        let own: Vec<Sql> = self
-            .own_columns()
+        let stored: Vec<Sql> = self
+            .stored_columns()
             .iter()
             .map(|name| sql!("v.{name}"))
             .collect();
-        let net = numbered("d.", own.len());
+        let net = numbered("d.", stored.len());
         let backing_table = self.backing_table();
         sql!(
             "DELETE FROM {backing_table} WHERE rowid IN (SELECT place FROM (SELECT v.rowid AS place, d.w, \
              row_number() OVER (PARTITION BY {}) AS number FROM {backing_table} AS v JOIN {REMOVED} AS d ON {} WHERE {}) \
              WHERE number <= -w)",
             net.iter().joined(", "),
-            same(&own, &net),
-            affected.pruning(&own)
+            same(&stored, &net),
+            affected.pruning(&stored)
         )
     }
 
@@ -391,11 +397,14 @@ impl Statements<'_> {
         sql!(
             "INSERT INTO {} SELECT {} FROM (SELECT *, unnest(range(w)) FROM {rows} WHERE w > 0)",
             self.backing_table(),
-            numbered("", self.own_columns().len()).iter().joined(", ")
+            numbered("", self.stored_columns().len())
+                .iter()
+                .joined(", ")
         )
     }
 }
 
+/// Returns the names `r0`, `r1`, ..., each with the prefix `row`.
 fn numbered(row: &'static str, columns: usize) -> Vec<Sql> {
     (0..columns).map(|index| sql!("{row}r{index}")).collect()
 }

@@ -106,6 +106,7 @@ pub enum Shape {
     Whole,
 }
 
+/// Describes how the rows of one step are computed and maintained.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StepPlan {
     pub class: Class,
@@ -285,6 +286,9 @@ impl StepPlan {
 
     /// Returns the reason why the target cannot store one of the column types, if any.
     pub fn unsupported_type(&self, target: &Target) -> Option<&'static str> {
+        if !target.lake && self.partitions.is_none() {
+            return None;
+        }
         let types: Vec<&Sql> = match &self.shape {
             Shape::Aggregation(aggregation) => aggregation.stored_input_types().collect(),
             _ => self
@@ -295,15 +299,15 @@ impl StepPlan {
         };
         types
             .into_iter()
-            .filter(|_| target.lake || self.partitions.is_some())
             .find_map(|data_type| Target::unsupported_in_lake(stored_type(target, data_type)))
     }
 
     /// Returns the name of the table that stores the view `name`.
     pub(crate) fn backing_table(&self, name: &str, target: &Target) -> String {
-        match self.output(name, target) {
-            Some(_) => self.hidden_table_name(name),
-            None => name.to_string(),
+        if self.output(name, target).is_some() {
+            self.hidden_table_name(name)
+        } else {
+            name.to_string()
         }
     }
 
@@ -338,12 +342,17 @@ impl StepPlan {
                 ))
             }
             Shape::Rows | Shape::Groups { .. } | Shape::Top { .. } | Shape::Whole => {
-                let changed = self
+                // Users can read the backing table itself, unless it stores a column in another
+                // type.
+                let needs_cast = self
                     .columns
                     .iter()
                     .any(|column| stored_type(target, &column.data_type) != &column.data_type);
-                let listed = || columns(&mut self.columns.iter().map(|column| ident(&column.name)));
-                changed.then(|| sql!("SELECT {} FROM {backing}", listed()))
+                if !needs_cast {
+                    return None;
+                }
+                let listed = columns(&mut self.columns.iter().map(|column| ident(&column.name)));
+                Some(sql!("SELECT {listed} FROM {backing}"))
             }
         }
     }

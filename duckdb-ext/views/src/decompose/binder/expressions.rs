@@ -3,7 +3,7 @@
 
 use serde_json::Value as Json;
 
-use super::{Binder, Context};
+use super::{Binder, Context, GroupKeys};
 use crate::decompose::namespace::lookup;
 use crate::decompose::query::{Expr, Operator, Subquery, SubqueryKind};
 use crate::parse::error::{PlanError, PlanResult};
@@ -51,33 +51,40 @@ impl<'p> Binder<'p> {
             .iter()
             .filter_map(Json::as_str)
             .collect();
-        if context.parameters.iter().any(|name| {
-            names
-                .first()
-                .is_some_and(|first| first.eq_ignore_ascii_case(name))
-        }) {
+        let is_parameter = names.first().is_some_and(|first| {
+            context
+                .parameters
+                .iter()
+                .any(|name| first.eq_ignore_ascii_case(name))
+        });
+        if is_parameter {
             return Ok(Expr::Call {
                 operator: Operator::Other,
                 template: self.template(tree, &[])?,
                 arguments: Vec::new(),
             });
         }
+
         for (depth, scope) in self.scopes.iter().rev().enumerate() {
-            let alias = lookup(&scope.aliases, names[0]).filter(|_| names.len() == 1);
-            match (
-                scope.column(&names),
-                context.group_keys.filter(|_| depth == 0),
-            ) {
-                (Some(column), Some((keys, by_all))) if by_all || !keys.contains(&column) => {
-                    // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not.
+            let mut alias = lookup(&scope.aliases, names[0]);
+            if names.len() > 1 {
+                // A qualified name never refers to an alias.
+                alias = None;
+            }
+            if let Some(column) = scope.column(&names) {
+                if depth == 0
+                    && let Some(GroupKeys { keys, by_all }) = context.group_keys
+                    && (by_all || !keys.contains(&column))
+                {
+                    // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not. Refuse
+                    // it, because its meaning depends on the version.
                     if by_all && alias.is_none() && !keys.contains(&column) {
                         let reason = "after GROUP BY ALL, a column in HAVING has to be among the view's: select it too";
                         return Err(PlanError::not_incremental(reason, tree));
                     }
                     return Ok(alias.cloned().unwrap_or(column));
                 }
-                (Some(column), _) => return Ok(column),
-                (None, _) => {}
+                return Ok(column);
             }
             let is_computed = |value: &Expr| value.is(Operator::Aggregate) || value.is_window();
             match alias {
@@ -86,6 +93,7 @@ impl<'p> Binder<'p> {
                 None => {}
             }
         }
+
         if self.allows_clock && is_clock(tree) {
             return self.call(tree, context.clone());
         }
@@ -104,16 +112,14 @@ impl<'p> Binder<'p> {
             ("SCALAR", _) => (SubqueryKind::Scalar, Vec::new()),
             ("EXISTS", _) => (SubqueryKind::Exists, Vec::new()),
             ("ANY", Some((_, operator))) => {
-                let is_row =
-                    select.columns.len() > 1 && text(&tree["child"], "function_name") == "row";
-                (
-                    SubqueryKind::Any(operator),
-                    if is_row {
-                        arguments(&tree["child"])
-                    } else {
-                        vec![&tree["child"]]
-                    },
-                )
+                let child = &tree["child"];
+                let is_row = select.columns.len() > 1 && text(child, "function_name") == "row";
+                let operands = if is_row {
+                    arguments(child)
+                } else {
+                    vec![child]
+                };
+                (SubqueryKind::Any(operator), operands)
             }
             _ => {
                 return Err(PlanError::not_incremental(
@@ -134,26 +140,18 @@ impl<'p> Binder<'p> {
 
     fn call(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
         let operator = self.operator(tree);
-        context.group_keys = context
-            .group_keys
-            .filter(|_| operator != Operator::Aggregate);
+        if operator == Operator::Aggregate {
+            // The arguments of an aggregate read the input rows, and not the groups.
+            context.group_keys = None;
+        }
+
         // JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes them.
         let lambda_index = self
             .planner
             .functions
             .lambda_index(text(tree, "function_name"));
         let lambda = lambda_index.and_then(|index| arguments(tree).get(index).copied());
-        let mut children: Vec<&Json> = items(tree, "partitions").iter().collect();
-        let fields = tree
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(name, _)| *name != "partitions");
-        fields.for_each(|(_, field)| collect_expressions(field, &mut children));
-        // The omitted bounds of a slice are constants that have no text of their own.
-        children.retain(|child| {
-            text(tree, "type") != "ARRAY_SLICE" || text(child, "class") != "CONSTANT"
-        });
+        let children = subexpressions(tree);
         let mut bound = Vec::new();
         for child in &children {
             let is_lambda = lambda.is_some_and(|lambda| std::ptr::eq(lambda, *child))
@@ -164,19 +162,17 @@ impl<'p> Binder<'p> {
                 self.expression(child, &context)?
             });
         }
+
         let call = Expr::Call {
             operator,
             template: self.template(tree, &children)?,
             arguments: bound,
         };
-        if operator == Operator::Aggregate
-            && call
-                .columns()
-                .iter()
-                .map(|column| column.relation)
-                .max()
-                .is_some_and(|last| last < self.first_relation)
-        {
+        let is_outer_aggregate = operator == Operator::Aggregate && {
+            let last_relation = call.columns().iter().map(|column| column.relation).max();
+            last_relation.is_some_and(|last| last < self.first_relation)
+        };
+        if is_outer_aggregate {
             return Err(PlanError::not_incremental(
                 "an aggregate of outer columns alone is not incremental",
                 tree,
@@ -240,17 +236,41 @@ impl<'p> Binder<'p> {
     }
 }
 
-/// Collects the outermost expressions in a part of a tree. DuckDB 2.0 also gives types a class.
-fn collect_expressions<'t>(tree: &'t Json, found: &mut Vec<&'t Json>) {
+/// Returns the direct subexpressions of a call. The PARTITION BY keys of a window function come
+/// first, because `Operator::Window` records only their number.
+fn subexpressions(tree: &Json) -> Vec<&Json> {
+    let mut children: Vec<&Json> = items(tree, "partitions").iter().collect();
+    if let Some(fields) = tree.as_object() {
+        for (name, field) in fields {
+            if name != "partitions" {
+                collect_expressions(field, &mut children);
+            }
+        }
+    }
+    // The omitted bounds of a slice are constants that have no text of their own, so the constants
+    // of a slice stay in its template.
+    if text(tree, "type") == "ARRAY_SLICE" {
+        children.retain(|child| text(child, "class") != "CONSTANT");
+    }
+    children
+}
+
+/// Collects the outermost expressions in a part of a tree. An expression is an object with a class.
+/// DuckDB 2.0 also gives types a class, so those are skipped.
+fn collect_expressions<'t>(tree: &'t Json, expressions: &mut Vec<&'t Json>) {
     match (tree, text(tree, "class")) {
-        (Json::Array(items), _) => items
-            .iter()
-            .for_each(|item| collect_expressions(item, found)),
-        (Json::Object(fields), "") => fields
-            .values()
-            .for_each(|field| collect_expressions(field, found)),
+        (Json::Array(items), _) => {
+            for item in items {
+                collect_expressions(item, expressions);
+            }
+        }
+        (Json::Object(fields), "") => {
+            for field in fields.values() {
+                collect_expressions(field, expressions);
+            }
+        }
         (_, "" | "TYPE") => {}
-        _ => found.push(tree),
+        _ => expressions.push(tree),
     }
 }
 

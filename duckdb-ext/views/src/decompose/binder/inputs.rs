@@ -12,42 +12,43 @@ use crate::parse::tree::{arguments, has_collation, items, text};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
 impl<'p> Binder<'p> {
+    /// Binds a FROM item, and returns it with the names that it makes visible.
     pub(super) fn input(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
-        if ["sample", "at_clause"]
-            .iter()
-            .any(|field| !node[field].is_null())
-        {
+        if !node["sample"].is_null() || !node["at_clause"].is_null() {
             return Err(PlanError::not_incremental(
                 "a table with a sample or an AT clause is not incremental",
                 node,
             ));
         }
-        let (default_alias, id) = match text(node, "type") {
-            "EMPTY" => return Ok(Default::default()),
+        let default_alias = match text(node, "type") {
+            "EMPTY" => return Ok((Input::default(), Namespace::default())),
             "JOIN" => return self.join(node),
-            "TABLE_FUNCTION" => (
-                text(&node["function"], "function_name"),
-                self.new_relation(),
-            ),
-            _ => (text(node, "table_name"), self.new_relation()),
+            "TABLE_FUNCTION" => text(&node["function"], "function_name"),
+            _ => text(node, "table_name"),
         };
+
+        let id = self.new_relation();
         let (input, mut names) = match text(node, "type") {
             "BASE_TABLE" => self.table(node, id)?,
             "SUBQUERY" => self.subquery(&node["subquery"]["node"], id)?,
             "TABLE_FUNCTION" | "EXPRESSION_LIST" => {
                 let query = sql!("SELECT * {}", self.planner.parser.tables(node)?);
-                self.constant(node, query, id)
-                    .map_or_else(|| self.function(node, id), Ok)?
+                match self.constant(node, query, id) {
+                    Some(constant) => constant,
+                    None => self.function(node, id)?,
+                }
             }
             other => {
                 let reason = format!("{} is not incremental: read tables", other.to_lowercase());
                 return Err(PlanError::not_incremental(reason, node));
             }
         };
+
         rename(&mut names, items(node, "column_name_alias"));
-        let alias = Some(text(node, "alias"))
-            .filter(|alias| !alias.is_empty())
-            .unwrap_or(default_alias);
+        let alias = match text(node, "alias") {
+            "" => default_alias,
+            alias => alias,
+        };
         Ok((input, Namespace::of_table(alias, id, names)))
     }
 
@@ -60,63 +61,64 @@ impl<'p> Binder<'p> {
             .into_iter()
             .map(|value| self.expression(value, &Context::default()));
         let name = text(&node["function"], "function_name").to_string();
-        Ok((
-            Input::Function {
-                id,
-                name,
-                arguments: bound.collect::<PlanResult<_>>()?,
-                columns: columns.clone(),
-            },
-            columns,
-        ))
+        let input = Input::Function {
+            id,
+            name,
+            arguments: bound.collect::<PlanResult<_>>()?,
+            columns: columns.clone(),
+        };
+        Ok((input, columns))
     }
 
     fn subquery(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
-        self.query(node).map(|(select, names)| {
-            (
-                Input::Subquery {
-                    id,
-                    select: Box::new(select),
-                },
-                names,
-            )
-        })
+        let (select, names) = self.query(node)?;
+        let select = Box::new(select);
+        Ok((Input::Subquery { id, select }, names))
     }
 
     /// Returns `None` if `query`, the text of `node`, reads a table or an outer column, or has a
     /// collation, which a lake would not store.
     fn constant(&self, node: &Json, query: Sql, id: usize) -> Option<(Input, Vec<String>)> {
-        let columns = (tables_in(node).is_empty() && !has_collation(node))
-            .then(|| self.planner.describe(&query))?
-            .ok()?;
-        Some((
-            Input::Constant { id, query },
-            columns.into_iter().map(|column| column.name).collect(),
-        ))
+        if !tables_in(node).is_empty() || has_collation(node) {
+            return None;
+        }
+        let columns = self.planner.describe(&query).ok()?;
+        let names = columns.into_iter().map(|column| column.name).collect();
+        Some((Input::Constant { id, query }, names))
     }
 
     /// Binds the name of a WITH query, a table or a view.
     fn table(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
         let name = text(node, "table_name");
-        let is_it = |(entry, _): &(&Json, usize)| text(entry, "key").eq_ignore_ascii_case(name);
-        let Some(index) = self
-            .with_queries
-            .iter()
-            .rposition(is_it)
-            .filter(|_| text(node, "schema_name").is_empty())
-        else {
-            let relation = self.planner.relation(name);
-            let relation = relation.ok_or_else(|| {
-                PlanError::not_incremental(format!("{name} is no table of the mirror"), node)
-            })?;
-            return Ok((
-                Input::Table {
-                    id,
-                    name: relation.name,
-                },
-                relation.columns,
-            ));
+        // A WITH query hides a table of the same name, unless the name has a schema.
+        if text(node, "schema_name").is_empty()
+            && let Some(index) = self
+                .with_queries
+                .iter()
+                .rposition(|(entry, _)| text(entry, "key").eq_ignore_ascii_case(name))
+        {
+            return self.with_query(node, index, id);
+        }
+
+        let Some(relation) = self.planner.relation(name) else {
+            let reason = format!("{name} is no table of the mirror");
+            return Err(PlanError::not_incremental(reason, node));
         };
+        let input = Input::Table {
+            id,
+            name: relation.name,
+        };
+        Ok((input, relation.columns))
+    }
+
+    /// Binds `node` as a reference to the WITH query at `index` of `with_queries`.
+    fn with_query(
+        &mut self,
+        node: &'p Json,
+        index: usize,
+        id: usize,
+    ) -> PlanResult<(Input, Vec<String>)> {
+        let name = text(node, "table_name");
         let (entry, depth) = self.with_queries[index];
         let definition = &entry["value"];
         let aliases = items(&entry["value"], "aliases");
@@ -143,7 +145,9 @@ impl<'p> Binder<'p> {
                 .constant(body, query, id)
                 .ok_or_else(|| PlanError::not_incremental(reason, node));
         }
-        // A WITH query sees the names that were visible where it was defined.
+
+        // A WITH query sees only the names that were visible where it was defined, so hide the
+        // others while its body is bound.
         let later_queries = self.with_queries.split_off(index);
         let inner_scopes = self.scopes.split_off(depth);
         let (input, mut names) = self.subquery(body, id)?;
@@ -165,11 +169,14 @@ impl<'p> Binder<'p> {
         if !["REGULAR", "CROSS", "NATURAL"].contains(&style) {
             return Err(refusal(style));
         }
+
         let (left, left_names) = self.input(&node["left"])?;
-        // A subquery on the right may read the columns on the left.
+        // A subquery on the right may read the columns on the left, so put them in scope.
         self.scopes.push(left_names.clone());
-        let first = self.next_relation;
+        let first_right_relation = self.next_relation;
         let (right, right_names) = self.input(&node["right"])?;
+
+        // USING and NATURAL equate the columns of the same name, and merge each pair into one.
         let using: Vec<&str> = match style {
             "NATURAL" => left_names
                 .columns
@@ -201,6 +208,7 @@ impl<'p> Binder<'p> {
         *self.scope() = names.clone();
         on.extend(self.conditions(&node["condition"], &Context::default())?);
         self.scopes.pop();
+
         let join = |kind, left, right, on| Input::Join {
             kind,
             left: Box::new(left),
@@ -213,8 +221,9 @@ impl<'p> Binder<'p> {
             "RIGHT" => (join(JoinKind::Left, right, left, on), names),
             "FULL" | "OUTER" => (join(JoinKind::Full, left, right, on), names),
             "SEMI" | "ANTI" => {
+                // Bind these as a filter of the left side: `EXISTS` or `NOT EXISTS`.
                 let select = Select {
-                    relations: first..self.next_relation,
+                    relations: first_right_relation..self.next_relation,
                     input: right,
                     filter: on,
                     ..Select::default()

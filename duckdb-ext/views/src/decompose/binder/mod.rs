@@ -24,10 +24,19 @@ const MAX_RELATIONS: usize = 5_000;
 pub(crate) struct Context<'c> {
     /// The parameters of the enclosing lambdas.
     pub parameters: Vec<String>,
-    /// In HAVING, outside its aggregates: the group keys, and true after GROUP BY ALL.
-    pub group_keys: Option<(&'c [Expr], bool)>,
+    /// Present only in HAVING, outside its aggregates.
+    pub group_keys: Option<GroupKeys<'c>>,
 }
 
+/// The keys of the GROUP BY clause that a HAVING clause belongs to.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupKeys<'c> {
+    pub keys: &'c [Expr],
+    /// True if the clause is `GROUP BY ALL`.
+    pub by_all: bool,
+}
+
+/// Resolves the names of one query, and numbers its relations in the order of their appearance.
 pub(crate) struct Binder<'p> {
     planner: &'p Planner<'p>,
     /// True if a name such as `current_date` may stand for the current time.
@@ -45,15 +54,14 @@ pub(crate) struct Binder<'p> {
 
 impl<'p> Binder<'p> {
     pub(crate) fn new(planner: &'p Planner<'p>, allows_clock: bool) -> Binder<'p> {
-        let (scopes, with_queries, templates) = Default::default();
         Binder {
             planner,
             allows_clock,
-            scopes,
-            with_queries,
+            scopes: Vec::new(),
+            with_queries: Vec::new(),
             first_relation: 0,
             next_relation: 0,
-            templates,
+            templates: HashMap::new(),
         }
     }
 
@@ -74,7 +82,9 @@ impl<'p> Binder<'p> {
                 node,
             ));
         }
-        let visible = self.with_queries.len();
+
+        // Enter the query, and remember what to restore afterwards.
+        let outer_with_queries = self.with_queries.len();
         let first = self.next_relation;
         let outer_first = std::mem::replace(&mut self.first_relation, first);
         let depth = self.scopes.len();
@@ -83,6 +93,7 @@ impl<'p> Binder<'p> {
                 .iter()
                 .map(|entry| (entry, depth)),
         );
+
         let (mut select, names) = match text(node, "type") {
             "SELECT_NODE" => self.select(node)?,
             "SET_OPERATION_NODE" => self.set_operation(node)?,
@@ -95,12 +106,14 @@ impl<'p> Binder<'p> {
         };
         self.modifiers(node, &mut select, &names)?;
         if let Some(Grouping { id, keys, .. }) = select.grouping.clone() {
-            select
-                .results_mut()
-                .for_each(|result| refer_to_keys(result, id, &keys));
+            for result in select.results_mut() {
+                refer_to_keys(result, id, &keys);
+            }
         }
+
+        // Return to the enclosing query.
         self.scopes.truncate(depth);
-        self.with_queries.truncate(visible);
+        self.with_queries.truncate(outer_with_queries);
         select.relations = first..self.next_relation;
         self.first_relation = outer_first;
         Ok((select, names))
@@ -114,6 +127,7 @@ impl<'p> Binder<'p> {
                 node,
             ));
         }
+
         let (mut input, namespace) = self.input(&node["from_table"])?;
         self.scopes.push(namespace);
         let mut listed = Named::new();
@@ -121,11 +135,8 @@ impl<'p> Binder<'p> {
             listed.extend(self.item(item)?);
         }
         let (names, columns) = listed.into_iter().unzip();
-        let filter = [
-            input.take_conditions(),
-            self.conditions(&node["where_clause"], &Context::default())?,
-        ]
-        .concat();
+        let mut filter = input.take_conditions();
+        filter.extend(self.conditions(&node["where_clause"], &Context::default())?);
         let mut select = Select {
             input,
             filter,
@@ -133,13 +144,18 @@ impl<'p> Binder<'p> {
             ..Select::default()
         };
         select.qualify = self.conditions(&node["qualify"], &Context::default())?;
+
         let (keys, sets) = self.group_keys(node, &select.columns)?;
         let context = Context {
-            group_keys: Some((&keys, groups_by_all(node))),
+            group_keys: Some(GroupKeys {
+                keys: &keys,
+                by_all: groups_by_all(node),
+            }),
             ..Context::default()
         };
         select.having = self.conditions(&node["having"], &context)?;
         if !sets.is_empty() || !select.having.is_empty() {
+            // HAVING without GROUP BY makes one group of all rows.
             let sets = if sets.is_empty() {
                 vec![Vec::new()]
             } else {
@@ -173,31 +189,35 @@ impl<'p> Binder<'p> {
         Ok(vec![(name, value)])
     }
 
+    /// Expands `*` or `table.*`, and applies its EXCLUDE and REPLACE lists.
     fn star(&mut self, star: &'p Json) -> PlanResult<Named> {
-        let is_plain = ["qualified_exclude_list", "rename_list"]
-            .iter()
-            .all(|list| items(star, list).is_empty());
+        let is_plain = items(star, "qualified_exclude_list").is_empty()
+            && items(star, "rename_list").is_empty()
+            && star["columns"] != true;
         let columns = match text(star, "relation_name") {
             "" => Some(self.scope().columns.clone()),
             table => lookup(&self.scope().tables, table).cloned(),
         };
-        let mut columns = columns
-            .filter(|_| is_plain && star["columns"] != true)
-            .ok_or_else(|| {
-                PlanError::not_incremental(
+        let mut columns = match columns {
+            Some(columns) if is_plain => columns,
+            _ => {
+                return Err(PlanError::not_incremental(
                     "name the columns: * is incremental only with EXCLUDE and REPLACE",
                     star,
-                )
-            })?;
+                ));
+            }
+        };
+
         for excluded in items(star, "exclude_list").iter().filter_map(Json::as_str) {
             columns.retain(|(name, _)| !name.eq_ignore_ascii_case(excluded));
         }
         for replaced in items(star, "replace_list") {
-            let new = self.expression(&replaced["value"], &Context::default())?;
-            let matching = columns
-                .iter_mut()
-                .filter(|(name, _)| name.eq_ignore_ascii_case(text(replaced, "key")));
-            matching.for_each(|(_, value)| *value = new.clone());
+            let replacement = self.expression(&replaced["value"], &Context::default())?;
+            for (name, value) in &mut columns {
+                if name.eq_ignore_ascii_case(text(replaced, "key")) {
+                    *value = replacement.clone();
+                }
+            }
         }
         Ok(columns)
     }
@@ -235,6 +255,8 @@ impl<'p> Binder<'p> {
             let sets = vec![(0..keys.len()).collect()];
             return Ok((keys, sets));
         }
+
+        // `indexes` maps each expression of the clause to its position among the distinct keys.
         let mut keys = Vec::new();
         let mut indexes = Vec::new();
         for tree in items(node, "group_expressions") {
@@ -242,21 +264,21 @@ impl<'p> Binder<'p> {
                 Some(column) => column,
                 None => self.expression(tree, &Context::default())?,
             };
-            indexes.push(
-                keys.iter()
-                    .position(|known| *known == key)
-                    .unwrap_or_else(|| {
-                        keys.push(key);
-                        keys.len() - 1
-                    }),
-            );
+            if let Some(index) = keys.iter().position(|earlier| *earlier == key) {
+                indexes.push(index);
+            } else {
+                indexes.push(keys.len());
+                keys.push(key);
+            }
         }
-        // DuckDB keeps such keys apart, so that one of them can be NULL while the other is not.
+        // DuckDB keeps equal keys apart, so that one of them can be NULL while the other is not.
+        // They have been merged here, so refuse them if there are several grouping sets.
         if keys.len() < indexes.len() && items(node, "group_sets").len() > 1 {
             let reason = "grouping sets that name one key in two ways are not incremental: name it in one way";
             return Err(PlanError::not_incremental(reason, node));
         }
-        let set = |set: &Json| {
+
+        let key_indexes = |set: &Json| {
             let members = set
                 .as_array()
                 .into_iter()
@@ -266,7 +288,8 @@ impl<'p> Binder<'p> {
                 .filter_map(|member| indexes.get(member as usize).copied())
                 .collect()
         };
-        Ok((keys, items(node, "group_sets").iter().map(set).collect()))
+        let sets = items(node, "group_sets").iter().map(key_indexes).collect();
+        Ok((keys, sets))
     }
 
     /// Binds a set operation as a SELECT of all its columns, and leaves its namespace in `scopes`.
@@ -282,6 +305,7 @@ impl<'p> Binder<'p> {
                 ));
             }
         };
+
         let mut sides = Vec::new();
         flatten_union(node, &mut sides);
         let bound = sides
@@ -289,6 +313,8 @@ impl<'p> Binder<'p> {
             .map(|side| self.query(side))
             .collect::<PlanResult<Vec<_>>>()?;
         let (inputs, names): (Vec<Select>, Vec<Vec<String>>) = bound.into_iter().unzip();
+
+        // The first operand names the columns.
         let id = self.new_relation();
         let names = names.into_iter().next().unwrap_or_default();
         self.scopes.push(Namespace::of_table("", id, names.clone()));
@@ -301,14 +327,12 @@ impl<'p> Binder<'p> {
         let columns = (0..names.len())
             .map(|index| Expr::column(id, index))
             .collect();
-        Ok((
-            Select {
-                input,
-                columns,
-                ..Select::default()
-            },
-            names,
-        ))
+        let select = Select {
+            input,
+            columns,
+            ..Select::default()
+        };
+        Ok((select, names))
     }
 
     /// Binds DISTINCT, ORDER BY and LIMIT. An aggregate in any clause makes the query grouped.
@@ -350,6 +374,7 @@ impl<'p> Binder<'p> {
                 }
             }
         }
+
         if select.grouping.is_none()
             && !select
                 .find(&|value| value.is(Operator::Aggregate))
@@ -367,20 +392,19 @@ impl<'p> Binder<'p> {
     /// Binds an expression of ORDER BY or DISTINCT ON, where a position or an alias comes first.
     fn output(&mut self, tree: &'p Json, columns: &[Expr], names: &[String]) -> PlanResult<Expr> {
         let by_name = match items(tree, "column_names") {
-            [Json::String(name)] => lookup(&self.scope().aliases, name)
-                .or_else(|| {
-                    Some(
-                        &columns[names
-                            .iter()
-                            .position(|own| own.eq_ignore_ascii_case(name))?],
-                    )
-                })
-                .cloned(),
+            [Json::String(name)] => match lookup(&self.scope().aliases, name) {
+                Some(value) => Some(value.clone()),
+                None => names
+                    .iter()
+                    .position(|column_name| column_name.eq_ignore_ascii_case(name))
+                    .map(|index| columns[index].clone()),
+            },
             _ => None,
         };
-        by_position(tree, columns)
-            .or(by_name)
-            .map_or_else(|| self.expression(tree, &Context::default()), Ok)
+        match by_position(tree, columns).or(by_name) {
+            Some(column) => Ok(column),
+            None => self.expression(tree, &Context::default()),
+        }
     }
 
     fn sort_keys(
@@ -409,6 +433,8 @@ impl<'p> Binder<'p> {
             tree = &tree["child"];
             options = sql!(" COLLATE {}{options}", Sql::unchecked(collation));
         }
+
+        // DuckDB parses `ORDER BY ALL` as `ORDER BY COLUMNS(*)`.
         let is_all =
             text(tree, "class") == "STAR" && tree["columns"] == true && tree["expr"].is_null();
         let values = if is_all {
@@ -455,36 +481,47 @@ fn by_position(tree: &Json, columns: &[Expr]) -> Option<Expr> {
 /// Collects the operands of a set operation, and those of nested unions of the same kind.
 fn flatten_union<'n>(node: &'n Json, sides: &mut Vec<&'n Json>) {
     for side in operands(node) {
-        let is_same = [node, side]
-            .iter()
-            .all(|node| text(node, "setop_type") == "UNION")
+        let is_same_union = text(node, "setop_type") == "UNION"
+            && text(side, "setop_type") == "UNION"
             && side["setop_all"] == node["setop_all"];
-        if is_same
-            && items(side, "modifiers").is_empty()
-            && items(&side["cte_map"], "map").is_empty()
-        {
-            flatten_union(side, sides)
+        let has_clauses =
+            !items(side, "modifiers").is_empty() || !items(&side["cte_map"], "map").is_empty();
+        if is_same_union && !has_clauses {
+            flatten_union(side, sides);
         } else {
-            sides.push(side)
+            sides.push(side);
         }
     }
 }
 
 /// Replaces the group keys outside aggregates with columns of the relation `id`.
 fn refer_to_keys(value: &mut Expr, id: usize, keys: &[Expr]) {
-    let key = |value: &Expr| Some(Expr::column(id, keys.iter().position(|key| key == value)?));
-    if let Some(key) = key(value) {
-        *value = key;
-    } else if !value.is(Operator::Aggregate) {
-        let arguments = value
-            .arguments_mut()
-            .iter_mut()
-            .filter(|argument| !argument.is(Operator::Literal));
-        arguments.for_each(|argument| refer_to_keys(argument, id, keys));
-        if let Expr::Subquery(subquery) = value {
-            subquery
-                .select
-                .rewrite(&mut |inner| key(inner).filter(|_| !inner.columns().is_empty()));
+    let key_column = |value: &Expr| {
+        let index = keys.iter().position(|key| key == value)?;
+        Some(Expr::column(id, index))
+    };
+    if let Some(column) = key_column(value) {
+        *value = column;
+        return;
+    }
+    if value.is(Operator::Aggregate) {
+        return;
+    }
+
+    // Constants within an expression stay as they are, even if they equal a key.
+    for argument in value.arguments_mut() {
+        if !argument.is(Operator::Literal) {
+            refer_to_keys(argument, id, keys);
         }
+    }
+    if let Expr::Subquery(subquery) = value {
+        subquery.select.rewrite(&mut |inner| {
+            let column = key_column(inner)?;
+            if inner.columns().is_empty() {
+                None
+            } else {
+                Some(column)
+            }
+        });
     }
 }
