@@ -23,9 +23,12 @@ Exit codes:
   5 busy (try again), 130 interrupted";
 
 fn examples(lines: &[&str]) -> String {
-    lines.iter().fold("Examples:".to_owned(), |text, line| {
-        text + "\n  maniac " + line
-    })
+    let mut text = "Examples:".to_owned();
+    for line in lines {
+        text += "\n  maniac ";
+        text += line;
+    }
+    text
 }
 
 /// History, branches and backups for SQLite
@@ -498,16 +501,16 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 impl Policy {
     /// Returns the `on_conflict` argument of an SQL function, with the words whose flags are set.
     pub(crate) fn with(&self, flags: &[(bool, &str)]) -> String {
-        let text = self
-            .rules
-            .iter()
-            .fold(self.on_conflict.clone(), |text, (target, rule)| {
-                format!("{text}, {target}={rule}")
-            });
-        flags
-            .iter()
-            .filter(|(is_set, _)| *is_set)
-            .fold(text, |text, (_, word)| text + ", " + word)
+        let mut text = self.on_conflict.clone();
+        for (target, rule) in &self.rules {
+            text += &format!(", {target}={rule}");
+        }
+        for (is_set, word) in flags {
+            if *is_set {
+                text += &format!(", {word}");
+            }
+        }
+        text
     }
 }
 

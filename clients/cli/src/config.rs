@@ -8,6 +8,7 @@ use std::time::Duration;
 use maniac_base::{Kind, duration, size};
 use serde::Deserialize;
 
+use crate::args::JsonObject;
 use crate::context::options_text;
 use crate::context::{Context, Session, is_url, link_target, read_key};
 use crate::database::file_pattern::FilePattern;
@@ -73,7 +74,8 @@ impl Config {
         let invalid =
             |reason: String| Failure::new(Kind::Input, format!("{}: {reason}", path.display()));
         let mut config: Config = toml::from_str(text).map_err(|error| {
-            // The error's own text quotes the line, which may have a password.
+            // The error's own text quotes the line, which may have a password, so report only the
+            // line's number.
             let line = text
                 .bytes()
                 .take(error.span().unwrap_or_default().start)
@@ -81,10 +83,11 @@ impl Config {
                 .count();
             invalid(format!("line {}: {}", line + 1, error.message()))
         })?;
-        if !text
+
+        let has_services = text
             .parse::<toml::Table>()
-            .is_ok_and(|sections| sections.values().any(toml::Value::is_array))
-        {
+            .is_ok_and(|sections| sections.values().any(toml::Value::is_array));
+        if !has_services {
             return Err(invalid(
                 "there is nothing to serve: add a [[database]]".into(),
             ));
@@ -104,10 +107,8 @@ impl Config {
                 .map_err(|problem| format!("[[database]] number {number} {problem}"))?;
         }
         mirror::resolve(&mut self.mirror, directory, &self.database)?;
-        if let Some(VerifySettings {
-            directory: Some(relative),
-            ..
-        }) = &mut self.verify
+        if let Some(verify) = &mut self.verify
+            && let Some(relative) = &mut verify.directory
         {
             *relative = directory.join(&*relative);
         }
@@ -118,6 +119,12 @@ impl Config {
                 .validate()
                 .map_err(|error| format!("[dashboard]: {error}"))?;
         }
+        self.resolve_publishers(directory)
+    }
+
+    /// Resolves each `[[publish]]`. One whose source is a `[[database]]` takes that one's store,
+    /// and by default its key.
+    fn resolve_publishers(&mut self, directory: &Path) -> std::result::Result<(), String> {
         let mut labels = HashSet::new();
         for (number, publish) in (1..).zip(&mut self.publish) {
             publish
@@ -132,7 +139,7 @@ impl Config {
             if let Some(source) = self
                 .database
                 .iter()
-                .find(|its| its.file.iter().chain(&its.store).any(is_source))
+                .find(|service| service.file.iter().chain(&service.store).any(is_source))
             {
                 publish.args.keyfile = publish.args.keyfile.take().or(source.keyfile.clone());
                 if source.pattern.is_some() {
@@ -176,14 +183,18 @@ impl Config {
     pub(crate) fn check_keys(&self) -> Result {
         let of_databases = self.database.iter().map(|service| &service.keyfile);
         let of_mirrors = self.mirror.iter().map(|mirror| &mirror.keyfile);
-        let mut paths = of_databases
+        let paths = of_databases
             .chain(of_mirrors)
             .chain(self.publish.iter().map(|publish| &publish.args.keyfile))
             .flatten();
-        paths.try_for_each(|path| read_key(path).map(drop))
+        for path in paths {
+            read_key(path)?;
+        }
+        Ok(())
     }
 }
 
+/// Resolves and checks one `[[database]]`. `stores` has the locations of the earlier ones.
 fn resolve_database(
     service: &mut DatabaseSettings,
     directory: &Path,
@@ -196,6 +207,7 @@ fn resolve_database(
     {
         return Err("has an empty `keyfile`: name the file, or remove the setting".into());
     }
+
     if let Some(file) = &service.file {
         service.pattern = FilePattern::parse(directory, file)
             .map_err(|error| format!("has an invalid `file`: {error}"))?;
@@ -206,62 +218,64 @@ fn resolve_database(
     {
         *relative = link_target(directory.join(&*relative));
     }
-    for (_, pem) in service
-        .cluster
-        .iter_mut()
-        .flatten()
-        .filter(|(name, _)| name.starts_with("tls_"))
-    {
-        *pem = pem.as_str().map_or(pem.clone(), |relative| {
-            directory.join(relative).to_string_lossy().into()
-        });
+    if let Some(node) = &mut service.cluster {
+        resolve_node(node, directory)?;
     }
-    if let Some(node) = service
-        .cluster
-        .as_mut()
-        .filter(|node| node.contains_key("members") && !node.contains_key("name"))
-    {
+
+    check_database(service)?;
+    let store = service.directory().map_err(|failure| failure.message)?;
+    if !stores.insert(location(&store)) {
+        return Err("has the same store as an earlier one".into());
+    }
+    Ok(())
+}
+
+/// Resolves the TLS files of a node, and takes a missing name from the environment.
+fn resolve_node(node: &mut JsonObject, directory: &Path) -> std::result::Result<(), String> {
+    for (name, value) in node.iter_mut() {
+        if name.starts_with("tls_")
+            && let Some(relative) = value.as_str()
+        {
+            *value = directory.join(relative).to_string_lossy().into();
+        }
+    }
+    if node.contains_key("members") && !node.contains_key("name") {
         let name = std::env::var("MANIAC_NODE").map_err(
             |_| "needs this member's `name` in `cluster`, or in the variable MANIAC_NODE",
         )?;
         node.insert("name".into(), name.into());
     }
+    Ok(())
+}
+
+/// Checks that the settings of one `[[database]]` are complete and consistent.
+fn check_database(service: &DatabaseSettings) -> std::result::Result<(), &'static str> {
     let is_retention = |text: &str| text.parse::<u64>().is_ok() || duration::parse(text).is_some();
     let is_size = |text: &str| text.eq_ignore_ascii_case("default") || size::parse(text).is_ok();
-    let problem = match &*service {
-        DatabaseSettings {
-            file: None,
-            store: None,
-            ..
-        } => "needs `file`, a plain SQLite file, or `store`",
-        DatabaseSettings {
-            file: Some(_),
-            cluster: Some(_),
-            ..
-        } => "cannot both follow a `file` and belong to a `cluster`",
-        DatabaseSettings {
-            remote: None,
-            remote_options: Some(_),
-            ..
-        } => "has `remote_options`, but no `remote`",
-        DatabaseSettings {
-            remote: Some(url), ..
-        } if !is_url(url) => "needs a `remote` such as \"s3://bucket/prefix\"",
-        DatabaseSettings {
-            retention: Some(text),
-            ..
-        } if !is_retention(text.trim()) => "needs a `retention` such as \"30 days\"",
-        DatabaseSettings {
-            max_size: Some(text),
-            ..
-        } if !is_size(text.trim()) => "needs a `max_size` such as \"50 GB\"",
-        _ if !stores.insert(location(
-            &service.directory().map_err(|failure| failure.message)?,
-        )) =>
-        {
-            "has the same store as an earlier one"
-        }
-        _ => return Ok(()),
-    };
-    Err(problem.to_owned())
+
+    if service.file.is_none() && service.store.is_none() {
+        return Err("needs `file`, a plain SQLite file, or `store`");
+    }
+    if service.file.is_some() && service.cluster.is_some() {
+        return Err("cannot both follow a `file` and belong to a `cluster`");
+    }
+    if service.remote.is_none() && service.remote_options.is_some() {
+        return Err("has `remote_options`, but no `remote`");
+    }
+    if let Some(url) = &service.remote
+        && !is_url(url)
+    {
+        return Err("needs a `remote` such as \"s3://bucket/prefix\"");
+    }
+    if let Some(text) = &service.retention
+        && !is_retention(text.trim())
+    {
+        return Err("needs a `retention` such as \"30 days\"");
+    }
+    if let Some(text) = &service.max_size
+        && !is_size(text.trim())
+    {
+        return Err("needs a `max_size` such as \"50 GB\"");
+    }
+    Ok(())
 }

@@ -41,18 +41,19 @@ pub(crate) fn source_name(path: &Path) -> Result<SourceName<'_>> {
 
 /// Returns the file that a dangling link will name once it is created, and any other path
 /// unchanged.
-pub(crate) fn link_target(path: PathBuf) -> PathBuf {
+pub(crate) fn link_target(mut path: PathBuf) -> PathBuf {
+    // Links may form a cycle, so limit their number.
     const MAX_LINKS: usize = 40;
-    let next = |link: &PathBuf| {
-        Some(
-            link.with_file_name("")
-                .join(link.read_link().ok().filter(|_| !link.exists())?),
-        )
-    };
-    std::iter::successors(Some(path), next)
-        .take(MAX_LINKS)
-        .last()
-        .expect("the path itself")
+    for _ in 1..MAX_LINKS {
+        let Ok(target) = path.read_link() else {
+            break;
+        };
+        if path.exists() {
+            break;
+        }
+        path = path.with_file_name("").join(target);
+    }
+    path
 }
 
 pub(crate) fn utf8(path: &Path) -> Result<&str> {
@@ -114,25 +115,25 @@ impl Context {
 
     /// Returns the store that `path` names. A followed file names its store even after it is lost.
     pub(crate) fn locate(&self, path: &Path) -> Result<Database> {
-        let shown = path.display();
+        let name = path.display();
         match store_of(path)? {
             Some(store) => Ok(self.database(&store)),
             None if is_placeholder(path) => {
                 let message = format!(
-                    "{shown} is an empty file: make it a store with `maniac sql --create` or `maniac import`"
+                    "{name} is an empty file: make it a store with `maniac sql --create` or `maniac import`"
                 );
                 Err(Failure::new(Kind::NotFound, message))
             }
             None if path.is_file() => {
                 let message = format!(
-                    "{shown} has no store beside it: create one with `maniac follow {shown}`"
+                    "{name} has no store beside it: create one with `maniac follow {name}`"
                 );
                 Err(Failure::new(Kind::NotFound, message))
             }
             None if path.exists() || source_name(path)?.kind.is_remote() => Ok(self.database(path)),
             None => Err(Failure::new(
                 Kind::NotFound,
-                format!("there is no store or file {shown}"),
+                format!("there is no store or file {name}"),
             )),
         }
     }
@@ -192,11 +193,12 @@ impl Context {
         Selection { branch, at }: &Selection,
     ) -> Result<Session> {
         let database = self.locate_current(path)?;
-        Ok(Session::new(if at.is_some() || is_url(utf8(path)?) {
+        let branch = if at.is_some() || is_url(utf8(path)?) {
             database.read(branch.as_deref(), at.as_deref())?
         } else {
             database.branch(branch.as_deref().unwrap_or("main"))?
-        }))
+        };
+        Ok(Session::new(branch))
     }
 }
 
@@ -247,7 +249,8 @@ impl Session {
         Ok(self)
     }
 
-    /// The replica of a URL has neither level, so it keeps its own.
+    /// Sets the read level to `new` if it is `old`. The replica of a URL has neither level, so it
+    /// keeps its own.
     fn replace_read_level(&self, old: &str, new: &str) -> rusqlite::Result<()> {
         let level: String = self
             .connection
@@ -297,13 +300,16 @@ impl Session {
     ) -> Result<Session> {
         sqlite_maniac::load()?;
         let session = Session::ignoring_schema(Connection::open_in_memory()?).watched();
-        // SQLite attaches only a database that has the text encoding of the main one.
+
+        // SQLite attaches only a database that has the text encoding of the main one, so copy the
+        // encoding first.
         let source = Session::uninterruptible(database.read(branch.as_deref(), at.as_deref())?);
         session.connection.pragma_update(
             None,
             "encoding",
             source.value("PRAGMA encoding", [])?.as_str(),
         )?;
+
         let mut uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
         if !is_url(utf8(database.path())?) {
             uri += "&maniac_read=local";
@@ -319,31 +325,44 @@ impl Session {
         &self.connection
     }
 
-    /// Converts an error. SQLite's own message does not say why a file operation has failed.
+    /// Converts an error, and prefers a signal or the store's own reason to SQLite's message.
     pub(crate) fn explain(&self, error: rusqlite::Error) -> Failure {
+        let reason = self.store_failure(&error);
+        if let Err(interrupted) = signals::check() {
+            return interrupted;
+        }
+        reason.unwrap_or_else(|| error.into())
+    }
+
+    /// Asks the store why a file operation has failed, because SQLite's message does not say that.
+    /// Returns `None` for other errors.
+    fn store_failure(&self, error: &rusqlite::Error) -> Option<Failure> {
         use ErrorCode::{CannotOpen, DatabaseBusy, DiskFull, ReadOnly, SystemIoFailure};
         let is_of_store = matches!(
             error.sqlite_error_code(),
             Some(CannotOpen | DatabaseBusy | DiskFull | ReadOnly | SystemIoFailure)
         );
-        let reason = is_of_store.then(|| {
-            self.connection
-                .query_row("SELECT maniac_last_error()", [], |row| {
-                    row.get::<_, String>(0)
-                })
-        });
-        let reason = reason.and_then(|reason| match reason {
-            // SQLite reads the schema for any SELECT, so the reason is out of reach too.
-            Err(error) if error.sqlite_error_code() == Some(SystemIoFailure) => Some(Failure::new(
-                Kind::Unavailable,
-                format!("{error} in the schema. If this is a moved or copied node, start it, or run `maniac cluster recover`"),
-            )),
-            reason => Failure::from_label(&reason.ok()?),
-        });
-        signals::check()
-            .err()
-            .or(reason)
-            .unwrap_or_else(|| error.into())
+        if !is_of_store {
+            return None;
+        }
+
+        let last_error = self
+            .connection
+            .query_row("SELECT maniac_last_error()", [], |row| {
+                row.get::<_, String>(0)
+            });
+        match last_error {
+            Ok(label) => Failure::from_label(&label),
+            // SQLite reads the schema for any SELECT. If that fails, the reason is out of reach
+            // too, so name a likely cause.
+            Err(error) if error.sqlite_error_code() == Some(SystemIoFailure) => {
+                let message = format!(
+                    "{error} in the schema. If this is a moved or copied node, start it, or run `maniac cluster recover`"
+                );
+                Some(Failure::new(Kind::Unavailable, message))
+            }
+            Err(_) => None,
+        }
     }
 
     /// Returns the first value of a query.
@@ -356,10 +375,8 @@ impl Session {
 
     /// Returns the version that the connection sees.
     pub(crate) fn head(&self) -> Result<i64> {
-        Ok(self
-            .value("SELECT maniac_head()", [])?
-            .as_i64()
-            .unwrap_or(0))
+        let head = self.value("SELECT maniac_head()", [])?;
+        Ok(head.as_i64().unwrap_or(0))
     }
 
     /// Follows a file until the session ends. Returns the version that has its current content.
@@ -385,11 +402,11 @@ impl Session {
                 Err(failure) if failure.is(Kind::Busy) => {
                     // The error remains during a long retry, so only a new failure counts.
                     let before = std::mem::replace(&mut failures, self.value(FAILURES, [])?);
-                    failed_waits = if failures.is_null() {
-                        0
-                    } else {
-                        failed_waits + u32::from(failures != before)
-                    };
+                    if failures.is_null() {
+                        failed_waits = 0;
+                    } else if failures != before {
+                        failed_waits += 1;
+                    }
                     if failed_waits == MAX_FAILED_WAITS {
                         return Err(failure);
                     }
@@ -402,8 +419,9 @@ impl Session {
     /// Closes the connection, and removes its store if that has no version. The caller has just
     /// created the store, and reports why it stayed empty.
     pub(crate) fn discard_if_empty(self, directory: &Path) {
-        // After a signal, the statement may be interrupted.
-        let head = (0..10).find_map(|_| {
+        const MAX_ATTEMPTS: usize = 10;
+        // After a signal, the statement may be interrupted, so try it several times.
+        let head = (0..MAX_ATTEMPTS).find_map(|_| {
             self.connection
                 .query_row("SELECT maniac_head()", [], |row| row.get::<_, i64>(0))
                 .ok()
@@ -474,14 +492,17 @@ impl Session {
     pub(crate) fn run(&self, output: Output, mut statement: Statement<'_>) -> Result {
         signals::check()?;
         let columns = names(&statement);
-        let mut rows = statement
+        let rows = statement
             .query_map([], |row| Ok(values(row)))?
             .map(|row| row.map_err(|error| self.explain(error)));
-        if columns.is_empty() {
-            rows.try_for_each(|row| row.map(drop))
-        } else {
-            output.rows(&columns, rows)
+        if !columns.is_empty() {
+            return output.rows(&columns, rows);
         }
+        // There is nothing to print, but only stepping through the rows runs the statement.
+        for row in rows {
+            row?;
+        }
+        Ok(())
     }
 }
 
@@ -495,6 +516,7 @@ fn values(row: &Row<'_>) -> Vec<Value> {
         .collect()
 }
 
+/// Parses a text that contains JSON, and returns any other value unchanged.
 fn parsed(value: Value) -> Value {
     value
         .as_str()
@@ -524,14 +546,13 @@ pub(crate) fn options_text(options: Option<&JsonObject>) -> Option<String> {
 /// Returns the version that a session reads. Fails before the first transaction, because an empty
 /// file would pass for a copy of the database.
 pub(crate) fn committed_version(session: &Session, source: &str) -> Result<Value> {
-    let message = format!(
-        "{source} has no transaction up to this version. The first copy of a large file is version 2: \
-         choose a later version, or wait for the first backup to finish"
-    );
     let version = session.head()?;
     if version == 0 {
-        Err(Failure::new(Kind::NotFound, message))
-    } else {
-        Ok(version.into())
+        let message = format!(
+            "{source} has no transaction up to this version. The first copy of a large file is version 2: \
+             choose a later version, or wait for the first backup to finish"
+        );
+        return Err(Failure::new(Kind::NotFound, message));
     }
+    Ok(version.into())
 }

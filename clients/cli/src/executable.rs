@@ -3,6 +3,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 use maniac_disk::os::end_with_parent;
@@ -15,14 +16,17 @@ pub(crate) fn own_command() -> Command {
     command
 }
 
-/// An upgrade may have replaced the file. Without /proc, the name that has started it must do.
+/// Returns a path that starts this program. If an upgrade has replaced its file, that is
+/// `/proc/self/exe`, and without `/proc` the name under which it was started.
 pub(crate) fn own_program() -> OsString {
-    let found = env::current_exe()
-        .into_iter()
-        .chain(["/proc/self/exe".into()])
-        .find(|path| path.exists());
-    found
-        .map(OsString::from)
-        .or_else(|| env::args_os().next())
-        .unwrap_or_default()
+    if let Ok(path) = env::current_exe()
+        && path.exists()
+    {
+        return path.into();
+    }
+    let link = Path::new("/proc/self/exe");
+    if link.exists() {
+        return link.into();
+    }
+    env::args_os().next().unwrap_or_default()
 }

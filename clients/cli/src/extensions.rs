@@ -10,19 +10,37 @@ use sqlite_maniac::rusqlite::{self, Connection, LoadExtensionGuard, Statement, f
 use crate::context::Session;
 use crate::failure::{Failure, Result};
 
+/// Loads SQLite extensions into one connection.
 #[allow(unsafe_code)]
 pub(crate) fn load(db: &Connection, libraries: &[PathBuf]) -> Result {
-    libraries.iter().try_for_each(|library| {
+    for library in libraries {
+        let cannot_load = |reason: &str| {
+            Failure::new(
+                Kind::Input,
+                format!("cannot load {}: {reason}", library.display()),
+            )
+        };
         if cfg!(feature = "static") {
-            let reason = "this maniac is linked statically, and has no dynamic loader. Use the one in the tarball";
-            return Err(Failure::new(Kind::Input, format!("cannot load {}: {reason}", library.display())));
+            return Err(cannot_load(
+                "this maniac is linked statically, and has no dynamic loader. Use the one in the tarball",
+            ));
         }
-        // The dynamic loader does not look for a bare name in the working directory.
-        let path = if library.is_file() { std::path::absolute(library)? } else { library.clone() };
-        // SAFETY: the user has named the library, and no SQL of theirs runs while loading is allowed.
-        let loaded = unsafe { LoadExtensionGuard::new(db).and_then(|_guard| db.load_extension(path, None::<&str>)) };
-        loaded.map_err(|error| Failure::new(Kind::Input, format!("cannot load {}: {error}", library.display())))
-    })
+
+        // The dynamic loader does not look for a bare name in the working directory, so give it the
+        // absolute path of a file that is there.
+        let path = if library.is_file() {
+            std::path::absolute(library)?
+        } else {
+            library.clone()
+        };
+        // SAFETY: the user has named the library, and no SQL of theirs runs while loading is
+        // allowed.
+        let loaded = unsafe {
+            LoadExtensionGuard::new(db).and_then(|_guard| db.load_extension(path, None::<&str>))
+        };
+        loaded.map_err(|error| cannot_load(&error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Also loads the libraries into each later connection, such as the private ones of a preview.
@@ -52,11 +70,18 @@ pub(crate) fn load_everywhere(db: &Connection, libraries: &[PathBuf]) -> Result 
     Ok(())
 }
 
+/// Identifies the b-tree of a table or an index.
+#[derive(PartialEq)]
+struct Tree {
+    /// The number of the database in `PRAGMA database_list`.
+    database: i64,
+    root_page: i64,
+}
+
 /// An index whose entries this SQLite cannot compute. Its writer may keep them elsewhere, as libSQL
 /// does for vectors, and SQLite would still count the table's rows in it.
 struct ForeignIndex {
-    /// The number of the database, and the root page.
-    tree: (i64, i64),
+    tree: Tree,
     name: String,
     reason: String,
 }
@@ -73,12 +98,17 @@ impl IndexGuard {
         let db = session.connection();
         let sql = statement.expanded_sql().unwrap_or_default();
         let starts_with = |word: &str| first_word(&sql).eq_ignore_ascii_case(word);
-        self.is_clear &= !starts_with("attach");
-        // Preparing a pragma again could execute it.
+        if starts_with("attach") {
+            // The attached database may have such an index.
+            self.is_clear = false;
+        }
+        // Preparing a pragma again could execute it, so it is not checked.
         if self.is_clear || ["attach", "explain", "pragma"].into_iter().any(starts_with) {
             return Ok(());
         }
-        // A statement that has compiled although the schema is unreadable uses no table.
+
+        // A statement that has compiled although the schema is unreadable uses no table, and is
+        // safe.
         let indexes = match foreign_indexes(db) {
             Err(error)
                 if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseCorrupt) =>
@@ -91,10 +121,21 @@ impl IndexGuard {
         if self.is_clear {
             return Ok(());
         }
+
+        // Look for an instruction of the statement's program that opens one of the indexes.
         let mut program = db.prepare(&format!("EXPLAIN {}", skip_comments(&sql)))?;
-        for step in program.query_map([], |row| {
-            Ok((row.get::<_, String>(1)?, (row.get(4)?, row.get(3)?)))
-        })? {
+        let instructions = program.query_map([], |row| {
+            const OPCODE: usize = 1;
+            const P2: usize = 3;
+            const P3: usize = 4;
+            let opcode: String = row.get(OPCODE)?;
+            let tree = Tree {
+                database: row.get(P3)?,
+                root_page: row.get(P2)?,
+            };
+            Ok((opcode, tree))
+        })?;
+        for step in instructions {
             let (opcode, tree) = step?;
             if matches!(opcode.as_str(), "OpenRead" | "ReopenIdx")
                 && let Some(ForeignIndex { name, reason, .. }) =
@@ -131,6 +172,7 @@ fn first_word(sql: &str) -> &str {
         .unwrap_or_default()
 }
 
+/// Finds the indexes for which this SQLite cannot compile a REINDEX.
 fn foreign_indexes(db: &Connection) -> rusqlite::Result<Vec<ForeignIndex>> {
     let pairs = |sql: &str| -> rusqlite::Result<Vec<(i64, String)>> {
         let quoted = |name: String| format!("\"{}\"", name.replace('"', "\"\""));
@@ -138,19 +180,21 @@ fn foreign_indexes(db: &Connection) -> rusqlite::Result<Vec<ForeignIndex>> {
             .query_map([], |row| Ok((row.get(0)?, quoted(row.get(1)?))))?
             .collect()
     };
-    let mut found = Vec::new();
-    for (number, schema) in pairs("PRAGMA database_list")? {
-        for (root, name) in pairs(&format!(
-            "SELECT rootpage, name FROM {schema}.sqlite_schema WHERE type = 'index'"
-        ))? {
+    let mut indexes = Vec::new();
+    for (database, schema) in pairs("PRAGMA database_list")? {
+        let sql = format!("SELECT rootpage, name FROM {schema}.sqlite_schema WHERE type = 'index'");
+        for (root_page, name) in pairs(&sql)? {
             if let Err(error) = db.prepare(&format!("REINDEX {schema}.{name}")) {
-                found.push(ForeignIndex {
-                    tree: (number, root),
+                indexes.push(ForeignIndex {
+                    tree: Tree {
+                        database,
+                        root_page,
+                    },
                     name,
                     reason: Failure::from(error).message,
                 });
             }
         }
     }
-    Ok(found)
+    Ok(indexes)
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sqlite_maniac::rusqlite::{self, ErrorCode};
 
+/// The exit code after an interrupt, as shells report it for SIGINT.
 pub(crate) const INTERRUPTED: u8 = 130;
 
 /// A kind of `docs/reference/errors.md`, or one of the command's own.
@@ -37,7 +38,7 @@ impl FailureKind {
 
     pub fn exit_code(self) -> u8 {
         match self {
-            // The reader, such as `head`, has all that it wants.
+            // The reader, such as `head`, has all that it wants, so this is no failure.
             Self::BrokenPipe => 0,
             Self::Usage => 2,
             Self::Conflict | Self::Problem => 3,
@@ -100,13 +101,13 @@ impl Failure {
 
     /// Prints the failure, and returns the exit code.
     pub fn report(&self, json: bool) -> ExitCode {
-        match json {
-            _ if self.kind == FailureKind::BrokenPipe => {}
-            true => eprintln!(
-                "{}",
-                json!({"error": {"kind": self.kind.name(), "message": self.message}})
-            ),
-            false => eprintln!("maniac: {self}"),
+        if self.kind != FailureKind::BrokenPipe {
+            if json {
+                let error = json!({"error": {"kind": self.kind.name(), "message": self.message}});
+                eprintln!("{error}");
+            } else {
+                eprintln!("maniac: {self}");
+            }
         }
         ExitCode::from(self.kind.exit_code())
     }
@@ -127,7 +128,7 @@ impl From<rusqlite::Error> for Failure {
             _ => FailureKind::Sql,
         };
         let message = match error {
-            // Its own text would repeat the whole script.
+            // Its own text would repeat the whole script, so take only SQLite's message.
             rusqlite::Error::SqlInputError { msg, .. } => msg,
             error => error.to_string(),
         };

@@ -19,6 +19,7 @@ use crate::database::lease::LeaseAction;
 use crate::failure::{Failure, Result};
 use crate::signals;
 
+/// A caller that waits for a reply checks its stop at this interval.
 const STOP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The link to `maniac run`, if this process is its worker.
@@ -87,38 +88,41 @@ impl Link {
             callers: Some(HashMap::new()).into(),
             next_id: 0.into(),
         });
-        let result = link.clone();
+        let receiver = link.clone();
         threads::spawn("maniac-link", move || {
-            for message in input
+            let messages = input
                 .lines()
-                .map_while(|line| serde_json::from_str(&line.ok()?).ok())
-            {
+                .map_while(|line| serde_json::from_str(&line.ok()?).ok());
+            for message in messages {
                 match message {
                     Message::Call(id, call) => {
-                        let replier = link.clone();
+                        let replier = receiver.clone();
                         let answer = answer.clone();
                         if let Err(error) =
                             threads::spawn("maniac-call", move || replier.reply(id, answer(call)))
                         {
-                            link.reply(id, Err(error.into()));
+                            receiver.reply(id, Err(error.into()));
                         }
                     }
-                    Message::Reply(id, reply) => {
-                        if let Some(caller) = link
-                            .callers()
-                            .as_mut()
-                            .and_then(|callers| callers.remove(&id))
-                        {
-                            // This fails if the caller has stopped waiting.
-                            let _ = caller.send(reply);
-                        }
-                    }
+                    Message::Reply(id, reply) => receiver.deliver(id, reply),
                 }
             }
-            *link.callers() = None;
+            // Dropping the senders makes all waiting calls fail.
+            *receiver.callers() = None;
             on_close();
         })?;
-        Ok(result)
+        Ok(link)
+    }
+
+    /// Passes a reply to the thread that has made the call.
+    fn deliver(&self, id: u64, reply: Result<Value>) {
+        let mut callers = self.callers();
+        if let Some(callers) = callers.as_mut()
+            && let Some(caller) = callers.remove(&id)
+        {
+            // This fails if the caller has stopped waiting, and the reply is then not needed.
+            let _ = caller.send(reply);
+        }
     }
 
     /// Waits for the reply, the timeout or this thread's stop. A failed call may still take effect.
@@ -150,10 +154,8 @@ impl Link {
 
     /// Makes a call, and ignores its reply.
     pub(crate) fn notify(&self, call: impl Serialize) {
-        self.send(&Message::Call(
-            self.next_id.fetch_add(1, Ordering::Relaxed),
-            call,
-        ));
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.send(&Message::Call(id, call));
     }
 
     fn reply(&self, id: u64, reply: Result<Value>) {

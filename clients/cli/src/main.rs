@@ -1,4 +1,10 @@
 //! The `maniac` command. Each subcommand calls the SQL functions of the SQLite extension.
+//!
+//! Start from [`args`], which defines the command line, and from [`context`], which opens a store
+//! and runs statements on it. The subcommands that run once are in [`commands`]. The services are
+//! in [`serve`], [`mod@run`] and [`publish`], and [`mirror`] runs DuckDB as a child process.
+//!
+//! Storage, merges and replication are left to the extension and the crates behind it.
 
 mod args;
 mod commands;
@@ -55,14 +61,18 @@ fn main() -> ExitCode {
         keyfile,
     };
     load_without_default_log();
-    match signals::install().and_then(|()| run(&context, command)) {
+    if let Err(failure) = signals::install() {
+        return failure.report(json);
+    }
+    match run(&context, command) {
         Ok(code) => code,
         Err(failure) => failure.report(json),
     }
 }
 
-/// The command reports errors itself, so the extension's default log would repeat them, and would
-/// break the output of `--json`. Child processes keep their default.
+/// Loads the extension with its log turned off, unless the user has configured one. The command
+/// reports errors itself, so the default log would repeat them, and would break the output of
+/// `--json`. Child processes keep their default.
 #[allow(
     unsafe_code,
     clippy::disallowed_methods,

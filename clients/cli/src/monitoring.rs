@@ -177,9 +177,9 @@ impl ServedStore {
         *self.lock_failure() = None;
     }
 
-    fn failure_of(&self, wanted: ServedPart) -> Option<maniac_monitor::Failure> {
+    fn failure_of(&self, part: ServedPart) -> Option<maniac_monitor::Failure> {
         match &*self.lock_failure() {
-            Some((part, failure)) if *part == wanted => Some(failure.clone().into()),
+            Some((failed_part, failure)) if *failed_part == part => Some(failure.clone().into()),
             _ => None,
         }
     }
@@ -203,9 +203,8 @@ impl StoreReader for RequestReader {
     fn rows(&self, query: &Query<'_>) -> Rows {
         let database = &self.store.database;
         let open = || {
-            Ok(Session::uninterruptible(
-                database.read(None, None).map_err(Failure::from)?,
-            ))
+            let branch = database.read(None, None).map_err(Failure::from)?;
+            Ok(Session::uninterruptible(branch))
         };
         let session = self
             .session
@@ -267,6 +266,7 @@ impl Observers {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = observers;
     }
 
+    /// Reads from each observer, without holding the lock meanwhile.
     fn collect<T>(&self, read: fn(&dyn Observer) -> Vec<T>) -> Vec<T> {
         let observers = self
             .0

@@ -15,7 +15,8 @@ use signal_hook::iterator::{Handle, Signals};
 use crate::failure::{Failure, INTERRUPTED, Result};
 use crate::stop::{self, Stop};
 
-/// Earlier signals repeat the first one, as when `timeout` signals a process and then its group.
+/// A signal within this time after the first counts as the same one. `timeout`, for example,
+/// signals a process and then its group.
 const REPEAT_DELAY: Duration = Duration::from_millis(500);
 
 type Handler = Arc<dyn Fn(i32) + Send + Sync>;
@@ -23,6 +24,7 @@ type Handler = Arc<dyn Fn(i32) + Send + Sync>;
 static RECEIVER: OnceLock<Handle> = OnceLock::new();
 static HANDLERS: Mutex<BTreeMap<i32, Handler>> = Mutex::new(BTreeMap::new());
 
+/// Starts the threads that receive signals and interrupt statements.
 pub(crate) fn install() -> Result {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     RECEIVER.get_or_init(|| signals.handle());
@@ -34,7 +36,10 @@ pub(crate) fn install() -> Result {
                 .unwrap_or_else(PoisonError::into_inner)
                 .get(&number)
                 .cloned();
-            handler.map_or_else(stop_process, |handler| handler(number));
+            match handler {
+                Some(handler) => handler(number),
+                None => stop_process(),
+            }
         }
     })?;
     Ok(())
@@ -43,7 +48,9 @@ pub(crate) fn install() -> Result {
 #[allow(clippy::disallowed_methods, reason = "the command owns its process")]
 fn stop_process() {
     static FIRST_SIGNAL: OnceLock<Instant> = OnceLock::new();
-    if FIRST_SIGNAL.get_or_init(Instant::now).elapsed() > REPEAT_DELAY || !stop::has_watched() {
+    let is_second_signal = FIRST_SIGNAL.get_or_init(Instant::now).elapsed() > REPEAT_DELAY;
+    // Before any connection was opened, there is nothing to close in order.
+    if is_second_signal || !stop::has_watched() {
         std::process::exit(INTERRUPTED.into());
     }
     Stop::current().request();

@@ -68,11 +68,13 @@ impl Stop {
             timer.request();
         })?;
         let result = stop.enter(work);
+        // This ends the timer's thread.
         stop.request();
         Ok(result)
     }
 
     pub(crate) fn request(&self) {
+        // Hold the mutex, so that no thread misses the notification between its check and its wait.
         let _connections = connections();
         self.is_requested.store(true, Ordering::Release);
         REQUESTED.notify_all();

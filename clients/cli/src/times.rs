@@ -58,7 +58,7 @@ pub(crate) fn zoned_version(text: &str) -> std::result::Result<String, String> {
     let Some(Time::WithoutZone(time)) = Time::parse(text) else {
         return Ok(text.to_owned());
     };
-    // The name of a zone in brackets is parsed, and would then be ignored.
+    // The name of a zone in brackets is parsed, and would then be ignored, so refuse it.
     if text.contains('[') {
         return Err("a zone's name is not supported: write its offset, such as +02:00".to_owned());
     }
@@ -105,10 +105,11 @@ pub(crate) fn check_unless_branch(session: &Session, text: &str) -> Result {
 
 /// Returns true if a branch has this name, which takes precedence over a time.
 pub(crate) fn is_branch(session: &Session, text: &str) -> Result<bool> {
-    Ok(session.value(
+    let count = session.value(
         "SELECT count(*) FROM maniac_branches WHERE name = ?",
         [text],
-    )? == 1)
+    )?;
+    Ok(count == 1)
 }
 
 /// Returns the offset of this machine's zone at a local time. SQLite asks the C library for it.
@@ -125,13 +126,12 @@ fn local_offset(time: DateTime) -> std::result::Result<Offset, String> {
 
 /// Logs the version of a store that a selection means, if it is a time.
 pub(crate) fn report_selection(context: &Context, store: &Path, selection: &Selection) {
-    let Some(at) = selection
-        .at
-        .as_deref()
-        .filter(|at| Time::parse(at).is_some())
-    else {
+    let Some(at) = selection.at.as_deref() else {
         return;
     };
+    if Time::parse(at).is_none() {
+        return;
+    }
     // If the version cannot be opened, the command itself reports why.
     if let Ok(database) = context.locate(store)
         && let Ok(branch) = database.read(selection.branch.as_deref(), Some(at))
@@ -158,7 +158,8 @@ pub(crate) fn report_restore(
     version: i64,
 ) {
     if Time::parse(at).is_some() {
-        // A store can be restored without its key, but not read.
+        // A store can be restored without its key, but not read. The message then lacks the time of
+        // the commit.
         let session = context.read_store(store).ok();
         report(context, source, at, version, session.as_ref());
     }

@@ -9,9 +9,10 @@ use std::io::{Write, stdout};
 use crate::args::Policy;
 use crate::context::Session;
 use crate::failure::Result;
-use crate::output::conflicts::Conflicts;
+use crate::output::conflicts::{ConflictState, Conflicts};
 use crate::output::terminal::{Style, Terminal, width_of};
 
+/// The search for rules ends after this many previews.
 const MAX_PREVIEWS: usize = 8;
 
 /// The first word of each advised rule, and what it assumes.
@@ -124,8 +125,7 @@ pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Previe
         Style::Plain,
         "- Make the conflicting rows agree on one side, and try again.",
     )?;
-    let rules = added_rules(given, &attempt.policy).map(|(option, _)| option + " ");
-    let rules = String::from_iter(rules);
+    let rules = added_options(given, &attempt.policy);
     for on_conflict in ["ours", "theirs"] {
         let choice = Attempt::run(session, attempt.policy_with(on_conflict), preview)?;
         if choice.succeeds {
@@ -162,14 +162,13 @@ pub(crate) fn print_for_undo(session: &Session, given: &Policy, preview: Preview
     });
     remaining.print(
         Some("No options were found that resolve the conflicts. These would remain:"),
-        false,
+        ConflictState::Unresolved,
     )?;
     let choice = Attempt::run(session, overwriting, preview)?;
     if choice.succeeds {
-        let rules = added_rules(given, &choice.policy).map(|(option, _)| option + " ");
         print_paragraph(&format!(
             "{}--on-conflict theirs succeeds, but discards {} later changes. Read its preview first.",
-            String::from_iter(rules),
+            added_options(given, &choice.policy),
             choice.conflicts.count("replaced")
         ))?;
     }
@@ -183,33 +182,52 @@ fn print_paragraph(text: &str) -> Result {
     terminal.flush()
 }
 
-/// Returns the option and the meaning of each rule that `found` has beyond the given ones.
-fn added_rules(given: &Policy, found: &Policy) -> impl Iterator<Item = (String, &'static str)> {
-    found.rules[given.rules.len()..]
+/// An option that we advise the user to add.
+struct AdvisedOption {
+    /// The option as it is typed in a shell.
+    text: String,
+    /// What the option does or assumes.
+    meaning: &'static str,
+}
+
+/// Returns an option for each rule that `advised` has beyond the given ones.
+fn added_rules(given: &Policy, advised: &Policy) -> Vec<AdvisedOption> {
+    advised.rules[given.rules.len()..]
         .iter()
         .map(|(target, rule)| {
-            let option = format!("--rule {}", quote(&format!("{target}={rule}")));
             let meaning = MEANINGS.iter().find(|(word, _)| rule.starts_with(word));
-            (option, meaning.map_or("", |(_, meaning)| meaning))
+            AdvisedOption {
+                text: format!("--rule {}", quote(&format!("{target}={rule}"))),
+                meaning: meaning.map_or("", |(_, meaning)| meaning),
+            }
         })
+        .collect()
+}
+
+/// Returns the options of [`added_rules`] as one text, with a space after each.
+fn added_options(given: &Policy, advised: &Policy) -> String {
+    added_rules(given, advised)
+        .into_iter()
+        .map(|option| option.text + " ")
+        .collect()
 }
 
 /// Prints what the added options mean and lose, and then the running command with them.
 fn print_command(given: &Policy, working: &Attempt) -> Result {
-    let mut added = Vec::from_iter(added_rules(given, &working.policy));
-    added.sort_by_key(|(_, meaning)| *meaning);
+    let mut added = added_rules(given, &working.policy);
+    added.sort_by_key(|option| option.meaning);
     if working.policy.on_conflict != given.on_conflict {
-        added.push((
-            format!("--on-conflict {}", working.policy.on_conflict),
-            "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum.",
-        ));
+        added.push(AdvisedOption {
+text: format!("--on-conflict {}", working.policy.on_conflict),
+meaning: "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum.",
+});
     }
 
     let mut terminal = Terminal::new();
     terminal.line(0, [])?;
-    for group in added.chunk_by(|one, next| one.1 == next.1) {
-        let options = Vec::from_iter(group.iter().map(|(option, _)| &**option)).join(" ");
-        terminal.paragraph(4, Style::Plain, &format!("{options} {}", group[0].1))?;
+    for group in added.chunk_by(|one, next| one.meaning == next.meaning) {
+        let options = Vec::from_iter(group.iter().map(|option| option.text.as_str())).join(" ");
+        terminal.paragraph(4, Style::Plain, &format!("{options} {}", group[0].meaning))?;
     }
     terminal.flush()?;
     working
@@ -218,27 +236,27 @@ fn print_command(given: &Policy, working: &Attempt) -> Result {
     terminal.paragraph(0, Style::Plain, "If that is right, run:")?;
     terminal.flush()?;
 
+    // Print the command, and break its lines with backslashes so that it can be pasted.
     let arguments = std::env::args_os()
         .skip(1)
         .map(|word| quote(&word.to_string_lossy()));
     let mut line = "  maniac".to_owned();
-    for word in arguments.chain(added.into_iter().map(|(option, _)| option)) {
+    for word in arguments.chain(added.into_iter().map(|option| option.text)) {
+        // Leave three columns: a space before the word, and a space and a backslash after it.
         if width_of(&line) + width_of(&word) + 3 > terminal.width {
             writeln!(stdout(), "{line} \\")?;
             line = "   ".into();
         }
         line = format!("{line} {word}");
     }
-    Ok(writeln!(stdout(), "{line}")?)
+    writeln!(stdout(), "{line}")?;
+    Ok(())
 }
 
 /// Quotes a word for a POSIX shell.
 fn quote(word: &str) -> String {
-    if !word.is_empty()
-        && word
-            .chars()
-            .all(|letter| letter.is_alphanumeric() || "-_./=:+,@".contains(letter))
-    {
+    let is_safe = |letter: char| letter.is_alphanumeric() || "-_./=:+,@".contains(letter);
+    if !word.is_empty() && word.chars().all(is_safe) {
         word.to_owned()
     } else if word.contains(['"', '$', '`', '\\', '!']) {
         format!("'{}'", word.replace('\'', r"'\''"))

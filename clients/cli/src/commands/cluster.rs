@@ -10,7 +10,7 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::serve;
 
 pub(crate) fn run(context: &Context, command: Cluster) -> Result {
-    let change = |Member { store, node }: &Member, sql: &str, verb: &str| {
+    let change_member = |Member { store, node }: &Member, sql: &str, verb: &str| {
         let id = context
             .open_as_it_is(store, &Selection::default())?
             .value(sql, [node])?;
@@ -32,14 +32,14 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result {
             }
             session.print(context.output, "SELECT * FROM maniac_cluster", [])
         }
-        Cluster::Create(node) => serve::run(
-            context,
-            Config::of(DatabaseSettings {
+        Cluster::Create(node) => {
+            let settings = DatabaseSettings {
                 creates_cluster: true,
-                ..service(node, None)
-            }),
-        ),
-        Cluster::Start { node, join } => serve::run(context, Config::of(service(node, join))),
+                ..node_settings(node, None)
+            };
+            serve::run(context, Config::of(settings))
+        }
+        Cluster::Start { node, join } => serve::run(context, Config::of(node_settings(node, join))),
         Cluster::Add {
             store,
             id,
@@ -59,12 +59,12 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result {
                 .done(&format!("Node {id} was added."), &json!({"node": id}))
         }
         Cluster::Remove(member) => {
-            change(&member, "SELECT maniac_cluster_remove(?)", "was removed")
+            change_member(&member, "SELECT maniac_cluster_remove(?)", "was removed")
         }
         Cluster::Promote(member) => {
-            change(&member, "SELECT maniac_cluster_promote(?)", "is a voter")
+            change_member(&member, "SELECT maniac_cluster_promote(?)", "is a voter")
         }
-        Cluster::TransferLeader(member) => change(
+        Cluster::TransferLeader(member) => change_member(
             &member,
             "SELECT maniac_cluster_transfer_leader(?)",
             "is the leader",
@@ -72,7 +72,7 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result {
         Cluster::Recover { store, target } => {
             let database = context.locate(&store)?;
             let session = Session::without_store(context)?;
-            // Only this call reports why a store cannot be opened.
+            // Only this call reports why a store cannot be opened, so make it before the recovery.
             let _open = database.branch("main")?;
             let version = session.value(
                 "SELECT maniac_cluster_recover(?, ?)",
@@ -86,21 +86,20 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result {
     }
 }
 
-fn service(
-    Node {
+/// Returns the settings of a service that runs only this node.
+fn node_settings(node: Node, join: Option<String>) -> DatabaseSettings {
+    let Node {
         store,
         id,
         listen,
         options,
-    }: Node,
-    join: Option<String>,
-) -> DatabaseSettings {
+    } = node;
     let mut settings = options.unwrap_or_default();
-    settings.extend([
-        ("id".to_owned(), id.into()),
-        ("listen".to_owned(), listen.into()),
-    ]);
-    settings.extend(join.map(|address| ("join".to_owned(), address.into())));
+    settings.insert("id".to_owned(), id.into());
+    settings.insert("listen".to_owned(), listen.into());
+    if let Some(address) = join {
+        settings.insert("join".to_owned(), address.into());
+    }
     DatabaseSettings {
         store: Some(store),
         cluster: Some(settings),

@@ -13,22 +13,20 @@ use crate::output::text;
 use crate::times;
 
 pub(crate) fn diff(context: &Context, args: &Diff) -> Result {
-    let session = context.open(
-        &args.store,
-        &Selection {
-            branch: args.options.branch.clone(),
-            at: None,
-        },
-    )?;
-    let range = match &args.to {
+    let selection = Selection {
+        branch: args.options.branch.clone(),
+        at: None,
+    };
+    let session = context.open(&args.store, &selection)?;
+    let (from, to) = match &args.to {
         Some(to) => (&*args.from, &**to),
         // `maniac_diff` itself resolves A...B.
         None if args.from.contains("...") => (&*args.from, ""),
         None => args.from.split_once("..").unwrap_or((&args.from, "")),
     };
-    times::check_unless_branch(&session, range.0)?;
-    times::check_unless_branch(&session, range.1)?;
-    print(context, &session, range, &args.options)
+    times::check_unless_branch(&session, from)?;
+    times::check_unless_branch(&session, to)?;
+    print(context, &session, from, to, &args.options)
 }
 
 pub(crate) fn show(context: &Context, args: &Show) -> Result {
@@ -37,6 +35,7 @@ pub(crate) fn show(context: &Context, args: &Show) -> Result {
         at: Some(args.version.clone()),
     };
     let session = context.open(&args.store, &selection)?;
+    // A tag or a time has been resolved by opening the session, whose head is then that version.
     let version = args.version.parse().unwrap_or(session.head()?);
     let Some(entry) = log::entry(&session, version)? else {
         let message = format!(
@@ -50,10 +49,12 @@ pub(crate) fn show(context: &Context, args: &Show) -> Result {
         terminal.line(0, [])?;
         terminal.flush()?;
     }
+    let previous = (version - 1).to_string();
     print(
         context,
         &session,
-        (&(version - 1).to_string(), &version.to_string()),
+        &previous,
+        &version.to_string(),
         &args.options,
     )
 }
@@ -62,28 +63,30 @@ pub(crate) fn show(context: &Context, args: &Show) -> Result {
 fn print(
     context: &Context,
     session: &Session,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
     options: &DiffOptions,
 ) -> Result {
     const SCRIPT: &str = "SELECT sql FROM maniac_diff_sql(?, ?, ?)";
     // A shadow table that is asked for by name is printed like any other.
     const ROWS: &str = "SELECT table_name, op, key, old, new, iif(?3 IS NULL, shadow_of, NULL) \
                         FROM maniac_diff(?1, ?2, ?3, ?4)";
+
     // A number is a version, even if a branch has that name.
-    let point = |text: &str| {
-        text.parse()
-            .map_or_else(|_| Value::Text(text.to_owned()), Value::Integer)
+    let point = |text: &str| match text.parse() {
+        Ok(version) => Value::Integer(version),
+        Err(_) => Value::Text(text.to_owned()),
     };
     let to = if !to.is_empty() {
         Some(point(to))
     } else if from.contains("...") {
         None
     } else {
-        Some(Value::Text(text(
-            &session.value("SELECT maniac_branch()", [])?,
-        )))
+        let branch = session.value("SELECT maniac_branch()", [])?;
+        Some(Value::Text(text(&branch)))
     };
     let from = point(from);
+
     let RowFilter { table, key } = &options.rows;
     if options.stat {
         diff_view::print_stat(context.output, session, ROWS, (from, to, table, key))
@@ -99,12 +102,16 @@ pub(crate) fn blame(context: &Context, args: &Blame) -> Result {
     const FIXED_WIDTH: usize = 40;
     let session = context.open(&args.store, &args.selection)?;
     let rows = session.records("SELECT * FROM maniac_blame(?, ?)", [&args.table, &args.key])?;
+
+    // The values get the width that the other columns leave.
     let columns = ["column_name", "version", "time", "value"].map(str::to_owned);
-    let names = rows
+    let name_width = rows
         .iter()
         .map(|row| width_of(&text(&row["column_name"])))
         .fold(columns[0].len(), usize::max);
-    let width = Terminal::new().width.saturating_sub(names + FIXED_WIDTH);
+    let width = Terminal::new()
+        .width
+        .saturating_sub(name_width + FIXED_WIDTH);
     let rows = rows.into_iter().map(|mut row| {
         let value = row["value"]
             .as_str()

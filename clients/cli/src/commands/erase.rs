@@ -23,45 +23,8 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
         "SELECT maniac_erase(?, 'dry run')"
     };
     let mut report = session.json(sql, [args.before.as_deref().unwrap_or("all history")])?;
-    let item = |kind, path: &Path, remedy| json!({"kind": kind, "name": path.to_string_lossy(), "remedy": remedy});
-    let mut remaining = Vec::new();
-    if report["bucket"].is_null() && bucket_note::read(store).is_some() {
-        remaining.push(item(
-            "unreached bucket",
-            store,
-            "erase again when the service has connected",
-        ));
-    }
-    for path in mirror::discard_kept(store, !args.yes)? {
-        remaining.push(item(
-            "mirror",
-            &path,
-            "stop the process that uses it, and delete it",
-        ));
-    }
-    for kept in kept::list(&store.canonicalize()?) {
-        let kind = match kept.reason {
-            KeptReason::Corrupt => "corrupt store",
-            KeptReason::Replaced => "replaced store",
-        };
-        remaining.push(item(kind, &kept.path, "delete it"));
-    }
-    let captures = session.records("SELECT file FROM maniac_capture", [])?;
-    let files: Vec<PathBuf> = captures
-        .iter()
-        .map(|row| text(&row["file"]).into())
-        .collect();
-    for kept in files.iter().flat_map(|file| kept::list(file)) {
-        let remedy = "delete it, with its -wal, -shm and -journal";
-        remaining.push(item("replaced file", &kept.path, remedy));
-    }
-    if args.yes {
-        for target in files.into_iter().chain([store.to_owned()]) {
-            Staging::discard(&target);
-            let left = Some(staging::directory_for(&target)).filter(|path| path.exists());
-            remaining.extend(left.map(|path| item("unfinished restore", &path, "delete it")));
-        }
-    }
+
+    let mut remaining = remaining_copies(&session, store, &report, args.yes)?;
     remaining.extend(
         report["remaining"]
             .as_array()
@@ -69,6 +32,7 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
             .flatten()
             .cloned(),
     );
+
     let line = |item: &Value| {
         format!(
             "\n  {} ({})\n      {}",
@@ -85,16 +49,66 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
             "\nThis cannot be undone. Add --yes to do it.",
         )
     };
+    let bucket = match report["bucket"].as_str() {
+        Some(url) => format!(" and {url}"),
+        None => String::new(),
+    };
     let message = format!(
         "{verb} the history before version {} from {}{}.\nOld data may remain in:{}{advice}",
         report["before"],
         store.display(),
-        report["bucket"]
-            .as_str()
-            .map(|url| format!(" and {url}"))
-            .unwrap_or_default(),
+        bucket,
         remaining.iter().map(line).collect::<String>()
     );
     report["remaining"] = remaining.into();
     context.output.done(&message, &report)
+}
+
+/// Lists the copies of old data that only the command knows, each with its remedy. With
+/// `is_confirmed`, it first deletes the kept mirrors and the unfinished restores that it can.
+fn remaining_copies(
+    session: &Session,
+    store: &Path,
+    report: &Value,
+    is_confirmed: bool,
+) -> Result<Vec<Value>> {
+    let item = |kind, path: &Path, remedy| json!({"kind": kind, "name": path.to_string_lossy(), "remedy": remedy});
+    let mut remaining = Vec::new();
+    if report["bucket"].is_null() && bucket_note::read(store).is_some() {
+        let remedy = "erase again when the service has connected";
+        remaining.push(item("unreached bucket", store, remedy));
+    }
+    for path in mirror::discard_kept(store, !is_confirmed)? {
+        let remedy = "stop the process that uses it, and delete it";
+        remaining.push(item("mirror", &path, remedy));
+    }
+
+    // List the stores and the followed files that were set aside.
+    for kept in kept::list(&store.canonicalize()?) {
+        let kind = match kept.reason {
+            KeptReason::Corrupt => "corrupt store",
+            KeptReason::Replaced => "replaced store",
+        };
+        remaining.push(item(kind, &kept.path, "delete it"));
+    }
+    let captures = session.records("SELECT file FROM maniac_capture", [])?;
+    let files: Vec<PathBuf> = captures
+        .iter()
+        .map(|row| text(&row["file"]).into())
+        .collect();
+    for kept in files.iter().flat_map(|file| kept::list(file)) {
+        let remedy = "delete it, with its -wal, -shm and -journal";
+        remaining.push(item("replaced file", &kept.path, remedy));
+    }
+
+    if is_confirmed {
+        for target in files.into_iter().chain([store.to_owned()]) {
+            Staging::discard(&target);
+            let directory = staging::directory_for(&target);
+            if directory.exists() {
+                remaining.push(item("unfinished restore", &directory, "delete it"));
+            }
+        }
+    }
+    Ok(remaining)
 }

@@ -12,9 +12,10 @@ use crate::failure::{Failure, Result};
 use crate::times;
 
 pub(crate) fn sql(context: &Context, args: Sql) -> Result {
-    let script = args
-        .sql
-        .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
+    let script = match args.sql {
+        Some(script) => script,
+        None => std::io::read_to_string(std::io::stdin())?,
+    };
     let is_absent = !args.store.exists() && !source_name(&args.store)?.kind.is_remote();
     let session = if args.create && (is_absent || is_placeholder(&args.store)) {
         Session::new(context.database(&args.store).create()?)
@@ -23,26 +24,27 @@ pub(crate) fn sql(context: &Context, args: Sql) -> Result {
     };
     let session = session.with_schema()?;
     times::report_selection(context, &args.store, &args.selection);
-    // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
-    // dropping a table deletes the rows of other tables.
+
+    // The bundled SQLite enforces foreign keys by default. Turn that off, because scripts for
+    // `sqlite3` do not expect that dropping a table deletes the rows of other tables.
     session
         .connection()
         .pragma_update(None, "foreign_keys", false)?;
     extensions::load(session.connection(), &args.load)?;
+
     let mut indexes = IndexGuard::default();
     let mut statements = Batch::new(session.connection(), &script);
     while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
         indexes.check(&session, &statement)?;
         session.run(context.output, routed(&session, statement)?)?;
     }
-    if session.connection().is_autocommit() {
-        Ok(())
-    } else {
-        Err(Failure::new(
+    if !session.connection().is_autocommit() {
+        return Err(Failure::new(
             Kind::Input,
             "the script ends inside a transaction, which was rolled back: add COMMIT",
-        ))
+        ));
     }
+    Ok(())
 }
 
 /// Replaces a large query by one that may run in a mirror. Other statements are not prepared again,
@@ -51,10 +53,8 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
     if statement.column_count() == 0 || statement.parameter_count() > 0 {
         return Ok(statement);
     }
-    match session
-        .value("SELECT maniac_route_sql(?)", [statement.expanded_sql()])?
-        .as_str()
-    {
+    let routed = session.value("SELECT maniac_route_sql(?)", [statement.expanded_sql()])?;
+    match routed.as_str() {
         Some(rewritten) => session
             .connection()
             .prepare(rewritten)
@@ -64,8 +64,13 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
 }
 
 pub(crate) fn branch(context: &Context, args: &Branch) -> Result {
-    // While two branches exchange their names, there may be no `main`.
-    let branch = args.rename.as_ref().and(args.name.clone());
+    // While two branches exchange their names, there may be no `main`. A rename therefore opens the
+    // branch that it renames.
+    let branch = if args.rename.is_some() {
+        args.name.clone()
+    } else {
+        None
+    };
     let session = context.open(&args.store, &Selection { branch, at: None })?;
     let Some(name) = &args.name else {
         let sql =
@@ -104,13 +109,11 @@ pub(crate) fn branch(context: &Context, args: &Branch) -> Result {
 }
 
 pub(crate) fn tag(context: &Context, args: &Tag) -> Result {
-    let session = context.open(
-        &args.store,
-        &Selection {
-            branch: args.branch.clone(),
-            at: None,
-        },
-    )?;
+    let selection = Selection {
+        branch: args.branch.clone(),
+        at: None,
+    };
+    let session = context.open(&args.store, &selection)?;
     let Some(name) = &args.name else {
         return session.print(context.output, "SELECT * FROM maniac_tags", []);
     };

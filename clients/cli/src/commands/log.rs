@@ -21,6 +21,8 @@ const OPERATIONS: [(&str, char, Style); 3] = [
 const MAX_LISTED: usize = 8;
 /// The longest range of versions in one query, which a signal cannot interrupt between two matches.
 const MAX_SPAN: i64 = 1 << 16;
+/// The argument of LIMIT for all rows.
+const NO_LIMIT: i64 = -1;
 
 pub(crate) fn run(context: &Context, args: &Log) -> Result {
     const SQL: &str = "SELECT * FROM maniac_log(NULL, ?, ?, ?, ?, ?) WHERE version > ? AND version <= ? \
@@ -43,18 +45,22 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             .records(SQL, parameters)
             .map(|rows| rows.into_iter().map(nested))
     };
-    let mut head = session.head()?;
+
     // The log can only be read forwards, so ever longer ranges are read, from the head backwards.
+    let mut head = session.head()?;
     let mut versions = Vec::new();
     let mut up_to = head;
     let mut span = i64::from(args.max_count);
-    while let missing @ 1.. = i64::from(args.max_count) - versions.len() as i64
-        && up_to > 0
-    {
+    while up_to > 0 {
+        let missing = i64::from(args.max_count) - versions.len() as i64;
+        if missing <= 0 {
+            break;
+        }
         versions.extend(read(&args.since, (up_to - span).max(0), up_to, missing)?);
-        up_to = up_to - span;
+        up_to -= span;
         span = MAX_SPAN.min(2 * span);
     }
+
     let mut terminal = Terminal::new();
     if !args.follow {
         if context.output.json || versions.is_empty() {
@@ -65,6 +71,8 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
         }
         return terminal.flush();
     }
+
+    // With --follow, print the oldest version first, and then wait for new ones.
     loop {
         for version in versions.iter().rev() {
             if context.output.json {
@@ -82,19 +90,18 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             .value("SELECT maniac_wait_commit(?, '1 second')", [head])?
             .as_i64()
             .unwrap_or(head);
-        versions = read(&None, head, newest, -1)?.collect();
+        versions = read(&None, head, newest, NO_LIMIT)?.collect();
         head = newest.max(head);
     }
 }
 
 /// Returns the row of `maniac_log` for one version, if the branch has it.
 pub(crate) fn entry(session: &Session, version: i64) -> Result<Option<Value>> {
-    Ok(session
-        .records("SELECT * FROM maniac_log WHERE version = ?", [version])?
-        .pop()
-        .map(nested))
+    let mut rows = session.records("SELECT * FROM maniac_log WHERE version = ?", [version])?;
+    Ok(rows.pop().map(nested))
 }
 
+/// Parses the columns of `maniac_log` that hold JSON as text.
 fn nested(mut row: JsonObject) -> Value {
     for column in ["tables", "operations"] {
         row[column] = row[column]
@@ -118,7 +125,9 @@ pub(crate) fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
         spans.push((Style::Bold, format!("  ({})", text(&row["kind"]))));
     }
     spans.extend(changes);
-    spans.extend((row["estimated"] == 1).then(|| (Style::Plain, "  (estimated)".to_owned())));
+    if row["estimated"] == 1 {
+        spans.push((Style::Plain, "  (estimated)".to_owned()));
+    }
     terminal.line(digits + time.len() + 4, spans)
 }
 
@@ -131,37 +140,38 @@ fn changes(row: &Value) -> Vec<Span> {
         .collect();
     let mut objects: Vec<_> = tables
         .iter()
-        .filter_map(|(_, of)| of["schema"].as_array())
+        .filter_map(|(_, counts)| counts["schema"].as_array())
         .flatten()
         .map(text)
         .collect();
     objects.sort_by_key(|summary| !summary.starts_with("drop table"));
-    tables.retain(|(_, of)| OPERATIONS.iter().any(|(name, ..)| of[name].is_number()));
-    tables.sort_by_key(|(_, of)| std::cmp::Reverse(of["delete"].as_u64()));
-    let omitted = |all: usize, what| {
-        (all > MAX_LISTED).then(|| {
-            (
-                Style::Plain,
-                format!("  and {} more {what}", all - MAX_LISTED),
-            )
-        })
+    tables.retain(|(_, counts)| OPERATIONS.iter().any(|(name, ..)| counts[name].is_number()));
+    tables.sort_by_key(|(_, counts)| std::cmp::Reverse(counts["delete"].as_u64()));
+
+    let omitted = |total: usize, noun: &str| {
+        (
+            Style::Plain,
+            format!("  and {} more {noun}", total - MAX_LISTED),
+        )
     };
     let mut spans = Vec::new();
-    for (table, of) in tables.iter().take(MAX_LISTED) {
+    for (table, counts) in tables.iter().take(MAX_LISTED) {
         spans.push((Style::Plain, format!("  {table}")));
-        spans.extend(
-            OPERATIONS.iter().filter_map(|(name, sign, style)| {
-                Some((*style, format!(" {sign}{}", of.get(name)?)))
-            }),
-        );
+        for (name, sign, style) in OPERATIONS {
+            if let Some(count) = counts.get(name) {
+                spans.push((style, format!(" {sign}{count}")));
+            }
+        }
     }
-    spans.extend(omitted(tables.len(), "tables"));
-    spans.extend(
-        objects
-            .iter()
-            .take(MAX_LISTED)
-            .map(|summary| (Style::Cyan, format!("  {summary}"))),
-    );
-    spans.extend(omitted(objects.len(), "schema changes"));
+    if tables.len() > MAX_LISTED {
+        spans.push(omitted(tables.len(), "tables"));
+    }
+
+    for summary in objects.iter().take(MAX_LISTED) {
+        spans.push((Style::Cyan, format!("  {summary}")));
+    }
+    if objects.len() > MAX_LISTED {
+        spans.push(omitted(objects.len(), "schema changes"));
+    }
     spans
 }

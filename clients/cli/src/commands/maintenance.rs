@@ -25,6 +25,8 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
         kept.extend(kept::list(file.as_ref()));
     }
     let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "write_locks": described.write_locks, "encrypted": is_encrypted, "rebuilt": rebuilt, "kept": kept});
+
+    // Describe the store itself.
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns
@@ -56,26 +58,32 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
         ),
         format!("Encrypted:  {}", if is_encrypted { "yes" } else { "no" }),
     ];
+
+    // Add a line for each optional part, and then the warnings.
     if !status["capture"].is_null() {
-        let [file, state, mode] =
-            ["file", "state", "journal_mode"].map(|column| field("capture", column));
+        let file = field("capture", "file");
+        let state = field("capture", "state");
+        let mode = field("capture", "journal_mode");
         lines.push(format!("Follows:    {file} ({state}, journal mode {mode})"));
     }
     if !status["remote"].is_null() {
-        let [url, version, lag] =
-            ["url", "version", "lag_versions"].map(|column| field("remote", column));
+        let url = field("remote", "url");
+        let version = field("remote", "version");
+        let lag = field("remote", "lag_versions");
         lines.push(format!(
             "Bucket:     {url} has version {version}, {lag} behind"
         ));
     }
-    lines.extend(rebuilt.map(|report| format!("Rebuilt:    {report}")));
-    lines.extend(kept.iter().map(|kept| {
-        format!(
+    if let Some(report) = rebuilt {
+        lines.push(format!("Rebuilt:    {report}"));
+    }
+    for kept in &kept {
+        lines.push(format!(
             "Kept:       {} ({}); delete it when you no longer need it",
             kept.path.display(),
             kept.reason.word()
-        )
-    }));
+        ));
+    }
     if let Some(node) = described.local_node() {
         lines.push(format!(
             "Cluster:    node {} of {} members, {}",
@@ -85,16 +93,17 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
         ));
     }
     lines.extend(described.write_locks.iter().filter_map(describe_write_lock));
-    let warnings = ["capture", "remote"]
-        .into_iter()
-        .filter_map(|table| status[table]["warning"].as_str());
-    lines.extend(warnings.map(|warning| format!("Warning:    {warning}")));
-    lines.extend(
-        described
-            .unreachable_nodes()
-            .map(|problem| format!("Warning:    {problem}")),
-    );
+    for table in ["capture", "remote"] {
+        if let Some(warning) = status[table]["warning"].as_str() {
+            lines.push(format!("Warning:    {warning}"));
+        }
+    }
+    for problem in described.unreachable_nodes() {
+        lines.push(format!("Warning:    {problem}"));
+    }
     context.output.done(&lines.join("\n"), &status)?;
+
+    // A problem also makes the command fail, so that scripts can detect it.
     if status["capture"].is_null() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
         return Err(Failure::new(
@@ -103,10 +112,16 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
         ));
     }
     let mut problems = problems(&described);
-    problems.extend(bucket_note::read(database.path()).filter(|_| described.remote.is_null()));
-    Some(problems.join("; "))
-        .filter(|all| !all.is_empty())
-        .map_or(Ok(()), |all| Err(Failure::new(FailureKind::Problem, all)))
+    if described.remote.is_null()
+        && let Some(note) = bucket_note::read(database.path())
+    {
+        problems.push(note);
+    }
+    let message = problems.join("; ");
+    if !message.is_empty() {
+        return Err(Failure::new(FailureKind::Problem, message));
+    }
+    Ok(())
 }
 
 /// Returns a line for a row of `maniac_write_locks`, unless its transaction is an ordinary short
@@ -144,12 +159,11 @@ pub(crate) fn fsck(context: &Context, args: &Store) -> Result {
         return context.output.done("No corruption was found.", &json!([]));
     };
     let columns: Vec<String> = first.keys().cloned().collect();
-    context.output.rows(
-        &columns,
-        issues
-            .iter()
-            .map(|issue| Ok(issue.values().cloned().collect())),
-    )?;
+    let rows = issues
+        .iter()
+        .map(|issue| Ok(issue.values().cloned().collect()));
+    context.output.rows(&columns, rows)?;
+
     let advice = if is_node(database.path()) {
         "if the other nodes are healthy, stop this one, delete its store, and let it join again"
     } else {
@@ -180,13 +194,11 @@ pub(crate) fn gc(context: &Context, args: &Gc) -> Result {
         .flatten()
         .map(|name| text(name) + "\n")
         .collect();
-    context.output.done(
-        &format!(
-            "{}{verb} {} {list}, {} bytes.",
-            names.concat(),
-            names.len(),
-            garbage["bytes"]
-        ),
-        &garbage,
-    )
+    let message = format!(
+        "{}{verb} {} {list}, {} bytes.",
+        names.concat(),
+        names.len(),
+        garbage["bytes"]
+    );
+    context.output.done(&message, &garbage)
 }

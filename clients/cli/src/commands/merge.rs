@@ -12,11 +12,11 @@ use crate::args::{Merge, Policy, Reset, Revert, Undo};
 use crate::context::{Context, Session};
 use crate::extensions;
 use crate::failure::{Failure, FailureKind, Result};
-use crate::output::conflicts::{Conflicts, list_conflicts};
+use crate::output::conflicts::{ConflictState, Conflicts, list_conflicts};
 use crate::output::diff_view;
 use crate::times;
 
-/// The JSON summary has all new ids.
+/// For a table with more new ids, only their number is printed. The JSON summary has all of them.
 const MAX_LISTED_IDS: usize = 100;
 const REFUSAL: &str = "nothing changed, because of these conflicts";
 
@@ -46,25 +46,28 @@ pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
     let (session, store) = &open(context, &args.store, args.into.as_deref(), flags)?;
     if undo::followed_file(session)?.is_some() {
         let request = json!({"merge": args.source});
-        return UndoCommand {
+        let command = UndoCommand {
             context,
             session,
             store,
             flags,
             request,
             is_confirmed: false,
-        }
-        .run(&args.policy, done);
-    } else if flags.sql {
+        };
+        return command.run(&args.policy, done);
+    }
+    if flags.sql {
         return Err(Failure::new(
             FailureKind::Usage,
             "a merge takes --sql only into a followed file",
         ));
-    } else if flags.ignore_foreign_keys {
+    }
+    if flags.ignore_foreign_keys {
         session
             .connection()
             .pragma_update(None, "foreign_keys", false)?;
     }
+
     let renames = flags.renames.to_json().to_string();
     let merge = |policy: &Policy, is_dry_run| {
         let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
@@ -96,7 +99,10 @@ fn refuse_merge<T>(
     policy: &Policy,
     merge: &dyn Fn(&Policy, bool) -> Result<Value>,
 ) -> Result<T> {
-    let preview = |policy: &Policy| merge(policy, true).map(drop);
+    let preview = |policy: &Policy| -> Result {
+        merge(policy, true)?;
+        Ok(())
+    };
     refuse(context, session, failure, &|| {
         advice::print_for_merge(session, policy, &preview)
     })
@@ -112,19 +118,19 @@ pub(crate) fn run(
     is_dry_run: bool,
     merge: &dyn Fn(&Policy, bool) -> Result<Value>,
 ) -> Result {
-    let summary = merge(policy, is_dry_run)
-        .or_else(|failure| refuse_merge(context, session, failure, policy, merge))?;
-    let done = format!(
-        "{}{done}",
-        if is_dry_run {
-            "Dry run, nothing changed. "
-        } else {
-            ""
-        }
-    );
-    report(context, session, &done, &summary)
+    let summary = match merge(policy, is_dry_run) {
+        Ok(summary) => summary,
+        Err(failure) => return refuse_merge(context, session, failure, policy, merge),
+    };
+    let prefix = if is_dry_run {
+        "Dry run, nothing changed. "
+    } else {
+        ""
+    };
+    report(context, session, &format!("{prefix}{done}"), &summary)
 }
 
+/// Fails, after printing the conflicts of `session`. For a person, it also calls `advise`.
 fn refuse<T>(
     context: &Context,
     session: &Session,
@@ -171,11 +177,11 @@ pub(crate) fn revert(context: &Context, args: &Revert) -> Result {
             } else {
                 eprintln!("maniac: warning: {message}")
             }
-            UndoCommand {
+            let confirmed = UndoCommand {
                 is_confirmed: true,
                 ..command
-            }
-            .run(&args.policy, done)
+            };
+            confirmed.run(&args.policy, done)
         }
         outcome => outcome,
     }
@@ -193,6 +199,7 @@ struct UndoCommand<'c> {
 }
 
 impl UndoCommand<'_> {
+    /// Returns the JSON argument of `maniac_undo` and its related functions.
     fn request(&self, policy: &Policy) -> String {
         let mut request = self.request.clone();
         let flags = self.flags;
@@ -221,47 +228,49 @@ impl UndoCommand<'_> {
         let file = undo::followed_file(session)?;
         if flags.sql {
             return undo::print_sql(context, session, &request);
-        } else if !flags.dry_run && (flags.apply || file.is_none()) {
-            let client = file
-                .as_ref()
-                .map(|_| undo::open_file(context, session, store, flags))
-                .transpose()?;
-            let client = client.as_ref().unwrap_or(session);
-            let summary = client
-                .json("SELECT maniac_undo(?)", [request])
-                .or_else(|failure| self.refuse(client, policy, failure))?;
+        }
+        if !flags.dry_run && (flags.apply || file.is_none()) {
+            // A followed file is changed through a connection of its own.
+            let file_session = if file.is_some() {
+                Some(undo::open_file(context, session, store, flags)?)
+            } else {
+                None
+            };
+            let client = file_session.as_ref().unwrap_or(session);
+            let summary = match client.json("SELECT maniac_undo(?)", [request]) {
+                Ok(summary) => summary,
+                Err(failure) => return self.refuse(client, policy, failure),
+            };
             return report(context, client, done, &summary);
         }
-        diff_view::print(
-            context.output,
-            session,
-            "SELECT * FROM maniac_undo_diff(?)",
-            [request],
-        )
-        .or_else(|failure| self.refuse(session, policy, failure))?;
+
+        // Print a preview, and say why nothing has changed.
+        let changes = "SELECT * FROM maniac_undo_diff(?)";
+        if let Err(failure) = diff_view::print(context.output, session, changes, [request]) {
+            return self.refuse(session, policy, failure);
+        }
         print_resolved(context, session)?;
-        match file.filter(|_| !flags.dry_run) {
-            _ if context.output.json => {}
-            None => eprintln!("Dry run, nothing changed."),
-            Some(file) => {
+        if context.output.json {
+            return Ok(());
+        }
+        match file {
+            Some(file) if !flags.dry_run => {
                 eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
                 if let Some(risk) = undo::lock_risk(session, &file)? {
                     eprintln!("{risk}.");
                 }
             }
+            _ => eprintln!("Dry run, nothing changed."),
         }
         Ok(())
     }
 
     /// Fails, after printing the conflicts of `client` and the options that resolve them.
     fn refuse<T>(&self, client: &Session, policy: &Policy, failure: Failure) -> Result<T> {
-        let preview = |policy: &Policy| {
-            self.session
-                .records(
-                    "SELECT 1 FROM maniac_undo_diff(?) LIMIT 1",
-                    [self.request(policy)],
-                )
-                .map(drop)
+        let preview = |policy: &Policy| -> Result {
+            let sql = "SELECT 1 FROM maniac_undo_diff(?) LIMIT 1";
+            self.session.records(sql, [self.request(policy)])?;
+            Ok(())
         };
         refuse(self.context, client, failure, &|| {
             if self.request["revert"].is_null() {
@@ -298,7 +307,7 @@ fn print_resolved(context: &Context, session: &Session) -> Result {
             Some(
                 "These conflicts are resolved, and the losing values are missing from the result:",
             ),
-            true,
+            ConflictState::Resolved,
         );
     }
     for conflict in conflicts.0.iter() {
@@ -309,25 +318,28 @@ fn print_resolved(context: &Context, session: &Session) -> Result {
 
 /// Prints the summary of a merge, and the conflicts that it has resolved.
 fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> Result {
-    let [version, rows, conflicts] = ["version", "rows", "conflicts"].map(|name| &summary[name]);
-    let mut text = match (summary["file"].as_str(), rows) {
-        (Some(file), _) => {
-            format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved.")
-        }
-        (_, Value::Null) => format!("{done}: version {version}, fast-forward."),
-        _ => format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved."),
+    let version = &summary["version"];
+    let rows = &summary["rows"];
+    let conflicts = &summary["conflicts"];
+    let mut text = if let Some(file) = summary["file"].as_str() {
+        format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved.")
+    } else if rows.is_null() {
+        format!("{done}: version {version}, fast-forward.")
+    } else {
+        format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved.")
     };
+
     for (field, whose) in [("renumbered", ""), ("renumbered_source", "their ")] {
         for (table, ids) in summary[field].as_object().into_iter().flatten() {
-            match ids.as_object().filter(|ids| ids.len() <= MAX_LISTED_IDS) {
-                Some(ids) => ids.iter().for_each(|(old, new)| {
-                    text += &format!("\n{table}: {whose}id {old} is now {new}.")
-                }),
-                None => {
-                    text += &format!(
-                        "\n{table}: {} rows have new ids.",
-                        ids.as_object().map_or(0, |ids| ids.len())
-                    )
+            match ids.as_object() {
+                Some(ids) if ids.len() <= MAX_LISTED_IDS => {
+                    for (old, new) in ids {
+                        text += &format!("\n{table}: {whose}id {old} is now {new}.");
+                    }
+                }
+                ids => {
+                    let count = ids.map_or(0, |ids| ids.len());
+                    text += &format!("\n{table}: {count} rows have new ids.");
                 }
             }
         }
@@ -340,6 +352,7 @@ fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> 
     {
         text += &format!("\nThe foreign key {key} is invalid, and was not checked.");
     }
+
     context.output.done(&text, summary)?;
     print_resolved(context, session)
 }

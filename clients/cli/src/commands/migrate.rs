@@ -20,7 +20,8 @@ pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
             &format!("Rolled back {name}: version {version}."),
             &json!({"name": name, "version": version}),
         );
-    } else if let Some(name) = &args.drop {
+    }
+    if let Some(name) = &args.drop {
         session.value("SELECT maniac_migration_drop(?)", [name])?;
         return context.output.done(
             &format!("Dropped migration {name}."),
@@ -31,6 +32,7 @@ pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
         let sql = "SELECT name, branch, state, percent, lag_versions, cutover_version, error FROM maniac_migrations";
         return session.print(context.output, sql, []);
     };
+
     let (script, default_name) = read_script(path).map_err(at_path(path))?;
     let name = args.name.clone().unwrap_or(default_name);
     session
@@ -44,6 +46,7 @@ pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
             .output
             .done(&text, &json!({"name": name, "state": state}));
     }
+
     let version = session.value("SELECT maniac_migration_cutover(?)", [&name])?;
     let text = format!(
         "Migrated: version {version}. --rollback {name} undoes it, and --drop {name} frees the old data."
@@ -63,13 +66,12 @@ fn read_script(path: &Path) -> std::io::Result<(String, String)> {
     }
     let stem = path.file_stem().unwrap_or_default();
     let absolute = std::path::absolute(path)?;
-    // Prisma and Diesel give each migration a folder, and all scripts the same name.
-    let folder = absolute
-        .parent()
-        .and_then(Path::file_name)
-        .filter(|_| stem == "migration" || stem == "up");
-    Ok((
-        std::fs::read_to_string(path)?,
-        folder.unwrap_or(stem).to_string_lossy().into_owned(),
-    ))
+    // Prisma and Diesel give each migration a folder, and all scripts the same name. Such a script
+    // is named after its folder.
+    let name = match absolute.parent().and_then(Path::file_name) {
+        Some(folder) if stem == "migration" || stem == "up" => folder,
+        _ => stem,
+    };
+    let script = std::fs::read_to_string(path)?;
+    Ok((script, name.to_string_lossy().into_owned()))
 }

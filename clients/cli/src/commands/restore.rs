@@ -1,7 +1,7 @@
 //! `maniac restore`, which makes a store or a plain file from a bucket or a backup.
 
 use maniac_base::Kind;
-use serde_json::json;
+use serde_json::{Value, json};
 use sqlite_maniac::default_store;
 
 use crate::args::{Restore, Selection};
@@ -24,37 +24,43 @@ pub(crate) fn run(context: &Context, args: &Restore) -> Result {
             &json!({"version": null}),
         );
     }
+
     let is_store = args
         .target
         .extension()
         .is_some_and(|extension| extension == "maniac");
-    let version = match (
-        source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket,
-        is_store,
-    ) {
+    let is_bucket = source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket;
+    let version = match (is_bucket, is_store) {
         (true, true) => Bucket { context, args }.download(&args.target, args.at.as_deref())?,
         (true, false) => restore_file(context, args, &default_store(&args.target)?)?,
-        (false, true) if args.at.is_some() => {
-            let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
-            return Err(Failure::new(Kind::Input, message));
-        }
-        (false, true) => Session::for_copying(
-            &context.locate(args.source.as_ref())?,
-            &Selection::default(),
-        )?
-        .value("SELECT maniac_backup(?)", [utf8(&args.target)?])?,
-        (false, false) => {
-            let file = StagedFile::begin(context, &args.target)?;
-            let version = file.export(
-                context.locate(args.source.as_ref())?.path(),
-                args.at.clone(),
-                &args.source,
-            )?;
-            file.publish().map(|()| version)?
-        }
+        (false, true) => copy_backup(context, args)?,
+        (false, false) => export_backup(context, args)?,
     };
     context.output.done(
         &format!("Restored version {version} to {target}."),
         &json!({"version": version}),
     )
+}
+
+/// Copies a backup directory to a new store, and returns its version.
+fn copy_backup(context: &Context, args: &Restore) -> Result<Value> {
+    if args.at.is_some() {
+        let message = "a backup directory is restored with all its versions: omit --at, or restore to a plain file";
+        return Err(Failure::new(Kind::Input, message));
+    }
+    let backup = context.locate(args.source.as_ref())?;
+    let session = Session::for_copying(&backup, &Selection::default())?;
+    session.value("SELECT maniac_backup(?)", [utf8(&args.target)?])
+}
+
+/// Writes one version of a backup directory to a new plain file, and returns that version.
+fn export_backup(context: &Context, args: &Restore) -> Result<Value> {
+    let file = StagedFile::begin(context, &args.target)?;
+    let version = file.export(
+        context.locate(args.source.as_ref())?.path(),
+        args.at.clone(),
+        &args.source,
+    )?;
+    file.publish()?;
+    Ok(version)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::merge;
-use crate::args::{CloneArgs, Pull, Push, SyncArgs};
+use crate::args::{CloneArgs, Policy, Pull, Push, SyncArgs};
 use crate::context::options_text;
 use crate::context::{Context, Session, utf8};
 use crate::failure::Result;
@@ -15,7 +15,7 @@ use crate::signals;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Opens `main`. A pull must not leave rows without their parents.
+/// Opens `main` with foreign keys enforced, because a pull must not leave rows without parents.
 fn open(context: &Context, store: &Path) -> Result<Session> {
     let session = context.write(store, None)?;
     session
@@ -40,23 +40,22 @@ pub(crate) fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
+    let pull = |policy: &Policy, is_dry_run: bool| {
+        let options = policy.with(&[
+            (args.renumber, "renumber"),
+            (args.merge_schemas, "merge schemas"),
+            (is_dry_run, "dry run"),
+        ]);
+        let renames = args.renames.to_json().to_string();
+        session.json("SELECT maniac_pull(?, ?)", [options, renames])
+    };
     merge::run(
         context,
         &session,
         "Pulled",
         &args.policy,
         args.dry_run,
-        &|policy, is_dry_run| {
-            let options = policy.with(&[
-                (args.renumber, "renumber"),
-                (args.merge_schemas, "merge schemas"),
-                (is_dry_run, "dry run"),
-            ]);
-            session.json(
-                "SELECT maniac_pull(?, ?)",
-                [options, args.renames.to_json().to_string()],
-            )
-        },
+        &pull,
     )
 }
 
@@ -76,19 +75,19 @@ pub(crate) fn push(context: &Context, args: Push) -> Result {
     context.output.done(&text, &summary)
 }
 
+/// Lists the parts of the schema that will cause conflicts between clones.
 fn check(context: &Context, session: &Session) -> Result {
     let warnings = session.records("SELECT * FROM maniac_sync_check", [])?;
-    let lines = warnings
-        .iter()
-        .map(|row| ["target", "problem", "remedy"].map(|name| text(&row[name])));
-    let mut lines = Vec::from_iter(
-        lines.map(|[target, problem, remedy]| format!("{target}: {problem}\n  {remedy}")),
-    );
-    lines.extend(
-        warnings
-            .is_empty()
-            .then(|| "The schema shows no cause of conflicts between unrelated edits.".into()),
-    );
+    let mut lines = Vec::new();
+    for warning in &warnings {
+        let target = text(&warning["target"]);
+        let problem = text(&warning["problem"]);
+        let remedy = text(&warning["remedy"]);
+        lines.push(format!("{target}: {problem}\n  {remedy}"));
+    }
+    if warnings.is_empty() {
+        lines.push("The schema shows no cause of conflicts between unrelated edits.".into());
+    }
     context
         .output
         .done(&lines.join("\n"), &json!({"warnings": warnings}))
@@ -109,11 +108,15 @@ pub(crate) fn run(context: &Context, args: &SyncArgs) -> Result {
         args.store.display(),
         args.interval
     );
+
+    // The extension syncs in the background. This loop only watches its status.
     let mut reported = Value::Null;
     while signals::sleep(STATUS_INTERVAL).is_ok() {
         let error = match session.value("SELECT last_error FROM maniac_origin", []) {
+            Ok(error) => error,
+            // A signal interrupts the query, which is a normal end and no failure.
             Err(_) if signals::check().is_err() => break,
-            error => error?,
+            Err(failure) => return Err(failure),
         };
         if error != reported {
             eprintln!(

@@ -21,6 +21,7 @@ pub(crate) fn import(context: &Context, args: &Import) -> Result {
     } else {
         context.write(&args.store, args.branch.as_deref())?
     };
+
     let version = session.value("SELECT maniac_import(?)", [utf8(&args.file)?]);
     if is_new && version.is_err() {
         session.discard_if_empty(&args.store);
@@ -35,6 +36,7 @@ pub(crate) fn import(context: &Context, args: &Import) -> Result {
 pub(crate) fn export(context: &Context, args: &Export) -> Result {
     if is_node(&args.store) && args.selection.at.is_none() {
         // An export must work without a quorum, but should not be old if the node can catch up.
+        // Wait for that, and only warn if it fails.
         let caught_up = context.open(&args.store, &args.selection)?.head();
         if caught_up.is_err() {
             eprintln!(
@@ -61,12 +63,15 @@ pub(crate) fn backup(context: &Context, args: &Backup) -> Result {
             "--options and --replace are for a bucket, and the destination is a directory",
         ));
     }
+
+    // A plain file that has never been followed gets a store first.
     let beside = default_store(&args.store)?;
     if args.store.is_file() && !beside.exists() {
         context
             .create_for(&args.store, &beside)?
             .follow(&args.store)?;
     }
+
     let session = context.open(&args.store, &Selection::default())?;
     let version = if is_url(&args.destination) {
         upload(&session, args)?
@@ -80,15 +85,8 @@ pub(crate) fn backup(context: &Context, args: &Backup) -> Result {
 }
 
 /// Uploads the store, unless that would silently end its uploads to another bucket.
-fn upload(
-    session: &Session,
-    Backup {
-        destination: url,
-        options,
-        replace,
-        ..
-    }: &Backup,
-) -> Result<Value> {
+fn upload(session: &Session, args: &Backup) -> Result<Value> {
+    let url = &args.destination;
     let other = session.value(
         "SELECT (SELECT url FROM maniac_remote WHERE rtrim(url, '/') <> rtrim(?, '/'))",
         [url],
@@ -99,12 +97,12 @@ fn upload(
         );
         return Err(Failure::new(Kind::Exists, message));
     }
-    let sql = if *replace {
+    let sql = if args.replace {
         "SELECT maniac_remote(?, ?, 'replace')"
     } else {
         "SELECT maniac_remote(?, ?)"
     };
-    session.value(sql, (url, options_text(options.as_ref())))?;
+    session.value(sql, (url, options_text(args.options.as_ref())))?;
     session.wait_for_upload()
 }
 

@@ -13,7 +13,8 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::output::conflicts::Conflicts;
 use crate::signals;
 
-/// SQLite's own growing pauses would seldom find the lock of a busy application free.
+/// The pause between two attempts to lock the file. SQLite's own pauses grow, and would seldom find
+/// the lock of a busy application free.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
 const MAX_BUSY_PAUSES: i32 = 10_000;
 
@@ -33,7 +34,8 @@ pub(crate) fn open_file(
     store: &Path,
     args: &Undo,
 ) -> Result<Session> {
-    // The checks need the file's current header, and the undo should be a version of its own.
+    // Record the file's newest commits first: the checks need its current header, and the undo
+    // should be a version of its own.
     session.value(
         "SELECT maniac_follow(?)",
         [followed_file(session)?.unwrap_or_default()],
@@ -46,6 +48,7 @@ pub(crate) fn open_file(
         let message = format!("{path} was not changed. {risk}");
         return Err(Failure::new(Kind::Input, message));
     }
+
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
     let mut db = Connection::open_with_flags_and_vfs(path, flags, c"unix")?;
     db.busy_handler(Some(|pauses| {
@@ -76,13 +79,15 @@ pub(crate) fn lock_risk(session: &Session, path: &str) -> Result<Option<String>>
     // SQLite's VFSes without POSIX locks have no shared memory, so they use a rollback journal, or
     // a WAL without an index file.
     let is_wal = session.value("SELECT journal_mode FROM maniac_capture", [])? == "wal";
+    let may_lack_locks = !is_wal || (exists("-wal") && !exists("-shm"));
     let risk = "The file is not in WAL mode, or is locked exclusively, so a writer may lack POSIX locks (nolock=1, \
                 unix-dotfile, unix-flock, sql.js), and a second writer would corrupt it. If the application is \
                 stopped or uses SQLite's default locks, add --assume-locks";
-    Ok((!is_wal || (exists("-wal") && !exists("-shm"))).then(|| risk.to_owned()))
+    Ok(may_lack_locks.then(|| risk.to_owned()))
 }
 
-/// The output may be piped to a client, so it never has the text of conflicting rows.
+/// Prints the script of an undo. The output may be piped to a client, so it never has the text of
+/// conflicting rows.
 pub(crate) fn print_sql(context: &Context, session: &Session, request: &str) -> Result {
     let outcome = session.print_script(
         context.output,
@@ -98,7 +103,8 @@ pub(crate) fn print_sql(context: &Context, session: &Session, request: &str) -> 
             FailureKind::Conflict,
             "there are conflicts: omit --sql to list them",
         ));
-    } else if !conflicts.is_empty() && !context.output.json {
+    }
+    if !conflicts.is_empty() && !context.output.json {
         eprintln!(
             "maniac: warning: the script resolves {} conflicts: omit --sql to list them",
             conflicts.len()

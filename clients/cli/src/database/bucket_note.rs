@@ -8,12 +8,15 @@ use std::path::Path;
 
 const NAME: &str = "CONNECTING";
 
-/// Replaces the note. A failure must not prevent the backup, and the service logs the reason itself.
+/// Replaces the note. A failure is ignored, because it must not prevent the backup, and the service
+/// logs the reason itself.
 pub(crate) fn write(store: &Path, reason: &str) {
     remove(store);
-    // Unlike opening an existing file, this follows no link that the store's owner has made.
-    let _ =
-        File::create_new(store.join(NAME)).and_then(|mut file| file.write_all(reason.as_bytes()));
+    // Create a new file, because opening an existing one would follow a link that the store's owner
+    // has made.
+    if let Ok(mut file) = File::create_new(store.join(NAME)) {
+        let _ = file.write_all(reason.as_bytes());
+    }
 }
 
 pub(crate) fn remove(store: &Path) {
@@ -23,10 +26,9 @@ pub(crate) fn remove(store: &Path) {
 /// Returns the problem that the note describes. It counts only while the store has no bucket.
 pub(crate) fn read(store: &Path) -> Option<String> {
     let path = store.join(NAME);
-    path.exists().then(|| {
-        format!(
-            "nothing has been uploaded yet: {}",
-            fs::read_to_string(path).unwrap_or_default()
-        )
-    })
+    if !path.exists() {
+        return None;
+    }
+    let reason = fs::read_to_string(path).unwrap_or_default();
+    Some(format!("nothing has been uploaded yet: {reason}"))
 }

@@ -15,6 +15,7 @@ const SIBLINGS: [&str; 3] = ["-wal", "-shm", "-journal"];
 pub(crate) struct FilePattern {
     /// The directory before the first wildcard.
     pub directory: PathBuf,
+    /// The pattern, relative to `directory`.
     rest: PathBuf,
 }
 
@@ -27,9 +28,14 @@ impl FilePattern {
         let wildcard = file
             .iter()
             .position(|part| part.to_string_lossy().contains(['*', '?', '[']));
-        let Some(wildcard) = wildcard.filter(|_| !directory.join(file).exists()) else {
+        let Some(wildcard) = wildcard else {
             return Ok(None);
         };
+        // A file may have a wildcard character in its own name.
+        if directory.join(file).exists() {
+            return Ok(None);
+        }
+
         let rest: PathBuf = file.iter().skip(wildcard).collect();
         Pattern::new(&rest.to_string_lossy())?;
         let directory = Path::new(".")
@@ -54,31 +60,41 @@ impl FilePattern {
 
     /// Returns the matches relative to `directory`, and a failure for each unreadable directory.
     pub(crate) fn list(&self) -> Vec<Result<PathBuf>> {
-        let paths = self
-            .directory
-            .read_dir()
-            .map_err(at_path(&self.directory))
-            .and_then(|_| {
-                let pattern = Path::new(&Pattern::escape(utf8(&self.directory)?)).join(&self.rest);
-                glob::glob(utf8(&pattern)?).map_err(|error| Failure::new(Kind::Input, error))
-            });
-        let database = |path: glob::GlobResult| match path {
-            Ok(path) => {
-                let is_sibling = SIBLINGS
-                    .iter()
-                    .any(|suffix| path.to_string_lossy().ends_with(suffix));
-                self.relative(&path)
-                    .filter(|_| !is_sibling && path.is_file())
-                    .map(Ok)
-            }
-            Err(error) => self
-                .relative(error.path())
-                .map(|_| Err(Failure::new(Kind::Unavailable, &error))),
+        let paths = match self.glob() {
+            Ok(paths) => paths,
+            Err(failure) => return vec![Err(failure)],
         };
-        paths.map_or_else(
-            |failure| vec![Err(failure)],
-            |paths| paths.filter_map(database).collect(),
-        )
+        let mut databases = Vec::new();
+        for path in paths {
+            match path {
+                Ok(path) => {
+                    let is_sibling = SIBLINGS
+                        .iter()
+                        .any(|suffix| path.to_string_lossy().ends_with(suffix));
+                    if let Some(relative) = self.relative(&path)
+                        && !is_sibling
+                        && path.is_file()
+                    {
+                        databases.push(Ok(relative));
+                    }
+                }
+                Err(error) => {
+                    if self.relative(error.path()).is_some() {
+                        databases.push(Err(Failure::new(Kind::Unavailable, &error)));
+                    }
+                }
+            }
+        }
+        databases
+    }
+
+    /// Starts the search. Fails if `directory` itself cannot be read.
+    fn glob(&self) -> Result<glob::Paths> {
+        self.directory
+            .read_dir()
+            .map_err(at_path(&self.directory))?;
+        let pattern = Path::new(&Pattern::escape(utf8(&self.directory)?)).join(&self.rest);
+        glob::glob(utf8(&pattern)?).map_err(|error| Failure::new(Kind::Input, error))
     }
 
     /// Returns `None` for a path that is hidden, or belongs to Maniac or to the file system.
@@ -86,6 +102,9 @@ impl FilePattern {
         let relative = path.strip_prefix(&self.directory).ok()?;
         let is_skipped =
             |part: &str| part.starts_with('.') || part.contains(".maniac") || part == "lost+found";
-        (!relative.to_string_lossy().split('/').any(is_skipped)).then(|| relative.to_owned())
+        if relative.to_string_lossy().split('/').any(is_skipped) {
+            return None;
+        }
+        Some(relative.to_owned())
     }
 }

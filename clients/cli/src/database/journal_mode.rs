@@ -14,6 +14,14 @@ use crate::failure::{Failure, Result, at_path};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
+/// The start of SQLite's header. It is followed by the page size in two bytes, the write version,
+/// the read version, and the number of reserved bytes in each page.
+const MAGIC: &[u8] = b"SQLite format 3\0";
+/// The length of the header up to and including those fields.
+const HEADER_BYTES: u64 = 21;
+/// The write version and the read version of a file in WAL mode.
+const WAL_VERSION: u8 = 2;
+
 /// Switches a file to WAL mode, unless its application needs more than a stock SQLite to write it.
 pub(crate) fn enable_wal(file: &Path) -> Result {
     let failure = |kind, reason: &str| {
@@ -25,14 +33,15 @@ pub(crate) fn enable_wal(file: &Path) -> Result {
             ),
         ))
     };
+
     let path = file.canonicalize().map_err(at_path(file))?;
     let mut header = Vec::new();
     File::open(&path)
-        .and_then(|opened| opened.take(21).read_to_end(&mut header))
+        .and_then(|opened| opened.take(HEADER_BYTES).read_to_end(&mut header))
         .map_err(at_path(file))?;
-    match header.strip_prefix(b"SQLite format 3\0") {
-        Some([_, _, 2, 2, _]) => return Ok(()),
-        Some([.., 1..=u8::MAX]) => {
+    match header.strip_prefix(MAGIC) {
+        Some([_, _, WAL_VERSION, WAL_VERSION, _]) => return Ok(()),
+        Some([.., reserved_bytes]) if *reserved_bytes > 0 => {
             return failure(
                 Kind::Input,
                 "its pages have reserved bytes, as for checksums. Set the mode in the application",
@@ -46,15 +55,17 @@ pub(crate) fn enable_wal(file: &Path) -> Result {
         }
         _ => {}
     }
+
     let connection =
         Connection::open_with_flags_and_vfs(&path, OpenFlags::SQLITE_OPEN_READ_WRITE, c"unix")?;
-    // A waiting writer would keep the application's readers out.
+    // A waiting writer would keep the application's readers out, so poll instead of waiting.
     connection.busy_timeout(Duration::ZERO)?;
     let start = Instant::now();
     loop {
-        match connection.query_row("PRAGMA journal_mode = WAL", [], |row| {
+        let mode = connection.query_row("PRAGMA journal_mode = WAL", [], |row| {
             row.get::<_, String>(0)
-        }) {
+        });
+        match mode {
             Ok(mode) if mode == "wal" => return Ok(()),
             Ok(mode) => return failure(Kind::Input, &format!("SQLite keeps the mode {mode}")),
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) => {

@@ -69,8 +69,9 @@ pub(crate) fn keep_file(file: &Path) -> Result<PathBuf> {
     for suffix in FILE_SUFFIXES {
         let link = with_suffix(&kept, suffix);
         match fs::hard_link(with_suffix(file, suffix), &link) {
+            Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            linked => linked.map_err(at_path(&link))?,
+            Err(error) => return Err(at_path(&link)(error)),
         }
     }
     sync_parent(&kept).map_err(at_path(&kept))?;

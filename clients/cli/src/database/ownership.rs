@@ -41,7 +41,7 @@ impl Comparison {
 
 /// The outcome of an attempt to start the uploads.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Connection {
+pub(crate) enum ConnectOutcome {
     Uploading,
     /// Another instance owns the prefix, which has all commits of this store.
     StandingBy,
@@ -57,12 +57,19 @@ pub(crate) struct DivergedUpload {
     pub uploaded: bool,
 }
 
+/// The last comparison of a store with its prefix.
+struct CachedComparison {
+    /// The store's version at that time. It is NULL if the result must not be used again.
+    version: Value,
+    result: Comparison,
+}
+
 fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
     serde_json::from_value(value).map_err(|error| Failure::new(Kind::Internal, error))
 }
 
-/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless it
-/// `is_quick`, it downloads all objects.
+/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless
+/// `is_quick` is set, it downloads all objects.
 pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
     let sql = if is_quick {
         "SELECT maniac_remote_verify('quick')"
@@ -70,9 +77,12 @@ pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<
         "SELECT maniac_remote_verify()"
     };
     let repaired = &session.json(sql, [])?["repaired"];
-    Ok(repaired
-        .get(0)
-        .map(|_| format!("the lost or corrupt objects {repaired} were uploaded again")))
+    if repaired.get(0).is_none() {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "the lost or corrupt objects {repaired} were uploaded again"
+    )))
 }
 
 /// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
@@ -82,8 +92,8 @@ pub(crate) struct Ownership {
     pub options: Option<String>,
     pub store: PathBuf,
     context: Context,
-    /// The store's version at the last comparison, and its result, which spare a standby the requests.
-    compared: Option<(Value, Comparison)>,
+    /// Saves a standby the requests of a comparison while its store does not change.
+    compared: Option<CachedComparison>,
 }
 
 impl Ownership {
@@ -102,6 +112,7 @@ impl Ownership {
         }
     }
 
+    /// Performs `action` on the lease, through the parent process if there is one.
     pub(crate) fn lease(&self, session: &Session, action: LeaseAction) -> Result<LeaseStatus> {
         if let Some(parent) = PARENT.get() {
             let call = ToParent::Lease {
@@ -139,7 +150,7 @@ impl Ownership {
     /// Returns true if a store that lacks commits of the prefix is an earlier state of its own
     /// folder: a copy of it, or the directory that has written those commits itself.
     pub(crate) fn is_put_back(&self, session: &Session) -> Result<bool> {
-        // A copy has the settings of a bucket, but ignores them.
+        // A copy has the settings of a bucket but ignores them, so look for their file.
         let has_bucket = session.value("SELECT count(*) FROM maniac_remote", [])? == 1;
         if !has_bucket {
             return Ok(self.store.join("REMOTE").exists());
@@ -162,15 +173,12 @@ impl Ownership {
 
     /// Releases the lease, and logs a failure.
     pub(crate) fn release(&self) {
-        if let Err(failure) =
-            Stop::default().enter(|| self.lease(&Session::without_key()?, LeaseAction::Release))
-        {
-            log(
-                &self.context,
-                "error",
-                &self.url,
-                &format!("the lease stays until it expires: {}", failure.message),
-            );
+        // Use a new stop, so that the signal which ends the service does not interrupt the release.
+        let released =
+            Stop::default().enter(|| self.lease(&Session::without_key()?, LeaseAction::Release));
+        if let Err(failure) = released {
+            let message = format!("the lease stays until it expires: {}", failure.message);
+            log(&self.context, "error", &self.url, &message);
         }
     }
 
@@ -179,7 +187,8 @@ impl Ownership {
         self.compared = None;
     }
 
-    /// Compares the store with the prefix. The owner first repairs a root or index that prevents that.
+    /// Compares the store with the prefix. If a corrupt root or index prevents that, the prefix's
+    /// owner first repairs it.
     pub(crate) fn compare(&self, session: &Session) -> Result<Comparison> {
         let compare = || {
             parse(session.value(
@@ -194,6 +203,7 @@ impl Ownership {
             }
             comparison => comparison?,
         };
+        // A store that was rebuilt to replace this root counts as continuing it.
         if comparison == Comparison::Unrelated && self.root_to_replace(session)?.is_some() {
             return Ok(Comparison::Ahead);
         }
@@ -225,13 +235,12 @@ impl Ownership {
 
     /// Makes the store the prefix's writer, which fences the previous one.
     pub(crate) fn claim(&self, session: &Session) -> Result {
-        match self.root_to_replace(session)? {
-            Some(root_checksum) => self.replace_history(session, &root_checksum, "replaced"),
-            None => {
-                session.value("SELECT maniac_remote(?, ?)", (&self.url, &self.options))?;
-                self.lease(session, LeaseAction::Confirm).map(drop)
-            }
+        if let Some(root_checksum) = self.root_to_replace(session)? {
+            return self.replace_history(session, &root_checksum, "replaced");
         }
+        session.value("SELECT maniac_remote(?, ?)", (&self.url, &self.options))?;
+        self.lease(session, LeaseAction::Confirm)?;
+        Ok(())
     }
 
     /// Uploads the store in place of one root's history, which is kept as a history of this `kind`.
@@ -266,28 +275,32 @@ impl Ownership {
 
     /// Takes the lease, and starts the uploads. Fails with `Busy` or `Stale` if the service shall
     /// stand by and call again. Each call uploads a diverged store as a diverged history.
-    pub(crate) fn connect(&mut self, session: &Session) -> Result<Connection> {
+    pub(crate) fn connect(&mut self, session: &Session) -> Result<ConnectOutcome> {
         let is_first = self.compared.is_none();
         let has_claimed = self.lease(session, LeaseAction::Status)?.root != RootState::Unclaimed;
         let version = session.value("SELECT latest_version FROM maniac_store", [])?;
         let comparison = match &self.compared {
-            Some((compared, comparison)) if *compared == version && !has_claimed => *comparison,
+            Some(cached) if cached.version == version && !has_claimed => cached.result,
             _ => self.compare(session)?,
         };
-        self.compared = Some((version, comparison));
+        self.compared = Some(CachedComparison {
+            version,
+            result: comparison,
+        });
 
         if !comparison.continues() {
             // The root is read after the comparison, so that it covers all that was compared.
             return match self.lease(session, LeaseAction::Check)?.root {
                 RootState::Own => {
                     self.require_lease(session)?;
-                    Ok(Connection::StoreWasExchanged)
+                    Ok(ConnectOutcome::StoreWasExchanged)
                 }
                 // The bucket went back to before the store's log begins, or to another history.
+                // Replace that history with the store's.
                 RootState::Outdated => {
                     self.require_lease(session)?;
                     self.adopt_store(session)?;
-                    Ok(Connection::Uploading)
+                    Ok(ConnectOutcome::Uploading)
                 }
                 RootState::Unclaimed | RootState::Foreign => {
                     Err(self.give_up(session, comparison, is_first && !has_claimed)?)
@@ -296,8 +309,11 @@ impl Ownership {
         }
 
         self.require_lease(session)?;
-        // The previous owner may have uploaded since the comparison.
-        self.compared = Some((Value::Null, comparison));
+        // The previous owner may have uploaded since the comparison, so do not use it again.
+        self.compared = Some(CachedComparison {
+            version: Value::Null,
+            result: comparison,
+        });
         let has_uploaded = session.value("SELECT max(version) > 0 FROM maniac_remote", [])? == 1;
         match self.claim(session) {
             Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => {
@@ -308,7 +324,7 @@ impl Ownership {
         if has_uploaded {
             self.verify(session)?;
         }
-        Ok(Connection::Uploading)
+        Ok(ConnectOutcome::Uploading)
     }
 
     /// Tries to take the lease, and fails with `Busy` if it names another instance.
@@ -355,18 +371,17 @@ impl Ownership {
     /// Verifies the bucket if the store uploads there, and logs the outcome. The status shows a
     /// lasting loss.
     fn verify(&self, session: &Session) -> Result {
-        if session.value(
-            "SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')",
-            [&self.url],
-        )? == 1
-        {
-            let failed = |failure: Failure| {
-                Some(format!(
+        let sql = "SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')";
+        let uploads_here = session.value(sql, [&self.url])? == 1;
+        if uploads_here {
+            let warning = match verify_bucket(session, true) {
+                Ok(repair) => repair,
+                Err(failure) => Some(format!(
                     "the bucket's verification has failed: {}",
                     failure.message
-                ))
+                )),
             };
-            if let Some(message) = verify_bucket(session, true).unwrap_or_else(failed) {
+            if let Some(message) = warning {
                 log(&self.context, "warning", &self.url, &message);
             }
         }
@@ -400,6 +415,7 @@ impl Ownership {
             }
             _ => {}
         }
+
         match remote["last_error"].as_str() {
             Some(_) if session.value("SELECT _maniac_remote_is_fenced()", [])? == 1 => {
                 let message = format!(
@@ -408,7 +424,8 @@ impl Ownership {
                 );
                 Err(Failure::new(Kind::Busy, message))
             }
-            // With corrupt settings, no upload starts, and so none reports an error.
+            // With corrupt settings, no upload starts, and so none reports an error. A wait of zero
+            // seconds brings that error to light.
             None if remote["lag_versions"].as_u64() > Some(0) => {
                 match session.value("SELECT maniac_wait_remote(0, '0 seconds')", []) {
                     Err(failure) if failure.is(Kind::Input) => {
@@ -421,10 +438,12 @@ impl Ownership {
         }
     }
 
+    /// Returns the error that the instance `by` has taken the lease.
     pub(crate) fn loss(&self, by: &str) -> Failure {
         Failure::new(Kind::Stale, format!("{by} has taken over {}", self.url))
     }
 
+    /// Returns the error that the lease names the instance `by`, which may no longer run.
     fn doubt(&self, by: &str) -> Failure {
         let message = format!(
             "the lease of {} names {by}, which has not renewed it yet. This instance takes it back \
@@ -434,8 +453,8 @@ impl Ownership {
         Failure::new(Kind::Busy, message)
     }
 
-    /// Waits until the lease is free, or its holder has renewed it. Returns at once unless the store
-    /// has commits that it could upload with the lease.
+    /// Waits until the lease is free, or its holder has renewed it. Returns at once unless the
+    /// store has commits that it could upload with the lease.
     fn wait_for_lease(&self, session: &Session) -> Result {
         if self.compare(session)? != Comparison::Ahead {
             return Ok(());
@@ -450,7 +469,7 @@ impl Ownership {
 
     /// Connects before an exit. Commits that the prefix rejects are uploaded as a diverged history,
     /// and are an error.
-    pub(crate) fn connect_finally(&mut self, session: &Session) -> Result<Connection> {
+    pub(crate) fn connect_finally(&mut self, session: &Session) -> Result<ConnectOutcome> {
         let mut connected = self.connect(session);
         if connected
             .as_ref()
@@ -467,7 +486,7 @@ impl Ownership {
             self.rescue(session)?;
         }
         if stands_by {
-            return Ok(Connection::StandingBy);
+            return Ok(ConnectOutcome::StandingBy);
         }
         Err(failure)
     }

@@ -21,15 +21,23 @@ use crate::times;
 /// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
 pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
     let bucket = Bucket { context, args };
-    let has_store = store
-        .read_dir()
-        .map_or(store.exists(), |mut entries| entries.next().is_some());
-    let info = |message: &str| log(context, "info", &store.display().to_string(), message);
-    let comparison = match has_store.then(|| bucket.compare(store)).transpose() {
-        // An earlier version may be intact.
-        Err(failure) if args.at.is_some() && failure.is(Kind::Corrupt) => Some("equal".into()),
-        comparison => comparison.map_err(not_empty)?,
+    let has_store = match store.read_dir() {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(_) => store.exists(),
     };
+    let comparison = if has_store {
+        match bucket.compare(store) {
+            Ok(comparison) => Some(comparison),
+            // An earlier version may be intact, so proceed as if the store equaled the bucket.
+            Err(failure) if args.at.is_some() && failure.is(Kind::Corrupt) => Some("equal".into()),
+            Err(failure) => return Err(not_empty(failure)),
+        }
+    } else {
+        None
+    };
+
+    // Restore from whichever has all commits: the local store or the bucket.
+    let info = |message: &str| log(context, "info", &store.display().to_string(), message);
     let with_new_store = || match &args.at {
         Some(at) => bucket.restore_version(Some(at), Some(store)),
         None => bucket.restore_with_store(store),
@@ -85,7 +93,8 @@ pub(crate) fn restore_from_store(context: &Context, store: &Path, target: &Path)
 /// Like `restore_from_store`, but also makes a store follow the file that has followed none.
 pub(crate) fn restore_and_follow(context: &Context, store: &Path, target: &Path) -> Result {
     if capture_state(context, store)?.is_some() {
-        return restore_from_store(context, store, target).map(drop);
+        restore_from_store(context, store, target)?;
+        return Ok(());
     }
     let file = StagedFile::begin(context, target)?;
     file.export(store, None, utf8(store)?)?;
@@ -114,6 +123,7 @@ impl Bucket<'_> {
             .is_some_and(|options| options.contains_key("integrity_check"))
     }
 
+    /// Restores a new store in `directory`, and returns its version.
     pub(crate) fn download(&self, directory: &Path, at: Option<&str>) -> Result<Value> {
         let parameters = (
             &self.args.source,
@@ -128,7 +138,9 @@ impl Bucket<'_> {
             }
             version => version?,
         };
-        if let (Some(at), Some(version)) = (at, version.as_i64()) {
+        if let Some(at) = at
+            && let Some(version) = version.as_i64()
+        {
             times::report_restore(self.context, &self.args.source, at, directory, version);
         }
         Ok(version)
@@ -144,6 +156,7 @@ impl Bucket<'_> {
         failure
     }
 
+    /// Returns how `store` relates to the bucket, such as `equal`, `ahead` or `behind`.
     fn compare(&self, store: &Path) -> Result<Value> {
         let branch = self
             .context
@@ -196,16 +209,21 @@ impl Bucket<'_> {
         file.staging.remove_store()?;
         self.download(&download, at)?;
         let version = file.export(&download, None, &self.args.source);
-        let version = file.staging.remove_store().and(version)?;
-        match new_store.map(|store| (store, self.stage_newest(store))) {
-            Some((store, Ok(staging))) => file.publish_with(&staging, store)?,
-            // Beside an older store, the file would pass for a stale copy.
-            Some((store, Err(failure)))
-                if failure.is(Kind::Interrupted) || store.join("log").exists() =>
-            {
+        // The download is removed even if the export has failed.
+        file.staging.remove_store()?;
+        let version = version?;
+
+        let Some(store) = new_store else {
+            file.publish()?;
+            return Ok(version);
+        };
+        match self.stage_newest(store) {
+            Ok(staging) => file.publish_with(&staging, store)?,
+            // Beside an older store, the file would pass for a stale copy, so do not publish it.
+            Err(failure) if failure.is(Kind::Interrupted) || store.join("log").exists() => {
                 return Err(failure);
             }
-            Some((store, Err(failure))) => {
+            Err(failure) => {
                 let message = format!(
                     "it was not restored, so the file cannot continue in this prefix: {failure}"
                 );
@@ -217,7 +235,6 @@ impl Bucket<'_> {
                 );
                 file.publish()?;
             }
-            None => file.publish()?,
         }
         Ok(version)
     }
@@ -269,7 +286,8 @@ impl<'a> StagedFile<'a> {
         Ok(version)
     }
 
-    /// A capture records a corrupt file too, and tags the version before it.
+    /// Warns if `version` follows a corruption. A capture records a corrupt file too, and tags the
+    /// version before it.
     fn warn_if_corrupt(&self, session: &Session, version: &Value, source: &str) -> Result {
         const SQL: &str =
             "SELECT max(name) FROM maniac_tags WHERE name GLOB 'last-sound-*' AND version < ?";
@@ -283,13 +301,16 @@ impl<'a> StagedFile<'a> {
         Ok(())
     }
 
+    /// Gives the file its final name.
     pub(crate) fn publish(&self) -> Result {
+        let to_failure = |error| not_empty(at_path(self.target)(error));
         // Unlike a rename, a link does not replace a file that an application has just created.
-        let linked = fs::hard_link(&self.path, self.target).and_then(|()| sync_parent(self.target));
-        linked.map_err(at_path(self.target)).map_err(not_empty)
+        fs::hard_link(&self.path, self.target).map_err(to_failure)?;
+        sync_parent(self.target).map_err(to_failure)
     }
 
-    /// The store is marked as following before it gets its name, which is before the file does.
+    /// Publishes the file together with the staged store. The store is first marked as following,
+    /// then it gets its name, and the file gets its name last.
     fn publish_with(&self, staging: &Staging, store: &Path) -> Result {
         let staged = staging.path(STORE);
         assign(self.context, &staged, &self.path)?;
@@ -306,7 +327,8 @@ impl<'a> StagedFile<'a> {
     }
 }
 
-/// Keeps a missing local file from passing for an empty bucket, on which a container starts empty.
+/// Turns `NotFound` into `Unavailable`. That keeps a missing local file from passing for an empty
+/// bucket, on which a container starts empty.
 fn not_empty(failure: Failure) -> Failure {
     if failure.is(Kind::NotFound) {
         Failure::new(Kind::Unavailable, failure.message)
@@ -316,28 +338,28 @@ fn not_empty(failure: Failure) -> Failure {
 }
 
 pub(crate) fn discard_staging(file: &Path, store: &Path) {
-    [file, store].into_iter().for_each(Staging::discard);
+    Staging::discard(file);
+    Staging::discard(store);
 }
 
 pub(crate) fn sync_parent(path: &Path) -> std::io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
+/// Renames a file or a directory durably.
 pub(crate) fn rename(from: &Path, to: &Path) -> Result {
-    fs::rename(from, to)
-        .and_then(|()| sync_parent(to))
-        .map_err(at_path(from))
-        .map_err(not_empty)
+    let to_failure = |error| not_empty(at_path(from)(error));
+    fs::rename(from, to).map_err(to_failure)?;
+    sync_parent(to).map_err(to_failure)
 }
 
 /// Returns `None` if the store follows no file.
 fn capture_state(context: &Context, store: &Path) -> Result<Option<String>> {
-    let read = || {
-        context
-            .read_store(store)?
-            .value("SELECT max(state) FROM maniac_capture", [])
-    };
-    Ok(read().map_err(not_empty)?.as_str().map(str::to_owned))
+    let session = context.read_store(store).map_err(not_empty)?;
+    let state = session
+        .value("SELECT max(state) FROM maniac_capture", [])
+        .map_err(not_empty)?;
+    Ok(state.as_str().map(str::to_owned))
 }
 
 /// Makes a store follow the file that was exported from it, without comparing the two.
@@ -345,6 +367,6 @@ pub(crate) fn assign(context: &Context, store: &Path, file: &Path) -> Result {
     let session = context.open_store(store).map_err(not_empty)?;
     session
         .value("SELECT maniac_follow(?, 'replace later')", [utf8(file)?])
-        .map(drop)
-        .map_err(not_empty)
+        .map_err(not_empty)?;
+    Ok(())
 }

@@ -57,6 +57,7 @@ pub(crate) struct DatabaseSettings {
 }
 
 impl DatabaseSettings {
+    /// Returns the store's directory, which by default lies beside the file.
     pub(crate) fn directory(&self) -> Result<PathBuf> {
         match (&self.store, &self.file) {
             (None, Some(file)) => Ok(default_store(file)?),
@@ -88,17 +89,21 @@ impl DatabaseSettings {
 
     /// Returns `None` without a bucket, and for a node, whose cluster elects the writer.
     pub(crate) fn ownership(&self, context: &Context) -> Result<Option<Ownership>> {
-        let Some(url) = self.remote.clone().filter(|_| self.cluster.is_none()) else {
+        if self.cluster.is_some() {
+            return Ok(None);
+        }
+        let Some(url) = self.remote.clone() else {
             return Ok(None);
         };
+
         // The path identifies the lease, so it must not change when the file or the store appears.
-        let store = Path::new(".").join(self.directory()?);
-        let resolved = store
-            .with_file_name("")
-            .canonicalize()
-            .ok()
-            .zip(store.file_name());
-        let store = resolved.map_or(store.clone(), |(parent, name)| parent.join(name));
+        // Resolve only its parent.
+        let mut store = Path::new(".").join(self.directory()?);
+        if let Ok(parent) = store.with_file_name("").canonicalize()
+            && let Some(name) = store.file_name()
+        {
+            store = parent.join(name);
+        }
         Ok(Some(Ownership::new(
             context,
             url,
@@ -119,30 +124,37 @@ impl DatabaseSettings {
     /// Returns the error for a file that does not exist.
     pub(crate) fn missing_file(&self) -> Option<Failure> {
         let file = self.file.as_ref()?;
-        file.metadata()
-            .map_err(at_path(file))
-            .err()
-            .filter(|failure| failure.is(Kind::NotFound))
+        let error = file.metadata().err()?;
+        let failure = at_path(file)(error);
+        failure.is(Kind::NotFound).then_some(failure)
     }
 
+    /// Opens the store. It is created for a followed file, and for a node that creates or joins a
+    /// cluster.
     pub(crate) fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory()?);
-        if let Some(parent) = database.path().parent().filter(|_| self.is_match) {
+        if self.is_match
+            && let Some(parent) = database.path().parent()
+        {
             fs::create_dir_all(parent).map_err(at_path(parent))?;
         }
-        let joins = |node: &JsonObject| node.contains_key("join") || node.contains_key("members");
-        match &self.file {
-            Some(file) if self.enables_wal => {
-                enable_wal(file).and_then(|()| context.create_for(file, database.path()))
+
+        if let Some(file) = &self.file {
+            if self.enables_wal {
+                enable_wal(file)?;
             }
-            Some(file) => context.create_for(file, database.path()),
-            None if self.creates_cluster => Ok(Session::new(database.create()?)),
-            // An application may commit as soon as the store exists, which is before the node starts.
-            None if self.cluster.as_ref().is_some_and(joins) => {
-                Ok(Session::new(database.create_joining()?))
-            }
-            None => self.open_existing(context),
+            return context.create_for(file, database.path());
         }
+        if self.creates_cluster {
+            return Ok(Session::new(database.create()?));
+        }
+        let joins = |node: &JsonObject| node.contains_key("join") || node.contains_key("members");
+        if self.cluster.as_ref().is_some_and(joins) {
+            // An application may commit as soon as the store exists, which is before the node
+            // starts. The store is therefore marked as joining from its creation.
+            return Ok(Session::new(database.create_joining()?));
+        }
+        self.open_existing(context)
     }
 
     pub(crate) fn open_existing(&self, context: &Context) -> Result<Session> {
@@ -173,7 +185,7 @@ impl DatabaseSettings {
         let is_running = || {
             session
                 .value("SELECT state != 'stopped' FROM maniac_capture", [])
-                .is_ok_and(|is| is == 1)
+                .is_ok_and(|is_running| is_running == 1)
         };
         if (failure.is(Kind::Busy) || failure.is(Kind::Full)) && is_running() {
             Ok(())
@@ -188,21 +200,16 @@ impl DatabaseSettings {
             return Ok(());
         };
         if self.creates_cluster {
-            return session
-                .value(
-                    "SELECT maniac_cluster_create(?)",
-                    [options_text(Some(&node))],
-                )
-                .map(drop);
+            session.value(
+                "SELECT maniac_cluster_create(?)",
+                [options_text(Some(&node))],
+            )?;
+            return Ok(());
         }
+
         if let Some(url) = &self.remote {
-            node.insert(
-                "bucket".into(),
-                json!([
-                    url,
-                    options_text(self.remote_options.as_ref()).unwrap_or_default()
-                ]),
-            );
+            let options = options_text(self.remote_options.as_ref()).unwrap_or_default();
+            node.insert("bucket".into(), json!([url, options]));
         }
         let arguments = (
             options_text(Some(&node)),

@@ -1,4 +1,4 @@
-//! The directory in which a restore prepares a file or a store, and from which the next one resumes.
+//! The directory in which a restore prepares a file or a store. The next restore resumes from it.
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use crate::failure::{Failure, Result, at_path};
 pub(crate) const STORE: &str = "store";
 /// The directory in which `maniac_restore` keeps an unfinished download.
 const UNFINISHED: &str = ".store.restore";
-/// Its presence also shows that the directory is a restore's.
+/// The lock file. Its presence also shows that the directory is a restore's.
 const LOCK: &str = "restore.lock";
 /// The mode of an export depends on its directories, and this one must not count.
 const MODE: u32 = 0o711;
@@ -33,6 +33,8 @@ pub(crate) fn directory_for(target: &Path) -> PathBuf {
 }
 
 impl Staging {
+    /// Creates or takes over the directory beside `target`, and locks it. Fails with `Busy` if
+    /// another process holds it.
     pub(crate) fn open(target: &Path) -> Result<Staging> {
         let directory = directory_for(target);
         match DirBuilder::new().mode(MODE).create(&directory) {
@@ -48,15 +50,17 @@ impl Staging {
             }
             _ => {}
         }
-        let found = directory.symlink_metadata().map_err(at_path(&directory))?;
+
+        // Use an existing directory only if an earlier restore by this user has left it.
+        let metadata = directory.symlink_metadata().map_err(at_path(&directory))?;
         let path = directory.join(LOCK);
         let is_empty = || {
             directory
                 .read_dir()
                 .is_ok_and(|mut entries| entries.next().is_none())
         };
-        if !found.is_dir()
-            || found.uid() != process_access().user
+        if !metadata.is_dir()
+            || metadata.uid() != process_access().user
             || (!path.exists() && !is_empty())
         {
             let message = format!(
@@ -67,9 +71,11 @@ impl Staging {
         }
         fs::set_permissions(&directory, Permissions::from_mode(MODE))
             .map_err(at_path(&directory))?;
+
         let lock = File::create(&path).map_err(at_path(&path))?;
         match lock.try_lock() {
-            // The previous holder removes the file before it releases the lock.
+            // The previous holder removes the file before it releases the lock, so the lock counts
+            // only if the file still has its name.
             Ok(()) if lock.metadata()?.nlink() > 0 => {}
             Err(TryLockError::Error(error)) => return Err(at_path(&path)(error)),
             _ => {
@@ -80,6 +86,7 @@ impl Staging {
                 return Err(Failure::new(Kind::Busy, message));
             }
         }
+
         let staging = Staging {
             directory,
             _lock: lock,
@@ -88,10 +95,13 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Removes what a restore has left beside a target that now exists. A failure only wastes space.
+    /// Removes what a restore has left beside a target that now exists. A failure is ignored,
+    /// because it only wastes space.
     pub(crate) fn discard(target: &Path) {
-        if directory_for(target).exists() {
-            let _ = Staging::open(target).and_then(|staging| staging.retain(&[]));
+        if directory_for(target).exists()
+            && let Ok(staging) = Staging::open(target)
+        {
+            let _ = staging.retain(&[]);
         }
     }
 
@@ -99,7 +109,8 @@ impl Staging {
         self.directory.join(name)
     }
 
-    /// Removes a complete download. It is renamed first, so that a part never passes for the whole.
+    /// Removes a complete download. It is renamed first, so that a partly removed one never passes
+    /// for complete.
     pub(crate) fn remove_store(&self) -> Result {
         let store = self.path(STORE);
         let removed = self.path("removed");
@@ -117,13 +128,13 @@ impl Staging {
             .map_err(at_path(&self.directory))?
         {
             let path = entry?.path();
-            if !names.iter().chain(&[LOCK]).any(|name| path.ends_with(name)) {
-                if path.is_dir() {
-                    fs::remove_dir_all(&path)
-                } else {
-                    fs::remove_file(&path)
-                }
-                .map_err(at_path(&path))?;
+            if names.iter().chain(&[LOCK]).any(|name| path.ends_with(name)) {
+                continue;
+            }
+            if path.is_dir() {
+                fs::remove_dir_all(&path).map_err(at_path(&path))?;
+            } else {
+                fs::remove_file(&path).map_err(at_path(&path))?;
             }
         }
         Ok(())
@@ -132,12 +143,13 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // After a failure, the next restore removes the rest.
-        if self.retain(&[STORE, UNFINISHED]).is_ok()
-            && !self.path(STORE).exists()
-            && !self.path(UNFINISHED).exists()
-        {
-            let _ = fs::remove_file(self.path(LOCK)).and_then(|()| fs::remove_dir(&self.directory));
+        // Failures are ignored, because the next restore removes the rest.
+        if self.retain(&[STORE, UNFINISHED]).is_err() {
+            return;
+        }
+        let has_download = self.path(STORE).exists() || self.path(UNFINISHED).exists();
+        if !has_download && fs::remove_file(self.path(LOCK)).is_ok() {
+            let _ = fs::remove_dir(&self.directory);
         }
     }
 }

@@ -42,12 +42,14 @@ pub(crate) struct Mirror {
 pub(crate) fn served(path: &Path) -> Result<Vec<Mirror>> {
     let mut mirrors = Vec::new();
     for socket in Socket::all_of(path) {
-        mirrors.extend(read_label(&socket)?.map(|label| Mirror {
-            label,
-            socket,
-            _duckdb: None,
-            cache: None,
-        }));
+        if let Some(label) = read_label(&socket)? {
+            mirrors.push(Mirror {
+                label,
+                socket,
+                _duckdb: None,
+                cache: None,
+            });
+        }
     }
     mirrors.sort_by(|one, other| one.name().cmp(other.name()));
     Ok(mirrors)
@@ -55,12 +57,14 @@ pub(crate) fn served(path: &Path) -> Result<Vec<Mirror>> {
 
 /// Returns `None` if no process listens.
 fn read_label(socket: &Socket) -> Result<Option<Label>> {
-    match socket.ask(&Command::Label) {
-        Err(failure) if failure.is(Kind::Unavailable) => Ok(None),
-        label => Ok(label?
-            .as_str()
-            .and_then(|json| serde_json::from_str(json).ok())),
-    }
+    let answer = match socket.ask(&Command::Label) {
+        Ok(answer) => answer,
+        Err(failure) if failure.is(Kind::Unavailable) => return Ok(None),
+        Err(failure) => return Err(failure),
+    };
+    Ok(answer
+        .as_str()
+        .and_then(|json| serde_json::from_str(json).ok()))
 }
 
 impl Mirror {
@@ -83,21 +87,19 @@ impl Mirror {
     pub(crate) fn wait(&self) -> Result {
         let socket = &self.socket;
         let name = self.name();
-        with_progress(
-            || socket.progress(name),
-            || {
-                while !self.label.is_ready
-                    && read_label(socket)?.is_some_and(|label| !label.is_ready)
-                {
-                    signals::sleep(POLL_INTERVAL)?;
-                }
-                self.records(&format!(
-                    "FROM maniac_wait({}, timeout := '10 minutes')",
-                    literal(name)
-                ))
-                .map(drop)
-            },
-        )
+        let wait = || {
+            // First wait for the initial load.
+            while !self.label.is_ready && read_label(socket)?.is_some_and(|label| !label.is_ready) {
+                signals::sleep(POLL_INTERVAL)?;
+            }
+            let sql = format!(
+                "FROM maniac_wait({}, timeout := '10 minutes')",
+                literal(name)
+            );
+            self.records(&sql)?;
+            Ok(())
+        };
+        with_progress(|| socket.progress(name), wait)
     }
 
     /// Runs one SELECT on the tables as they are, and returns the warnings about them. Waits while
@@ -114,8 +116,10 @@ impl Mirror {
             format,
         };
         loop {
-            match serde_json::from_value(self.socket.request_into(&request, Duration::MAX, out)?) {
+            let answer = self.socket.request_into(&request, Duration::MAX, out)?;
+            match serde_json::from_value(answer) {
                 Ok(warnings) => return Ok(warnings),
+                // Any answer but a list of warnings means that the query has not started.
                 Err(_) => signals::sleep(POLL_INTERVAL)?,
             }
         }

@@ -25,36 +25,50 @@ use crate::signals;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Returns the path of DuckDB's shell.
+/// Returns the path of DuckDB's shell: the one that `MANIAC_DUCKDB` names, or else the bundled one
+/// or one in `PATH`.
 pub(crate) fn find_program() -> Result<PathBuf> {
-    let (candidates, problem) = match env::var_os("MANIAC_DUCKDB").filter(|path| !path.is_empty()) {
-        Some(path) => (
-            vec![PathBuf::from(&path)],
-            format!(
+    if let Some(path) = env::var_os("MANIAC_DUCKDB").filter(|path| !path.is_empty()) {
+        if !Path::new(&path).is_file() {
+            let problem = format!(
                 "MANIAC_DUCKDB names {}, which is not a file",
                 path.display()
-            ),
-        ),
-        None => {
-            let bundled = duckdb_extension()?.with_file_name("duckdb");
-            let path = env::var_os("PATH").unwrap_or_default();
-            let directories = [bundled]
-                .into_iter()
-                .chain(env::split_paths(&path).filter(|path| path.is_absolute()));
-            (
-                directories
-                    .map(|directory| directory.join("duckdb"))
-                    .collect(),
-                "there is no `duckdb` in PATH".into(),
-            )
+            );
+            return Err(missing_program(&problem));
         }
-    };
-    let program = candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
-        let advice =
-            "Install the wheel's extra `duckdb`, run `pip install duckdb-cli`, or set MANIAC_DUCKDB to the shell";
-        Failure::new(Kind::Unavailable, format!("a mirror needs DuckDB 1.5 or newer, but {problem}. {advice}"))
-    })?;
-    Ok(std::path::absolute(program)?)
+        return Ok(std::path::absolute(path)?);
+    }
+
+    let bundled = duckdb_extension()?.with_file_name("duckdb");
+    let path = env::var_os("PATH").unwrap_or_default();
+    let searched = env::split_paths(&path).filter(|directory| directory.is_absolute());
+    for directory in [bundled].into_iter().chain(searched) {
+        let program = directory.join("duckdb");
+        if program.is_file() {
+            return Ok(std::path::absolute(program)?);
+        }
+    }
+    Err(missing_program("there is no `duckdb` in PATH"))
+}
+
+fn missing_program(problem: &str) -> Failure {
+    let advice = "Install the wheel's extra `duckdb`, run `pip install duckdb-cli`, or set MANIAC_DUCKDB to the shell";
+    let message = format!("a mirror needs DuckDB 1.5 or newer, but {problem}. {advice}");
+    Failure::new(Kind::Unavailable, message)
+}
+
+/// Returns the commands that create and open a database file with blocks of this size. The shell
+/// has no option for that.
+fn creation_script(path: &Path, block_bytes: u32) -> Result<String> {
+    let path = utf8(path)?;
+    let escaped = path
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('\n', r"\n");
+    Ok(format!(
+        "ATTACH {} AS created (BLOCK_SIZE {block_bytes});\n.open \"{escaped}\"\n",
+        literal(path)
+    ))
 }
 
 /// A shell that has loaded the extension. It exits at the end of its input, and so with its parent.
@@ -83,24 +97,14 @@ impl DuckDb {
             "-noheader",
             "-no-init",
         ]);
-        let create = match database.filter(|path| !path.exists()).zip(block_bytes) {
-            // The shell has no option for the size of blocks.
-            Some((path, bytes)) => {
-                let escaped = utf8(path)?
-                    .replace('\\', r"\\")
-                    .replace('"', "\\\"")
-                    .replace('\n', r"\n");
-                format!(
-                    "ATTACH {} AS created (BLOCK_SIZE {bytes});\n.open \"{escaped}\"\n",
-                    literal(utf8(path)?)
-                )
-            }
-            None => {
+        let create = match (database, block_bytes) {
+            (Some(path), Some(bytes)) if !path.exists() => creation_script(path, bytes)?,
+            _ => {
                 command.args(database);
                 String::new()
             }
         };
-        // In a group of its own, it does not receive the terminal's signals.
+        // Give it a process group of its own, so that it does not receive the terminal's signals.
         command
             .stdin(Stdio::piped())
             .stdout(writer.try_clone()?)
@@ -110,6 +114,7 @@ impl DuckDb {
             command.env("MANIAC_KEYFILE", std::path::absolute(keyfile)?);
         }
         configure(&mut command);
+
         let socket = Socket(format!(
             "maniac/duckdb/{:x}",
             RandomState::new().hash_one(())
@@ -119,25 +124,27 @@ impl DuckDb {
             program,
             socket,
         };
+        // The command holds the writing end of the pipe, which must close when the shell exits.
         drop(command);
         prefer_for_oom_kill(duckdb.child.id());
+
+        // Load the extension, and let it listen on the socket.
+        let no_spilling = if database.is_none() {
+            "SET temp_directory = '';"
+        } else {
+            ""
+        };
         let script = format!(
-            "{create}LOAD {}; SET allow_unsigned_extensions = false; {} CALL _maniac_command_socket({});\n",
+            "{create}LOAD {}; SET allow_unsigned_extensions = false; {no_spilling} CALL _maniac_command_socket({});\n",
             literal(utf8(&duckdb_extension()?)?),
-            if database.is_none() {
-                "SET temp_directory = '';"
-            } else {
-                ""
-            },
             literal(&duckdb.socket.0),
         );
-        // If the shell has exited, its output has the reason.
-        let _ = duckdb
-            .child
-            .stdin
-            .as_mut()
-            .map(|input| input.write_all(script.as_bytes()));
-        // DuckDB first replays its write-ahead log, for which each MiB adds a second.
+        if let Some(input) = &mut duckdb.child.stdin {
+            // Ignore a failure: if the shell has exited, its output has the reason.
+            let _ = input.write_all(script.as_bytes());
+        }
+
+        // DuckDB first replays its write-ahead log, so allow another second for each MiB of that.
         let wal = database.and_then(|path| path.with_added_extension("wal").metadata().ok());
         let timeout = ANSWER_TIMEOUT + Duration::from_secs(wal.map_or(0, |wal| wal.len() >> 20));
         duckdb.wait_until_listening(output, timeout)?;
@@ -165,7 +172,7 @@ impl DuckDb {
         while start.elapsed() < timeout {
             match lines.recv_timeout(POLL_INTERVAL) {
                 // A warning leaves the escape sequence that ends its colour at the start of the
-                // line.
+                // line, so compare only the end.
                 Ok(line) if line.ends_with(&self.socket.0) => return Ok(()),
                 Ok(line) => printed += &format!(" {line}"),
                 Err(RecvTimeoutError::Timeout) => signals::check()?,
@@ -204,25 +211,25 @@ impl DuckDb {
             return self.load_if_provided(name);
         }
         let load = || self.socket.execute(&format!("LOAD {name}"));
-        load()
-            .or_else(|_| {
-                self.socket
-                    .execute(&format!("INSTALL {name}"))
-                    .and_then(|()| load())
-            })
-            .map_err(|cause| {
-                let advice = format!(
-                    "run `INSTALL {name}` in DuckDB as this user, or provide {}",
-                    file.display()
-                );
-                Failure::new(
-                    cause.kind,
-                    format!(
-                        "DuckDB lacks its extension {name}: {advice}. {}",
-                        cause.message
-                    ),
-                )
-            })
+        if load().is_ok() {
+            return Ok(());
+        }
+
+        let with_advice = |cause: Failure| {
+            let advice = format!(
+                "run `INSTALL {name}` in DuckDB as this user, or provide {}",
+                file.display()
+            );
+            let message = format!(
+                "DuckDB lacks its extension {name}: {advice}. {}",
+                cause.message
+            );
+            Failure::new(cause.kind, message)
+        };
+        self.socket
+            .execute(&format!("INSTALL {name}"))
+            .map_err(with_advice)?;
+        load().map_err(with_advice)
     }
 
     /// Replaces a failure by the exit status, if the process has ended.
@@ -236,6 +243,7 @@ impl DuckDb {
         )
     }
 
+    /// Returns the exit status, or `None` if the process has not ended within the timeout.
     fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + timeout;
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
@@ -247,9 +255,10 @@ impl DuckDb {
 
 impl Drop for DuckDb {
     fn drop(&mut self) {
+        // The shell exits at the end of its input.
         self.child.stdin = None;
         if self.wait(EXIT_TIMEOUT).is_none() && self.child.try_wait().is_ok() {
-            // The program may be a launcher, with the shell as its child.
+            // The program may be a launcher, with the shell as its child, so kill the whole group.
             let group = rustix::process::Pid::from_child(&self.child);
             let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
             let _ = self.child.wait();

@@ -19,13 +19,9 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
     }
     let path = link_target(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
     let resolve = |base: &Path| {
-        Some(
-            base.canonicalize()
-                .ok()?
-                .iter()
-                .chain(path.strip_prefix(base).ok()?)
-                .collect(),
-        )
+        let existing = base.canonicalize().ok()?;
+        let rest = path.strip_prefix(base).ok()?;
+        Some(existing.iter().chain(rest).collect())
     };
     path.ancestors().find_map(resolve).unwrap_or(path)
 }
@@ -71,12 +67,16 @@ pub(crate) fn directory_of(store: &Path) -> io::Result<PathBuf> {
 
 /// Creates a directory that only this user can enter, or checks that the user owns it.
 pub(crate) fn create_private(directory: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(directory) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ if fs::symlink_metadata(directory)?.uid() == process_access().user => Ok(()),
-        _ => Err(io::Error::new(
+    if let Err(error) = DirBuilder::new().mode(0o700).create(directory)
+        && error.kind() != ErrorKind::AlreadyExists
+    {
+        return Err(error);
+    }
+    if fs::symlink_metadata(directory)?.uid() != process_access().user {
+        return Err(io::Error::new(
             ErrorKind::PermissionDenied,
             "it belongs to another user",
-        )),
+        ));
     }
+    Ok(())
 }

@@ -1,9 +1,10 @@
 //! Proves that the cache of `maniac query` has not changed since a command closed it.
 //!
-//! Any client can write to a DuckDB file, so an attach normally compares the mirror with its source.
-//! A command that closes a correct cache saves a fingerprint of its files, and the next command
-//! omits the comparison if the fingerprint still matches. Each commit of DuckDB either extends the
-//! write-ahead log or changes the database's header, so the proof does not depend on the clock.
+//! Any client can write to a DuckDB file, so an attach normally compares the mirror with its
+//! source. A command that closes a correct cache saves a fingerprint of its files, and the next
+//! command omits the comparison if the fingerprint still matches. Each commit of DuckDB either
+//! extends the write-ahead log or changes the database's header, so the proof does not depend on
+//! the clock.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};

@@ -19,6 +19,7 @@ use crate::context::{Context, Session, is_url, utf8};
 use crate::failure::{Result, at_path};
 use crate::signals;
 
+/// The start of the names of these databases.
 const PREFIX: &str = "query";
 /// Each table takes at least two blocks, so the default of 256 KiB would inflate small ones. In
 /// blocks below 64 KiB, DuckDB does not pack integers, which would inflate large ones.
@@ -40,7 +41,7 @@ pub(crate) struct Cache {
 impl Drop for Cache {
     fn drop(&mut self) {
         if self.is_trusted {
-            // Without a fingerprint, the next command only has to compare the tables.
+            // Ignore a failure: without a fingerprint, the next command only compares the tables.
             let _ = fingerprint::save(&self.database);
         }
     }
@@ -55,7 +56,8 @@ pub(crate) fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirr
         && !cache.is_trusted
         && !is_comparison_off
     {
-        // The attach leaves large tables to the background, for which a query would not wait.
+        // The attach leaves the comparison of large tables to the background, for which a query
+        // would not wait. Compare them now.
         let verify = call("maniac_verify", Some(&mirror.label.name), &json!({}));
         with_progress(
             || Some("comparing the cache with the store".to_owned()),
@@ -83,52 +85,58 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
 /// Deletes this user's idle mirrors of `maniac query`, unless `dry_run` is set. Returns the other
 /// mirrors beside the store.
 pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
-    let list = |path: &Path| {
-        path.read_dir()
-            .and_then(|all| {
-                all.map(|entry| Ok(entry?.path()))
-                    .collect::<std::io::Result<Vec<_>>>()
-            })
-            .map_err(at_path(path))
-    };
-    let own = directory_of(store).map_err(at_path(store))?;
+    let user_directory = directory_of(store).map_err(at_path(store))?;
     let prefix = format!("{}-mirrors", resolved(store).display());
-    let mut left = list(own.parent().unwrap_or(store))?;
-    left.retain(|path| path.to_string_lossy().starts_with(&prefix));
-    if !left.contains(&own) || create_private(&own).is_err() {
-        return Ok(left);
+    let mut remaining = list_directory(user_directory.parent().unwrap_or(store))?;
+    remaining.retain(|path| path.to_string_lossy().starts_with(&prefix));
+    if !remaining.contains(&user_directory) || create_private(&user_directory).is_err() {
+        return Ok(remaining);
     }
-    left.retain(|path| *path != own);
-    for path in list(&own)? {
+
+    // Replace this user's directory in the list by those of its mirrors that must stay.
+    remaining.retain(|path| *path != user_directory);
+    for path in list_directory(&user_directory)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let Some((stem, _)) = name.split_once(".duckdb") else {
             continue;
         };
-        let lock = stem
-            .starts_with(PREFIX)
-            .then(|| File::create(own.join(format!("{stem}.lock"))))
-            .transpose()?;
-        if lock.as_ref().is_none_or(|lock| lock.try_lock().is_err()) {
-            left.push(path);
-        } else if !dry_run {
-            if path.is_dir() {
-                fs::remove_dir_all(&path)
-            } else {
-                fs::remove_file(&path)
-            }
-            .map_err(at_path(&path))?;
+        if !stem.starts_with(PREFIX) {
+            remaining.push(path);
+            continue;
+        }
+        let lock = File::create(user_directory.join(format!("{stem}.lock")))?;
+        if lock.try_lock().is_err() {
+            remaining.push(path);
+            continue;
+        }
+        if dry_run {
+            continue;
+        }
+        if path.is_dir() {
+            fs::remove_dir_all(&path).map_err(at_path(&path))?;
+        } else {
+            fs::remove_file(&path).map_err(at_path(&path))?;
         }
     }
-    Ok(left)
+    Ok(remaining)
+}
+
+fn list_directory(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in directory.read_dir().map_err(at_path(directory))? {
+        paths.push(entry.map_err(at_path(directory))?.path());
+    }
+    Ok(paths)
 }
 
 /// Starts the mirror of a branch, after any other command has finished with it.
 fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
-    // These failures must not discard the database.
+    // A failed attach discards the database. These failures must not, so check for them first.
     find_program()?;
     if !is_url(utf8(store)?) {
         context.database(store).read(Some(branch), None)?;
     }
+
     let store = resolved(store);
     let mut cache = lock_cache(&store, branch)?;
     let name = default_name(&store, branch);
@@ -140,9 +148,11 @@ fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
         keyfile,
         is_ready: true,
     };
+
     let is_existing = cache.as_ref().is_some_and(|cache| cache.database.exists());
     let duckdb = match (attach(cache.as_ref(), &label), &mut cache) {
-        // The store may have been restored, or the file may be corrupt or of a newer DuckDB.
+        // The store may have been restored, or the file may be corrupt or of a newer DuckDB. Start
+        // again with a new file.
         (Err(_), Some(cache)) if is_existing => {
             signals::check()?;
             let _ = fs::remove_file(wal_of(&cache.database));
@@ -160,6 +170,7 @@ fn start(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
     })
 }
 
+/// Starts DuckDB, attaches the mirror, and waits until it has the newest commit.
 fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     let database = cache.map(|cache| cache.database.as_path());
     let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |command| {
@@ -167,6 +178,7 @@ fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
             command.env(COMPARE_AT_ATTACH, "off");
         }
     })?;
+
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
     let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile, "timeout": "1 day"});
     let socket = &duckdb.socket;
@@ -175,36 +187,37 @@ fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
         || socket.progress(&label.name),
         || socket.execute(&statement),
     )?;
-    duckdb.socket.execute(&call(
+    let wait = call(
         "maniac_wait",
         Some(&label.name),
         &json!({"timeout": "1 day"}),
-    ))?;
-    if database.is_some_and(|path| {
-        wal_of(path)
-            .metadata()
-            .is_ok_and(|wal| wal.len() > MAX_WAL_BYTES)
-    }) {
-        // This fails while the mirror applies a commit, and the next command tries again.
+    );
+    socket.execute(&wait)?;
+
+    if let Some(path) = database
+        && let Ok(wal) = wal_of(path).metadata()
+        && wal.len() > MAX_WAL_BYTES
+    {
+        // This fails while the mirror applies a commit. The next command then tries again.
         let _ = duckdb.socket.execute("CHECKPOINT");
     }
     Ok(duckdb)
 }
 
-/// Returns `None` if the rows must not or cannot be written beside the store.
+/// Waits for the lock of a branch's cache. Returns `None` if the rows must not or cannot be written
+/// beside the store.
 fn lock_cache(store: &Path, branch: &str) -> Result<Option<Cache>> {
-    let create = || {
-        let directory = directory_of(store)
-            .ok()
-            .filter(|path| !is_encrypted(store) && create_private(path).is_ok())?;
-        let database = directory.join(database_name(PREFIX, branch));
-        File::create(database.with_extension("lock"))
-            .ok()
-            .map(|lock| (database, lock))
-    };
-    let Some((database, lock)) = create() else {
+    let Ok(directory) = directory_of(store) else {
         return Ok(None);
     };
+    if is_encrypted(store) || create_private(&directory).is_err() {
+        return Ok(None);
+    }
+    let database = directory.join(database_name(PREFIX, branch));
+    let Ok(lock) = File::create(database.with_extension("lock")) else {
+        return Ok(None);
+    };
+
     loop {
         match lock.try_lock() {
             Ok(()) => break,

@@ -18,17 +18,21 @@ pub(crate) fn with_progress<T>(
         return work();
     }
     thread::scope(|scope| {
+        // The sender is dropped when the work ends, which ends the thread.
         let (_running, done) = mpsc::channel::<()>();
         scope.spawn(move || {
-            let mut last = "";
+            // Failed writes are ignored, because the work does not depend on the terminal.
+            let mut has_written = false;
             while done.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if describe().is_some_and(|line| write!(stderr(), "{CLEAR}maniac: {line}").is_ok())
+                if let Some(line) = describe()
+                    && write!(stderr(), "{CLEAR}maniac: {line}").is_ok()
                 {
-                    last = CLEAR;
+                    has_written = true;
                 }
             }
-            // The work does not depend on the terminal.
-            let _ = write!(stderr(), "{last}");
+            if has_written {
+                let _ = write!(stderr(), "{CLEAR}");
+            }
         });
         work()
     })

@@ -19,6 +19,7 @@ const DEFAULT_PORT: u16 = 9494;
 const DEFAULT_TIMEOUT: &str = "5 minutes";
 /// The policy depends on the syntax tree and the functions of this release.
 const SUPPORTED_RELEASE: &str = "v1.5.";
+/// The statements that keep clients from writing, and from reaching anything outside the mirror.
 const RESTRICTIONS: [&str; 8] = [
     "ATTACH ':memory:' AS maniac_quack",
     include_str!("quack_policy.sql"),
@@ -79,6 +80,7 @@ impl Quack {
             );
             return Err(Failure::new(Kind::Input, message));
         }
+
         for name in ["httpfs", "quack"] {
             duckdb.load(name)?;
         }
@@ -88,6 +90,7 @@ impl Quack {
         duckdb.socket.execute(&self.serve())
     }
 
+    /// Returns the statement that starts the server.
     fn serve(&self) -> String {
         let options = json!({"token": self.token, "allow_other_hostname": self.address.is_some()});
         call("quack_serve", Some(&self.uri()), &options)
@@ -104,12 +107,9 @@ impl Quack {
         if socket.ask(&Command::Value(overdue))?.is_null() {
             return Ok(false);
         }
-        for sql in [
-            call("quack_stop", Some(&self.uri()), &json!({})),
-            self.serve(),
-        ] {
-            socket.ask(&Command::Execute(sql))?;
-        }
+        let stop = call("quack_stop", Some(&self.uri()), &json!({}));
+        socket.ask(&Command::Execute(stop))?;
+        socket.ask(&Command::Execute(self.serve()))?;
         Ok(true)
     }
 }

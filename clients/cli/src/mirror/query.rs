@@ -19,30 +19,36 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::output::service_log::log;
 use crate::output::text;
 
+fn output_format(context: &Context, args: &Query) -> Result<Format> {
+    let chosen = [args.csv, args.parquet, context.output.json];
+    if chosen.iter().filter(|is_set| **is_set).count() > 1 {
+        let message = "give only one of --csv, --parquet and --json";
+        return Err(Failure::new(FailureKind::Usage, message));
+    }
+    if args.parquet && stdout().is_terminal() {
+        let message = "Parquet is binary: redirect it to a file";
+        return Err(Failure::new(FailureKind::Usage, message));
+    }
+    Ok(if args.csv {
+        Format::Csv
+    } else if args.parquet {
+        Format::Parquet
+    } else if context.output.json {
+        Format::Json
+    } else {
+        Format::Rows
+    })
+}
+
 pub(crate) fn run(context: &Context, args: &Query) -> Result {
-    let format = match (args.csv, args.parquet, context.output.json) {
-        (false, false, false) => Format::Rows,
-        (true, false, false) => Format::Csv,
-        (false, true, false) if !stdout().is_terminal() => Format::Parquet,
-        (false, true, false) => {
-            return Err(Failure::new(
-                FailureKind::Usage,
-                "Parquet is binary: redirect it to a file",
-            ));
-        }
-        (false, false, true) => Format::Json,
-        _ => {
-            return Err(Failure::new(
-                FailureKind::Usage,
-                "give only one of --csv, --parquet and --json",
-            ));
-        }
+    let format = output_format(context, args)?;
+    let sql = match &args.sql {
+        Some(sql) => sql.clone(),
+        None => std::io::read_to_string(std::io::stdin())?,
     };
-    let sql = args
-        .sql
-        .clone()
-        .map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
-    // Only a file gets the result at once, because a pager would block the mirror.
+
+    // Only a file gets the result at once. Other output is buffered, because a pager would block
+    // the mirror.
     let mut file = File::from(stdout().as_fd().try_clone_to_owned()?);
     let mut buffer = Vec::new();
     let out: &mut dyn Write = if format != Format::Rows && file.metadata()?.is_file() {
@@ -52,76 +58,81 @@ pub(crate) fn run(context: &Context, args: &Query) -> Result {
     };
     let warnings = open(context, args)?
         .query(&sql, format, out)
-        .map_err(|failure| {
-            if failure.is(Kind::Input) {
-                Failure {
-                    kind: FailureKind::Sql,
-                    ..failure
-                }
-            } else {
-                failure
-            }
-        })?;
+        .map_err(blame_sql)?;
     for warning in warnings.iter() {
         log(context, "warning", &args.store.to_string_lossy(), warning);
     }
+
     if format != Format::Rows {
         return Ok(file.write_all(&buffer)?);
     }
+    // The result is a sequence of JSON arrays, of which the first has the column names.
     let rows = serde_json::Deserializer::from_slice(&buffer).into_iter::<Vec<serde_json::Value>>();
     let mut rows = rows.map(|row| row.map_err(|error| Failure::new(Kind::Internal, error)));
-    let columns = Vec::from_iter(rows.next().transpose()?.iter().flatten().map(text));
+    let columns: Vec<String> = match rows.next() {
+        Some(header) => header?.iter().map(text).collect(),
+        None => Vec::new(),
+    };
     context.output.rows(&columns, rows)
 }
 
-fn open(
-    context: &Context,
-    Query {
-        store: path,
-        branch,
-        mirror: name,
-        no_wait,
-        ..
-    }: &Query,
-) -> Result<Mirror> {
-    let branch = &source_name(path)?.branch_or(branch.as_deref());
+/// Reports invalid input as an error in the user's SQL.
+fn blame_sql(mut failure: Failure) -> Failure {
+    if failure.is(Kind::Input) {
+        failure.kind = FailureKind::Sql;
+    }
+    failure
+}
+
+/// Returns the served mirror that the arguments select, or else starts the one of this command.
+fn open(context: &Context, args: &Query) -> Result<Mirror> {
+    let path = &args.store;
+    let branch = &source_name(path)?.branch_or(args.branch.as_deref());
     let mut mirrors = served(path)?;
     if let Some(store) = store_of(path)? {
         mirrors.extend(served(&store)?);
     }
-    let is_wanted = |mirror: &Mirror| {
-        name.as_ref()
-            .map_or(mirror.branch() == branch, |name| mirror.name() == name)
-    };
-    match (mirrors.into_iter().find(is_wanted), name) {
-        (Some(mirror), _) if *no_wait => Ok(mirror),
-        (Some(mirror), _) => {
-            // The service's capture may be restarting.
-            if path.is_file() {
-                let keyfile = context.keyfile.clone().or(mirror.label.keyfile.clone());
-                let store = context.database(&mirror.label.store).with_keyfile(keyfile);
-                Session::new(store.branch("main")?).follow(path)?;
-            }
-            mirror.wait().map(|()| mirror)
-        }
-        (None, Some(name)) => {
+    let selected = mirrors.into_iter().find(|mirror| match &args.mirror {
+        Some(name) => mirror.name() == name,
+        None => mirror.branch() == branch,
+    });
+
+    let Some(mirror) = selected else {
+        if let Some(name) = &args.mirror {
             let message = format!(
                 "no service of this user runs a mirror {name} of {}: see its log",
                 path.display()
             );
-            Err(Failure::new(Kind::NotFound, message))
+            return Err(Failure::new(Kind::NotFound, message));
         }
-        (None, None) => kept::open(context, &current_store(context, path)?, branch),
+        return kept::open(context, &current_store(context, path)?, branch);
+    };
+    if args.no_wait {
+        return Ok(mirror);
     }
+
+    // The service's capture may be restarting, so record the file's newest commits here.
+    if path.is_file() {
+        let keyfile = context.keyfile.clone().or(mirror.label.keyfile.clone());
+        let store = context.database(&mirror.label.store).with_keyfile(keyfile);
+        Session::new(store.branch("main")?).follow(path)?;
+    }
+    mirror.wait()?;
+    Ok(mirror)
 }
 
 /// Returns the store with the newest commits. A plain file gets one if it has none.
 fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
+    // Without DuckDB the query cannot run, so fail before a store is created.
     find_program()?;
     if !path.is_file() {
         return Ok(context.locate(path)?.path().to_owned());
     }
-    let store = store_of(path)?.map_or_else(|| default_store(path), Ok)?;
+
+    let store = match store_of(path)? {
+        Some(store) => store,
+        None => default_store(path)?,
+    };
     let is_new = !store.exists();
     let session = context.create_for(path, &store)?;
     let file = utf8(path)?;

@@ -17,6 +17,7 @@ use crate::context::{is_url, source_name};
 use crate::database::settings::DatabaseSettings;
 use crate::monitoring::DashboardConfig;
 
+/// The result of a check, whose error describes the problem.
 type Checked<T = ()> = Result<T, String>;
 
 /// The name under which a served mirror's lake is attached.
@@ -76,31 +77,30 @@ pub(crate) fn resolve(
     for (number, mirror) in (1..).zip(mirrors) {
         let locate = |problem| format!("[[mirror]] number {number}: {problem}");
         mirror.directory = resolved(&Path::new(".").join(directory));
-        mirror
-            .resolve(databases)
-            .and_then(|()| mirror.check())
-            .map_err(locate)?;
+        mirror.resolve(databases).map_err(locate)?;
+        mirror.check().map_err(locate)?;
+
+        // No two mirrors may share these settings.
+        let database = mirror
+            .database
+            .as_ref()
+            .map(|path| path.display().to_string());
         for (setting, value) in [
             ("name", Some(mirror.name.to_lowercase())),
-            (
-                "database",
-                mirror
-                    .database
-                    .as_ref()
-                    .map(|path| path.display().to_string()),
-            ),
+            ("database", database),
             ("quack", mirror.quack.as_ref().map(Quack::uri)),
         ] {
-            if value.is_some_and(|value| !used.insert((setting, value))) {
+            if let Some(value) = value
+                && !used.insert((setting, value))
+            {
                 return Err(locate(format!(
                     "an earlier one has the same `{setting}`: choose another"
                 )));
             }
         }
-        if mirror
-            .lake
-            .as_ref()
-            .is_some_and(|lake| lake.contains("sqlite:") && !used.insert(("lake", lake.clone())))
+        if let Some(lake) = &mirror.lake
+            && lake.contains("sqlite:")
+            && !used.insert(("lake", lake.clone()))
         {
             return Err(locate(
                 "an earlier one has the same `lake`: several writers need a catalog in PostgreSQL"
@@ -132,6 +132,7 @@ impl MirrorSettings {
         let is_pattern = given.to_string_lossy().contains(['*', '?', '['])
             && !self.directory.join(&given).exists();
         self.has_tenants = (is_pattern && self.is_local()) || self.options.contains_key("branches");
+
         let paths = [
             &mut self.file,
             &mut self.keyfile,
@@ -144,11 +145,14 @@ impl MirrorSettings {
                 *path = resolved(&self.directory.join(&*path));
             }
         }
-        match databases
+
+        // Take the store and the key from the `[[database]]` that serves the source. One that names
+        // the source precedes one whose pattern matches it.
+        let source = databases
             .iter()
             .filter_map(|database| self.source_in(database))
-            .min_by_key(|source| source.is_match)
-        {
+            .min_by_key(|source| source.is_match);
+        match source {
             Some(source) => {
                 self.store = resolved(&source.directory().map_err(|failure| failure.message)?);
                 self.file = source.file.as_deref().map(resolved);
@@ -165,6 +169,7 @@ impl MirrorSettings {
             }
             None => {}
         }
+
         self.read_config()?;
         if self.name.is_empty() && !self.has_tenants {
             self.name = default_name(&given, self.branch());
@@ -176,9 +181,10 @@ impl MirrorSettings {
                 .validate()
                 .map_err(|error| format!("`iceberg_catalog`: {error}"))?;
         }
-        self.quack
-            .iter_mut()
-            .try_for_each(|quack| quack.resolve(&self.directory))
+        if let Some(quack) = &mut self.quack {
+            quack.resolve(&self.directory)?;
+        }
+        Ok(())
     }
 
     /// Returns the settings of the mirror's source, if `database` serves it.
@@ -189,7 +195,7 @@ impl MirrorSettings {
                 .file
                 .iter()
                 .chain(&database.directory())
-                .any(|own| resolved(own) == *path);
+                .any(|served| resolved(served) == *path);
             return is_named.then(|| database.clone());
         };
         let relative = self
@@ -231,14 +237,14 @@ impl MirrorSettings {
         }
     }
 
-    /// Returns true if only commands read the mirror, and the user has not chosen its pace. A command
-    /// first waits for the newest commit, so frequent batches would make no answer newer.
+    /// Returns true if only commands read the mirror, and the user has not chosen its pace. A
+    /// command first waits for the newest commit, so frequent batches would make no answer newer.
     fn is_read_on_demand(&self) -> bool {
         let is_routed = match self.options.get("routing") {
             Some(routing) => *routing != json!(false),
             None => self.configured.mirror.routing == Some(true),
         };
-        // A statement of `setup` can start a server in DuckDB.
+        // A statement of `setup` can start a server in DuckDB, so it counts as a reader.
         let has_other_readers =
             is_routed || self.quack.is_some() || self.lake.is_some() || !self.setup.is_empty();
         let has_pace = self.options.contains_key("mode")
@@ -261,11 +267,12 @@ impl MirrorSettings {
                 arguments.insert(option.name.clone(), Value::Null);
             }
         }
+
         for (name, value) in [
             ("schema", json!(self.name)),
             ("branch", json!(self.branch)),
             ("keyfile", json!(self.keyfile)),
-            ("lake", json!(self.lake.as_ref().map(|_| LAKE_ALIAS))),
+            ("lake", json!(self.lake.is_some().then_some(LAKE_ALIAS))),
             // The file names the target, so a change of it is deliberate.
             ("move", json!(true)),
             // The service reports the progress, and each query waits for the newest commit.

@@ -46,12 +46,12 @@ impl Socket {
     /// Describes the table that a mirror is loading, if there is one.
     pub(crate) fn progress(&self, mirror: &str) -> Option<String> {
         let status = self.ask(&Command::Status(mirror.into())).ok()?;
-        status["mirrors"].as_array()?.iter().find_map(|row| {
-            Some(format!(
-                "loading {}",
-                text(row.get("copying").filter(|it| it.is_string())?)
-            ))
-        })
+        let mirrors = status["mirrors"].as_array()?;
+        let table = mirrors
+            .iter()
+            .map(|row| &row["copying"])
+            .find(|table| table.is_string())?;
+        Some(format!("loading {}", text(table)))
     }
 
     /// Fails with `Unavailable` if the process is gone, and with `Busy` at the timeout.
@@ -67,20 +67,26 @@ impl Socket {
         out: &mut dyn Write,
     ) -> Result<Value> {
         let start = Instant::now();
+        let mut on_progress = |progress: Progress<'_>| -> Result {
+            signals::check()?;
+            if let Progress::Output(bytes) = progress {
+                out.write_all(bytes)?;
+            } else if start.elapsed() > timeout {
+                let message = format!("the mirror's DuckDB has not answered for {timeout:?}");
+                return Err(Failure::new(Kind::Busy, message));
+            }
+            Ok(())
+        };
+
+        // The callback can only cancel the request, so its failure is kept in `status`.
         let mut status = Ok(());
         let outcome =
             exchange::<CommandOutcome>(&self.0, request, POLL_INTERVAL, &mut |progress| {
-                status = signals::check().and_then(|()| match progress {
-                    Progress::Output(bytes) => Ok(out.write_all(bytes)?),
-                    _ if start.elapsed() <= timeout => Ok(()),
-                    _ => Err(Failure::new(
-                        Kind::Busy,
-                        format!("the mirror's DuckDB has not answered for {timeout:?}"),
-                    )),
-                });
+                status = on_progress(progress);
                 status.is_ok()
             });
         status?;
+
         match outcome
             .transpose()
             .expect("only a failure cancels the request")

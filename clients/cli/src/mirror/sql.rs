@@ -23,15 +23,14 @@ fn expression(value: &Value) -> String {
 
 /// Returns a call with the fields of `named`. Their names must be identifiers.
 pub(crate) fn call(function: &str, first: Option<&str>, named: &Value) -> String {
-    let named = named.as_object().into_iter().flatten();
-    let named = named.map(|(name, value)| format!("\"{name}\" := {}", expression(value)));
-    format!(
-        "CALL {function}({})",
-        first
-            .map(|text| literal(text).into())
-            .into_iter()
-            .chain(named)
-            .collect::<Vec<_>>()
-            .join(", ")
-    )
+    let mut arguments: Vec<String> = Vec::new();
+    if let Some(text) = first {
+        arguments.push(literal(text).into());
+    }
+    if let Some(fields) = named.as_object() {
+        for (name, value) in fields {
+            arguments.push(format!("\"{name}\" := {}", expression(value)));
+        }
+    }
+    format!("CALL {function}({})", arguments.join(", "))
 }

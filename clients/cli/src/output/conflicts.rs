@@ -17,6 +17,13 @@ use crate::failure::{Failure, FailureKind, Result};
 const MAX_UNRESOLVED: usize = 12;
 const VALUE_WIDTH: usize = 40;
 
+/// Says whether conflicts have refused a merge, or were resolved by it.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum ConflictState {
+    Unresolved,
+    Resolved,
+}
+
 /// The conflicts of a connection's last merge.
 pub(crate) struct Conflicts(pub Vec<JsonObject>);
 
@@ -32,9 +39,9 @@ impl Conflicts {
         let lists = self.0.iter().filter_map(|conflict| {
             serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok()
         });
-        lists.flatten().filter_map(|rule| {
-            rule.split_once('=')
-                .map(|(target, rule)| (target.into(), rule.into()))
+        lists.flatten().filter_map(|assignment| {
+            let (target, rule) = assignment.split_once('=')?;
+            Some((target.into(), rule.into()))
         })
     }
 
@@ -53,35 +60,38 @@ impl Conflicts {
             .count()
     }
 
-    pub(crate) fn print(&self, heading: Option<&str>, are_resolved: bool) -> Result {
-        let max = if are_resolved {
-            usize::MAX
-        } else {
-            MAX_UNRESOLVED
+    pub(crate) fn print(&self, heading: Option<&str>, state: ConflictState) -> Result {
+        let max = match state {
+            ConflictState::Resolved => usize::MAX,
+            ConflictState::Unresolved => MAX_UNRESOLVED,
         };
-        self.print_first(max, heading, are_resolved)
+        self.print_first(max, heading, state)
     }
 
     /// Prints the first of the conflicts that a preview has resolved.
     pub(crate) fn print_losses(&self, heading: &str) -> Result {
-        self.print_first(MAX_UNRESOLVED, Some(heading), true)
+        self.print_first(MAX_UNRESOLVED, Some(heading), ConflictState::Resolved)
     }
 
-    fn print_first(&self, max: usize, heading: Option<&str>, are_resolved: bool) -> Result {
+    fn print_first(&self, max: usize, heading: Option<&str>, state: ConflictState) -> Result {
         let mut terminal = Terminal::new();
-        let mut last = None;
-        if let Some(heading) = heading.filter(|_| !self.0.is_empty()) {
+        if let Some(heading) = heading
+            && !self.0.is_empty()
+        {
             terminal.line(0, [])?;
             terminal.paragraph(0, Style::Plain, heading)?;
         }
+
+        let mut last_reason = None;
         for conflict in self.0.iter().take(max) {
             let reason = conflict["reason"].as_str().or(conflict["kind"].as_str());
-            if std::mem::replace(&mut last, reason) != reason {
+            if reason != last_reason {
                 terminal.paragraph(0, Style::Bold, reason.unwrap_or_default())?;
+                last_reason = reason;
             }
-            // The reason of a schema conflict names its object.
+            // The reason of a schema conflict names its object, so that needs no further line.
             if conflict["table_name"] != "sqlite_schema" {
-                terminal.line(4, describe(conflict, are_resolved))?;
+                terminal.line(4, describe(conflict, state))?;
             }
         }
         if self.0.len() > max {
@@ -96,11 +106,13 @@ impl Conflicts {
 }
 
 /// Returns the table, the key and the columns that differ.
-fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
-    let [key, ours, theirs] = ["key", "current", "new"]
-        .map(|name| serde_json::from_str::<JsonObject>(conflict[name].as_str()?).ok());
-    let key = key.unwrap_or_default();
+fn describe(conflict: &JsonObject, state: ConflictState) -> Vec<Span> {
+    let parse = |column: &str| serde_json::from_str::<JsonObject>(conflict[column].as_str()?).ok();
+    let key = parse("key").unwrap_or_default();
+    let ours = parse("current");
+    let theirs = parse("new");
     let show = |value: &Value| abbreviate(value, 0, VALUE_WIDTH);
+
     let mut spans = vec![format!(
         "  {}",
         conflict["table_name"].as_str().unwrap_or_default()
@@ -109,7 +121,9 @@ fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
         key.iter()
             .map(|(name, value)| format!(" {name}={}", show(value))),
     );
+
     if let (Some(ours), Some(theirs)) = (&ours, &theirs) {
+        // Print the columns that differ. If none does, print all of them except the key.
         let mut shared = Vec::from_iter(
             ours.iter()
                 .filter_map(|(name, here)| Some((name, here, theirs.get(name)?))),
@@ -124,26 +138,27 @@ fn describe(conflict: &JsonObject, is_resolved: bool) -> Vec<Span> {
             ]);
         }
     } else if let Some(row) = ours.as_ref().or(theirs.as_ref()) {
-        spans.push(
-            if ours.is_some() {
-                "  ours:"
-            } else {
-                "  theirs:"
-            }
-            .into(),
-        );
+        let side = if ours.is_some() {
+            "  ours:"
+        } else {
+            "  theirs:"
+        };
+        spans.push(side.into());
         spans.extend(
             row.iter()
                 .filter(|(name, _)| !key.contains_key(*name))
                 .map(|(name, value)| format!(" {name}={}", show(value))),
         );
     }
-    let outcome = if conflict["resolution"] == "omitted" {
-        "  (theirs omitted)"
-    } else {
-        "  (ours replaced)"
-    };
-    spans.extend(is_resolved.then(|| outcome.into()));
+
+    if state == ConflictState::Resolved {
+        let outcome = if conflict["resolution"] == "omitted" {
+            "  (theirs omitted)"
+        } else {
+            "  (ours replaced)"
+        };
+        spans.push(outcome.into());
+    }
     spans.into_iter().map(|text| (Style::Plain, text)).collect()
 }
 
@@ -161,14 +176,15 @@ pub(crate) fn list_conflicts<T>(
         .any(|conflict| conflict["resolution"] == "aborted")
     {
         return Err(failure);
-    } else if context.output.json {
+    }
+    if context.output.json {
         session.print(
             context.output,
             "SELECT table_name, kind, key, old, new, current, reason, rules, remedy FROM maniac_conflicts",
             [],
         )?;
     } else {
-        conflicts.print(None, false)?;
+        conflicts.print(None, ConflictState::Unresolved)?;
     }
     Err(Failure::new(FailureKind::Conflict, advice))
 }

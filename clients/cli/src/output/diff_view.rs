@@ -28,6 +28,10 @@ const MAX_ROWS: u64 = 100;
 const INDENT: usize = 4;
 /// The widest value outside a key.
 const MAX_VALUE_WIDTH: usize = 80;
+/// A value may be this wide however narrow the terminal is.
+const MIN_VALUE_WIDTH: usize = 32;
+/// The longest character in UTF-8, by which a width bounds the bytes that must be examined.
+const MAX_CHAR_BYTES: usize = 4;
 /// An abbreviated update starts this many bytes before its first difference.
 const CONTEXT_BYTES: usize = 8;
 
@@ -98,8 +102,9 @@ impl RowChange {
 struct DiffView {
     terminal: Terminal,
     table: Option<String>,
-    /// The number of its rows so far, and the number that is printed at most.
+    /// The number of changed rows of that table so far.
     rows: u64,
+    /// The number of rows that are printed for each table.
     max_rows: u64,
     /// The shadow tables, with their numbers of changed rows.
     shadows: Vec<(String, u64)>,
@@ -133,21 +138,28 @@ impl DiffView {
             }
             return Ok(());
         }
+
         self.heading(&change.table)?;
         self.rows += 1;
         if self.rows > self.max_rows {
             return Ok(());
         }
-        let [key, old, new] = [&change.key, &change.old, &change.new].map(|json| {
+
+        let parse = |json: &Option<String>| -> JsonObject {
             json.as_ref()
-                .and_then(|json| serde_json::from_str::<JsonObject>(json).ok())
+                .and_then(|json| serde_json::from_str(json).ok())
                 .unwrap_or_default()
-        });
+        };
+        let key = parse(&change.key);
+        let old = parse(&change.old);
+        let new = parse(&change.new);
         if change.table == "sqlite_schema" {
-            return self.statements(
-                [&old, &new].map(|row| row.get("sql").and_then(Value::as_str).unwrap_or("")),
-            );
+            let old_sql = old.get("sql").and_then(Value::as_str).unwrap_or("");
+            let new_sql = new.get("sql").and_then(Value::as_str).unwrap_or("");
+            return self.statements(old_sql, new_sql);
         }
+
+        // The line starts with the sign of the operation and the key.
         let (_, sign, style) = OPERATIONS
             .into_iter()
             .find(|(op, ..)| *op == change.op)
@@ -164,10 +176,10 @@ impl DiffView {
             style,
             format!("{sign} {}", identity.collect::<Vec<_>>().join("  ")),
         )];
-        for (name, value) in (if old.is_empty() { &new } else { &old })
-            .iter()
-            .filter(|(name, _)| !key.contains_key(*name))
-        {
+
+        // Each other column follows with its value, or with both values if it was updated.
+        let row = if old.is_empty() { &new } else { &old };
+        for (name, value) in row.iter().filter(|(name, _)| !key.contains_key(*name)) {
             let width = available(name).min(MAX_VALUE_WIDTH);
             match old.get(name).zip(new.get(name)) {
                 Some((old, new)) => {
@@ -198,18 +210,16 @@ impl DiffView {
     }
 
     fn end_table(&mut self) -> Result {
-        match std::mem::take(&mut self.rows).saturating_sub(self.max_rows) {
-            0 => Ok(()),
-            rows => self.terminal.line(
-                INDENT,
-                [(
-                    Style::Bold,
-                    format!("... and {rows} more; `| less` shows all rows"),
-                )],
-            ),
+        let omitted = self.rows.saturating_sub(self.max_rows);
+        self.rows = 0;
+        if omitted == 0 {
+            return Ok(());
         }
+        let note = format!("... and {omitted} more; `| less` shows all rows");
+        self.terminal.line(INDENT, [(Style::Bold, note)])
     }
 
+    /// Starts a section for `table`, unless that is the current one.
     fn heading(&mut self, table: &str) -> Result {
         if self.table.as_deref() == Some(table) {
             return Ok(());
@@ -222,8 +232,10 @@ impl DiffView {
     }
 
     /// Prints the old and the new definition of a schema object. Their common ends appear once.
-    fn statements(&mut self, sides: [&str; 2]) -> Result {
-        let [old, new] = sides.map(|sql| sql.lines().collect::<Vec<_>>());
+    fn statements(&mut self, old_sql: &str, new_sql: &str) -> Result {
+        let old: Vec<&str> = old_sql.lines().collect();
+        let new: Vec<&str> = new_sql.lines().collect();
+        // Count the common lines at the start and at the end.
         let start = old
             .iter()
             .zip(&new)
@@ -235,6 +247,7 @@ impl DiffView {
             .zip(new[start..].iter().rev())
             .take_while(|(old, new)| old == new)
             .count();
+
         for (sign, style, lines) in [
             (' ', Style::Plain, &old[..start]),
             ('-', Style::Red, &old[start..old.len() - end]),
@@ -254,8 +267,10 @@ impl DiffView {
     }
 }
 
+/// Returns the length of the common prefix of two strings, and 0 for other values.
 fn common_bytes(old: &Value, new: &Value) -> usize {
-    let [old, new] = [old, new].map(|value| value.as_str().unwrap_or("").bytes());
+    let old = old.as_str().unwrap_or("").bytes();
+    let new = new.as_str().unwrap_or("").bytes();
     old.zip(new).take_while(|(old, new)| old == new).count()
 }
 
@@ -273,6 +288,8 @@ pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
             value.to_string()
         };
     };
+
+    // A blob has the form x'0a1b'. It is cut only between bytes, that is at even digits.
     let digits = string
         .strip_prefix("x'")
         .and_then(|rest| rest.strip_suffix('\''));
@@ -284,10 +301,11 @@ pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
         None => Value::from(part).to_string(),
     };
     let content = digits.unwrap_or(string);
-    let width = width.max(32);
-    if content.len() <= 4 * width && width_of(&quoted(content)) <= width {
+    let width = width.max(MIN_VALUE_WIDTH);
+    if content.len() <= MAX_CHAR_BYTES * width && width_of(&quoted(content)) <= width {
         return quoted(content);
     }
+
     let (start, size) = match digits {
         Some(digits) => (start & !1, format!("{} bytes", digits.len() / 2)),
         None => (
@@ -296,7 +314,7 @@ pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
         ),
     };
     let ellipsis = |is_cut| if is_cut { "..." } else { "" };
-    let rest = &content[start..content.floor_char_boundary(start + 4 * width)];
+    let rest = &content[start..content.floor_char_boundary(start + MAX_CHAR_BYTES * width)];
     let excerpt = |cells| {
         let part = prefix(rest, cells);
         format!(
@@ -306,7 +324,10 @@ pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
             ellipsis(start + part.len() < content.len())
         )
     };
-    let longest = width.saturating_sub(size.len() + 8 + ellipsis(start > 0).len());
+
+    // Quoting may widen the text, so shorten the excerpt until the result fits.
+    const DECORATION: &str = "\"\"... ()";
+    let longest = width.saturating_sub(size.len() + DECORATION.len() + ellipsis(start > 0).len());
     (1..=longest)
         .rev()
         .map(excerpt)

@@ -15,7 +15,7 @@ pub(crate) fn log(context: &Context, level: &str, subject: &str, message: &str) 
     } else {
         format!("maniac: {level}: {subject}: {message}\n")
     };
-    // A service must outlive the reader of its log.
+    // Ignore a failure, because a service must outlive the reader of its log.
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 

@@ -52,6 +52,7 @@ impl Terminal {
     /// spaces, and a span is split only if it is longer than such a line.
     pub(crate) fn line(&mut self, indent: usize, spans: impl IntoIterator<Item = Span>) -> Result {
         let mut used = 0;
+        // Reduce an indentation that would leave too little room for the text.
         let indent = if indent + MIN_WIDTH / 2 > self.width {
             2
         } else {
@@ -72,7 +73,7 @@ impl Terminal {
                 } else {
                     write!(self.out, "{part}")?
                 }
-                used = used + width_of(part);
+                used += width_of(part);
                 rest = &rest[part.len()..];
             }
         }
@@ -81,10 +82,10 @@ impl Terminal {
 
     /// Writes a text that is wrapped between its words.
     pub(crate) fn paragraph(&mut self, indent: usize, style: Style, text: &str) -> Result {
-        let words = text
-            .split(' ')
-            .enumerate()
-            .map(|(n, word)| (style, format!("{}{word}", if n > 0 { " " } else { "" })));
+        let words = text.split(' ').enumerate().map(|(index, word)| {
+            let separator = if index > 0 { " " } else { "" };
+            (style, format!("{separator}{word}"))
+        });
         self.line(indent, words)
     }
 

@@ -16,19 +16,18 @@ pub(crate) enum Destination {
 
 impl Destination {
     pub(crate) fn parse(url: &str) -> Result<Destination> {
+        let resembles_url = || {
+            url.split('/')
+                .next()
+                .is_some_and(|first| first.contains(':'))
+        };
         match url.split_once("://") {
             None if url == "-" => Ok(Destination::Stdout),
             // The argument is not repeated, because a mistyped URL may have a password.
-            None if url
-                .split('/')
-                .next()
-                .is_some_and(|first| first.contains(':')) =>
-            {
-                Err(Failure::new(
-                    FailureKind::Usage,
-                    "the destination is not a URL: begin it with kafka:// or nats://, or with ./ if it is a file",
-                ))
-            }
+            None if resembles_url() => Err(Failure::new(
+                FailureKind::Usage,
+                "the destination is not a URL: begin it with kafka:// or nats://, or with ./ if it is a file",
+            )),
             None => Ok(Destination::File(url.into())),
             #[cfg(feature = "kafka")]
             Some(("kafka", servers)) => super::kafka::parse(servers).map(Destination::Broker),

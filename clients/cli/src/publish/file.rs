@@ -19,6 +19,7 @@ const LINE_END: &str = "\"}\n";
 /// The unit in which the end of a file is searched, in bytes. It exceeds the length of a position.
 const BLOCK: u64 = 64 << 10;
 
+/// The sink that appends lines to a file.
 pub(crate) struct Lines {
     file: File,
     path: PathBuf,
@@ -27,6 +28,7 @@ pub(crate) struct Lines {
     rotation: Option<Rotation>,
 }
 
+/// What is needed to open the file again after it was rotated.
 struct Rotation {
     name: String,
     store: PathBuf,
@@ -54,19 +56,18 @@ impl Lines {
 
     /// Continues in a new file if this one has been renamed or deleted.
     fn reopen_if_rotated(&mut self) -> Result {
+        if self.rotation.is_none() || is_at(&self.file, &self.path) {
+            return Ok(());
+        }
         if let Some(Rotation {
             name,
             store,
             record,
-        }) = self.rotation.take_if(|_| !is_at(&self.file, &self.path))
+        }) = self.rotation.take()
         {
-            *self = Lines::open_file(
-                &self.path,
-                &name,
-                &store,
-                record.filter(PositionFile::exists),
-            )?
-            .0;
+            let record = record.filter(PositionFile::exists);
+            let (lines, _) = Lines::open_file(&self.path, &name, &store, record)?;
+            *self = lines;
         }
         Ok(())
     }
@@ -77,10 +78,11 @@ impl Lines {
         store: &Path,
         mut record: Option<PositionFile>,
     ) -> Result<(Lines, SinkState)> {
-        // A pipe that its writer also reads would never report that the consumer has gone.
+        // A pipe that its writer also reads would never report that the consumer has gone, so only
+        // a regular file is opened for reading.
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
         let is_new = !path.exists();
-        // The events of an encrypted or private store are plain text.
+        // The events of an encrypted or private store are plain text, so a new file starts private.
         let file = OpenOptions::new()
             .read(is_regular)
             .append(true)
@@ -96,13 +98,16 @@ impl Lines {
         if !is_regular {
             return Ok((lines, SinkState::Empty));
         }
+
         let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
             .iter()
-            .any(|it| path.starts_with(it));
+            .any(|prefix| path.starts_with(prefix));
         if record.is_none() && !is_descriptor {
             record = Some(PositionFile::open(path)?);
         }
         lock(&lines.file, path)?;
+
+        // Find the position of the last event.
         let foreign = || {
             Failure::new(
                 Kind::Input,
@@ -122,13 +127,15 @@ impl Lines {
             );
             return Err(Failure::new(Kind::NotFound, message));
         }
+
         let access = access_for_copy(store, path).map_err(at_path(store))?;
         if is_new {
-            hand_over(path, access)
+            hand_over(path, access).map_err(at_path(path))?;
         } else {
-            restrict(path, access)
+            restrict(path, access).map_err(at_path(path))?;
         }
-        .map_err(at_path(path))?;
+
+        // Update the record from the file. If the file has no events, the record has the position.
         if let Some(record) = &record {
             hand_over(&record.path, access).map_err(at_path(&record.path))?;
             match (&state, record.read(name)?) {
@@ -162,7 +169,8 @@ impl Lines {
         ))
     }
 
-    /// Returns `None`, and changes nothing, if the file does not end with events.
+    /// Removes an incomplete last line, and returns the position of the last event. Returns `None`,
+    /// and changes nothing, if the file does not end with events.
     fn recover(&self) -> io::Result<Option<SinkState>> {
         let length = self.file.metadata()?.len();
         let complete = self.end_of_last_line(length)?;
@@ -172,8 +180,10 @@ impl Lines {
         let position = tail
             .strip_suffix(LINE_END)
             .and_then(|line| line.rsplit_once(BEFORE_POSITION));
+        if !LINE_START.as_bytes().starts_with(&torn) {
+            return Ok(None);
+        }
         let state = match position {
-            _ if !LINE_START.as_bytes().starts_with(&torn) => return Ok(None),
             Some((_, position)) => SinkState::At(position.to_owned()),
             None if complete == 0 => SinkState::Empty,
             None => return Ok(None),
@@ -209,7 +219,7 @@ impl Sink for Lines {
     fn send(&mut self, events: Vec<Event>) -> Result {
         self.reopen_if_rotated()?;
         self.buffer.clear();
-        // Topics and positions have no characters that JSON escapes.
+        // Topics and positions have no characters that JSON escapes, so they are copied as is.
         for Event {
             topic,
             key,
@@ -226,6 +236,7 @@ impl Sink for Lines {
             .file
             .write_all(self.buffer.as_bytes())
             .map_err(at_path(&self.path));
+
         let Some(Rotation {
             name,
             record: Some(record),
@@ -235,13 +246,17 @@ impl Sink for Lines {
             return written;
         };
         // After a power failure, an empty file would count as rotated, and its events be skipped.
+        // Sync the first events of a file before their position is recorded.
         if self.file.metadata().map_err(at_path(&self.path))?.len() <= self.buffer.len() as u64 {
             self.file.sync_data().map_err(at_path(&self.path))?;
         }
-        if let (Ok(()), Some(last)) = (&written, events.last()) {
+        if written.is_ok()
+            && let Some(last) = events.last()
+        {
             record.write(name, &last.position)?;
         } else if let Ok(Some(SinkState::At(position))) = self.recover() {
-            // A file that has filled the disk may be moved away before the next attempt.
+            // A file that has filled the disk may be moved away before the next attempt, so record
+            // how far it has come.
             record.write(name, &position)?;
         }
         written

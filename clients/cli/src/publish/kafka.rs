@@ -23,6 +23,9 @@ const POSITION_HEADER: &str = "Maniac-Position";
 const MAX_REQUEST_BYTES: usize = 100 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The replication factor that selects the broker's default.
+const DEFAULT_REPLICATION: i16 = -1;
 
 struct KafkaSink {
     topics: Topics,
@@ -77,12 +80,12 @@ impl Broker for Servers {
             let producer = producer
                 .build_transactional(format!("maniac-{name}"))
                 .await?;
-            let (name, offsets) = (name.to_owned(), format!("{name}.offsets"));
+
             let mut topics = Topics {
                 kafka,
                 producer,
-                name,
-                offsets,
+                name: name.to_owned(),
+                offsets: format!("{name}.offsets"),
                 existing: HashSet::new(),
                 current: String::new(),
             };
@@ -93,14 +96,12 @@ impl Broker for Servers {
         let (topics, state) = executor
             .run(open)?
             .map_err(|error| failure(&self.to_string(), &error))?;
-        Ok((
-            Box::new(KafkaSink {
-                topics,
-                servers: servers.to_owned(),
-                executor,
-            }),
-            state,
-        ))
+        let sink = KafkaSink {
+            topics,
+            servers: servers.to_owned(),
+            executor,
+        };
+        Ok((Box::new(sink), state))
     }
 }
 
@@ -110,10 +111,10 @@ impl Sink for KafkaSink {
             return Ok(());
         };
         if !error.is_fatal() {
-            // An open transaction would hold up consumers until its timeout, or until the next start.
-            let abort = async {
-                tokio::time::timeout(Duration::from_secs(5), self.topics.producer.abort()).await
-            };
+            // An open transaction would hold up consumers until its timeout or the next start, so
+            // try to abort it.
+            let abort =
+                async { tokio::time::timeout(ABORT_TIMEOUT, self.topics.producer.abort()).await };
             let _ = self.executor.run(abort);
         }
         Err(failure(
@@ -123,10 +124,12 @@ impl Sink for KafkaSink {
     }
 }
 
-fn failure(place: &str, error: &KrafkaError) -> Failure {
+/// Classifies an error, and prefixes its message with `subject`.
+fn failure(subject: &str, error: &KrafkaError) -> Failure {
     let (kind, advice) = match error {
         KrafkaError::Fenced { .. } => (Kind::Busy, ". Another publisher has taken over"),
-        // A partition's leader reports a fenced producer like this. A retry would fence the successor.
+        // A partition's leader reports a fenced producer like this. Treat it as one, because a
+        // retry would fence the successor.
         KrafkaError::TransactionAbortable { message, .. }
             if message.contains("InvalidProducerEpoch") =>
         {
@@ -142,7 +145,7 @@ fn failure(place: &str, error: &KrafkaError) -> Failure {
         KrafkaError::Auth { .. } | KrafkaError::Config { .. } => (Kind::Input, ""),
         _ => (Kind::Unavailable, ""),
     };
-    Failure::new(kind, format!("{place}: {error}{advice}"))
+    Failure::new(kind, format!("{subject}: {error}{advice}"))
 }
 
 impl Topics {
@@ -152,30 +155,28 @@ impl Topics {
             return Ok(());
         }
         topic.clone_into(&mut self.current);
-        // A user who may not create topics can still write to those that exist.
+        // A user who may not create topics can still write to those that exist, so look first.
         let admin = self.kafka.admin();
         let described = admin
             .describe_topics([topic], DescribeTopicsOptions::default())
             .await?;
         if !described.values().any(|description| description.is_ok()) {
-            let mut new = NewTopic::new(topic, 1, -1)?;
+            let mut new = NewTopic::new(topic, 1, DEFAULT_REPLICATION)?;
             if topic == self.offsets {
                 new.configs
                     .insert("cleanup.policy".into(), "compact".into());
             }
-            for result in admin
+            let results = admin
                 .create_topics([new], CreateTopicsOptions::default())
-                .await?
-                .into_values()
-            {
-                if !matches!(
-                    result,
-                    Err(KrafkaError::Broker {
+                .await?;
+            for result in results.into_values() {
+                match result {
+                    Ok(_)
+                    | Err(KrafkaError::Broker {
                         code: ErrorCode::TopicAlreadyExists,
                         ..
-                    })
-                ) {
-                    result?;
+                    }) => {}
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -195,26 +196,26 @@ impl Topics {
             .build()
             .await?;
         consumer.assign(&self.offsets, vec![0]).await?;
+
         let (first, end) = consumer.fetch_watermarks(&self.offsets, 0).await?;
         let mut start = end;
         let mut length = 16;
         let mut position = None;
         while position.is_none() && start > first {
             start = first.max(end - length);
-            length = length * 8;
+            length *= 8;
             position = self.last_position(&consumer, start, end).await?;
         }
         consumer.close().await?;
-        Ok(position.map_or(
-            if first == 0 {
-                SinkState::Empty
-            } else {
-                SinkState::Expired
-            },
-            SinkState::At,
-        ))
+
+        Ok(match position {
+            Some(position) => SinkState::At(position),
+            None if first == 0 => SinkState::Empty,
+            None => SinkState::Expired,
+        })
     }
 
+    /// Returns the last committed position between two offsets of the offsets topic.
     async fn last_position(
         &self,
         consumer: &Consumer,
@@ -240,10 +241,9 @@ impl Topics {
                 .await?
                 .into_iter()
                 .filter_map(|record| record.value);
-            position = values
-                .last()
-                .map(|value| String::from_utf8_lossy(&value).into_owned())
-                .or(position);
+            if let Some(value) = values.last() {
+                position = Some(String::from_utf8_lossy(&value).into_owned());
+            }
         }
         Ok(position)
     }
@@ -255,6 +255,7 @@ impl Topics {
         for event in &events {
             self.create(&event.topic).await?;
         }
+
         self.producer.begin()?;
         let tables = format!("{}.main.", self.name);
         let mut deliveries = Vec::with_capacity(events.len());
@@ -270,7 +271,8 @@ impl Topics {
                 Some(value) => Record::new(&topic, value).key(key),
                 None => Record::tombstone(&topic, key),
             };
-            // Schema changes and transaction boundaries keep their order in a partitioned topic too.
+            // Schema changes and transaction boundaries go to one partition, so that they keep
+            // their order in a partitioned topic too.
             let record = if topic.starts_with(&tables) {
                 record
             } else {
@@ -288,24 +290,25 @@ impl Topics {
                 }
             }
         }
-        // The first failed delivery explains why later events were refused.
+
+        // The first failed delivery explains why later events were refused, so report it first.
         for (topic, delivery) in deliveries {
-            let _ = delivery.await.inspect_err(|_| self.current = topic)?;
+            if let Err(error) = delivery.await {
+                self.current = topic;
+                return Err(error);
+            }
         }
         if let Some((topic, error)) = refused {
             self.current = topic;
             return Err(error);
         }
+
         // The position follows the events, so that a broker that ignores aborts loses none of them.
         self.current.clone_from(&self.offsets);
-        let _ = self
-            .producer
-            .send(
-                Record::new(&self.offsets, last)
-                    .key(self.name.clone())
-                    .partition(0),
-            )
-            .await?;
+        let record = Record::new(&self.offsets, last)
+            .key(self.name.clone())
+            .partition(0);
+        let _ = self.producer.send(record).await?;
         self.producer.commit().await
     }
 }

@@ -23,7 +23,7 @@ mod tests;
 use serde_json::json;
 
 use self::destination::Destination;
-use self::progress::{Counters, Progress};
+use self::progress::{Counters, PublisherProgress};
 use self::publisher::Publisher;
 use crate::args::Publish;
 use crate::context::Context;
@@ -32,8 +32,9 @@ use crate::signals;
 
 pub(crate) fn run(context: &Context, args: &Publish) -> Result {
     let destination = Destination::parse(&args.url)?;
-    let progress = Progress::new(context, None);
+    let progress = PublisherProgress::new(context, None);
     match Publisher::open(context, args, progress.clone(), None)?.run(&destination) {
+        // Without --once, a signal is the normal way to end.
         Err(_) if !args.once && signals::check().is_err() => Ok(()),
         Ok(()) if !matches!(destination, Destination::Stdout) => {
             let Counters {

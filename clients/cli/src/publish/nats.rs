@@ -21,6 +21,7 @@ use url::Url;
 use super::sink::{Broker, Event, Executor, Opened, Sink, SinkState};
 use crate::failure::{Failure, FailureKind, Result, at_path};
 
+const DEFAULT_PORT: u16 = 4222;
 const KEY_HEADER: &str = "Maniac-Key";
 const POSITION_HEADER: &str = "Maniac-Position";
 /// JetStream refuses a message with more than 64 KiB of headers, so a longer key is omitted.
@@ -50,16 +51,16 @@ impl NatsServer {
     async fn options(&self) -> Result<ConnectOptions> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let variable = |name| std::env::var(name).ok();
-        let user = Some(decoded(self.url.username()))
-            .filter(|user| !user.is_empty())
-            .or(variable("NATS_USER"));
-        let mut options = match (
-            user,
-            self.url
-                .password()
-                .map(decoded)
-                .or(variable("NATS_PASSWORD")),
-        ) {
+        let user = match decoded(self.url.username()) {
+            user if user.is_empty() => variable("NATS_USER"),
+            user => Some(user),
+        };
+        let password = self
+            .url
+            .password()
+            .map(decoded)
+            .or(variable("NATS_PASSWORD"));
+        let mut options = match (user, password) {
             (Some(user), Some(password)) => ConnectOptions::with_user_and_password(user, password),
             (Some(token), None) => ConnectOptions::with_token(token),
             (None, _) => ConnectOptions::new(),
@@ -88,7 +89,7 @@ impl Display for NatsServer {
             "{}://{}:{}",
             url.scheme(),
             url.host_str().unwrap_or_default(),
-            url.port().unwrap_or(4222)
+            url.port().unwrap_or(DEFAULT_PORT)
         )
     }
 }
@@ -111,7 +112,7 @@ struct EventStream {
 }
 
 /// The stream's last message.
-struct Last {
+struct LastMessage {
     sequence: u64,
     state: SinkState,
     id: Option<String>,
@@ -151,15 +152,14 @@ impl EventStream {
                         | ConnectErrorKind::AuthorizationViolation
                         | ConnectErrorKind::Tls
                 );
-                Failure::new(
-                    if is_refused {
-                        Kind::Input
-                    } else {
-                        Kind::Unavailable
-                    },
-                    format!("{server}: {error}"),
-                )
+                let kind = if is_refused {
+                    Kind::Input
+                } else {
+                    Kind::Unavailable
+                };
+                Failure::new(kind, format!("{server}: {error}"))
             })?;
+
         let mut stream = EventStream {
             context: jetstream::new(client),
             server: server.to_string(),
@@ -169,10 +169,9 @@ impl EventStream {
             has_written: false,
         };
         stream.name = stream.find_or_create(name).await?;
-        let Last {
-            sequence, state, ..
-        } = stream.last().await?;
-        Ok((EventStream { sequence, ..stream }, state))
+        let last = stream.last().await?;
+        stream.sequence = last.sequence;
+        Ok((stream, last.state))
     }
 
     fn failure(&self, kind: Kind, problem: impl Display) -> Failure {
@@ -199,6 +198,7 @@ impl EventStream {
                 ));
             }
         };
+
         let config = Config {
             name: name.clone(),
             subjects: subjects.clone(),
@@ -224,7 +224,7 @@ impl EventStream {
         Ok(name)
     }
 
-    async fn last(&self) -> Result<Last> {
+    async fn last(&self) -> Result<LastMessage> {
         let stream = self
             .context
             .get_stream(&self.name)
@@ -232,16 +232,17 @@ impl EventStream {
             .map_err(|error| self.failure(Kind::Unavailable, error))?;
         let sequence = stream.cached_info().state.last_sequence;
         if sequence == 0 {
-            return Ok(Last {
+            return Ok(LastMessage {
                 sequence,
                 state: SinkState::Empty,
                 id: None,
             });
         }
+
         let headers = match stream.get_raw_message(sequence).await {
             Ok(message) => message.headers,
             Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {
-                return Ok(Last {
+                return Ok(LastMessage {
                     sequence,
                     state: SinkState::Expired,
                     id: None,
@@ -255,34 +256,26 @@ impl EventStream {
                 format!("message {sequence} is not an event: delete it"),
             )
         };
-        let state = SinkState::At(
-            headers
-                .get(POSITION_HEADER)
-                .ok_or_else(foreign)?
-                .to_string(),
-        );
-        Ok(Last {
+        let position = headers.get(POSITION_HEADER).ok_or_else(foreign)?;
+        let id = headers.get(async_nats::header::NATS_MESSAGE_ID);
+        Ok(LastMessage {
             sequence,
-            state,
-            id: headers
-                .get(async_nats::header::NATS_MESSAGE_ID)
-                .map(ToString::to_string),
+            state: SinkState::At(position.to_string()),
+            id: id.map(ToString::to_string),
         })
     }
 
+    /// Sends the events, and then waits for their acknowledgements.
     async fn publish(&mut self, events: impl Iterator<Item = Event>) -> Result {
         let mut acknowledgements = Vec::new();
         let mut refused = None;
-        for (
-            previous,
-            Event {
+        for (previous, event) in (self.sequence..).zip(events) {
+            let Event {
                 topic,
                 key,
                 value,
                 position,
-            },
-        ) in (self.sequence..).zip(events)
-        {
+            } = event;
             let id = |sequence: u64| format!("{}{sequence}", self.id_prefix);
             let message = PublishMessage::build().message_id(id(previous + 1));
             let message = if acknowledgements.is_empty() {
@@ -295,15 +288,10 @@ impl EventStream {
             } else {
                 message
             };
-            let message = message.header(POSITION_HEADER, position);
-            match self
-                .context
-                .send_publish(
-                    topic.clone(),
-                    message.payload(value.unwrap_or_default().into()),
-                )
-                .await
-            {
+            let message = message
+                .header(POSITION_HEADER, position)
+                .payload(value.unwrap_or_default().into());
+            match self.context.send_publish(topic.clone(), message).await {
                 Ok(acknowledgement) => acknowledgements.push((topic, acknowledgement)),
                 Err(error) => {
                     refused = Some((topic, error));
@@ -311,9 +299,13 @@ impl EventStream {
                 }
             }
         }
+
         for (topic, acknowledgement) in acknowledgements {
             match acknowledgement.await {
-                Ok(stored) => (self.sequence, self.has_written) = (stored.sequence, true),
+                Ok(stored) => {
+                    self.sequence = stored.sequence;
+                    self.has_written = true;
+                }
                 Err(error) => return Err(self.explain(&topic, &error).await),
             }
         }
@@ -327,13 +319,14 @@ impl EventStream {
         let code = error
             .source()
             .and_then(|source| source.downcast_ref::<jetstream::Error>())
-            .map(|it| it.error_code());
+            .map(|source| source.error_code());
+        if code == Some(jetstream::ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM) {
+            let problem =
+                format!("an event of {topic} is too large. Raise the stream's max_msg_size");
+            return self.failure(Kind::Input, problem);
+        }
+
         match error.kind() {
-            _ if code == Some(jetstream::ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM) => self
-                .failure(
-                    Kind::Input,
-                    format!("an event of {topic} is too large. Raise the stream's max_msg_size"),
-                ),
             PublishErrorKind::TimedOut => {
                 let problem = format!(
                     "an event of {topic} was not acknowledged: check that the user may publish it"
@@ -346,12 +339,13 @@ impl EventStream {
                     "an event of {topic} is too large: {error}. Raise the server's max_payload"
                 ),
             ),
-            // A publisher that has not written yet may have raced with its killed predecessor.
+            // A publisher that has not written yet may have raced with its killed predecessor, so
+            // only one that has written can conclude that it was replaced.
             PublishErrorKind::WrongLastSequence | PublishErrorKind::WrongLastMessageId
                 if self.has_written =>
             {
                 match self.last().await {
-                    Ok(Last { id: Some(id), .. }) if !id.starts_with(&self.id_prefix) => {
+                    Ok(LastMessage { id: Some(id), .. }) if !id.starts_with(&self.id_prefix) => {
                         self.failure(Kind::Busy, "another publisher has taken over")
                     }
                     _ => self.failure(Kind::Unavailable, error),

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, BufRead, BufReader};
+use std::io::{BufRead, BufReader, Seek};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -24,13 +24,17 @@ pub(crate) fn lock(file: &File, sink: &Path) -> Result {
             Kind::Busy,
             format!("another publisher is writing to {}", sink.display()),
         )),
-        locked => locked.map_err(io::Error::from).map_err(at_path(sink)),
+        Err(TryLockError::Error(error)) => Err(at_path(sink)(error)),
+        Ok(()) => Ok(()),
     }
 }
 
 /// Returns false if the file has been renamed or deleted.
 pub(crate) fn is_at(file: &File, path: &Path) -> bool {
-    matches!((file.metadata(), path.metadata()), (Ok(own), Ok(named)) if (own.dev(), own.ino()) == (named.dev(), named.ino()))
+    match (file.metadata(), path.metadata()) {
+        (Ok(opened), Ok(named)) => opened.dev() == named.dev() && opened.ino() == named.ino(),
+        _ => false,
+    }
 }
 
 impl PositionFile {
@@ -63,14 +67,14 @@ impl PositionFile {
     pub(crate) fn read(&self, name: &str) -> Result<Option<String>> {
         let mut file = &self.file;
         let mut line = String::new();
-        io::Seek::rewind(&mut file)
-            .and_then(|()| BufReader::new(file).read_line(&mut line))
+        file.rewind().map_err(at_path(&self.path))?;
+        BufReader::new(file)
+            .read_line(&mut line)
             .map_err(at_path(&self.path))?;
-        Ok(line
-            .trim_end()
-            .split_once(' ')
-            .filter(|(own, _)| *own == name)
-            .map(|(_, position)| position.to_owned()))
+        Ok(match line.trim_end().split_once(' ') {
+            Some((recorded_name, position)) if recorded_name == name => Some(position.to_owned()),
+            _ => None,
+        })
     }
 
     /// An empty `position` stands for none.

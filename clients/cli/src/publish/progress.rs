@@ -20,16 +20,16 @@ pub(crate) struct Counters {
 }
 
 #[derive(Clone)]
-pub(crate) struct Progress {
+pub(crate) struct PublisherProgress {
     context: Context,
     /// Names the publisher in the log of `maniac serve`.
     subject: Option<String>,
     counters: Arc<Mutex<Counters>>,
 }
 
-impl Progress {
-    pub(crate) fn new(context: &Context, subject: Option<String>) -> Progress {
-        Progress {
+impl PublisherProgress {
+    pub(crate) fn new(context: &Context, subject: Option<String>) -> PublisherProgress {
+        PublisherProgress {
             context: context.clone(),
             subject,
             counters: Arc::default(),
@@ -53,11 +53,13 @@ impl Progress {
     /// Records a problem, and logs it unless it is a repetition. `next` says what happens now.
     pub(crate) fn fail(&self, failure: &Failure, next: &str) {
         self.counters().errors += 1;
-        if self.counters().problem.replace(failure.clone()).as_ref() != Some(failure) {
+        let previous = self.counters().problem.replace(failure.clone());
+        if previous.as_ref() != Some(failure) {
             self.log("error", &format!("{}; {next}", failure.message));
         }
     }
 
+    /// Ends the current problem, and logs that if there was one.
     pub(crate) fn recover(&self) {
         if self.counters().problem.take().is_some() {
             self.log("info", "recovered");

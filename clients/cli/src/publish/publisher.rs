@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sqlite_maniac::rusqlite::{self, Row};
 
 use super::destination::Destination;
-use super::progress::Progress;
+use super::progress::PublisherProgress;
 use super::sink::{Event, Sink, SinkState};
 use crate::args::{Publish, Selection};
 use crate::context::{Context, Session};
@@ -38,29 +38,29 @@ pub(crate) struct Publisher<'a> {
     position: Option<String>,
     /// The newest version whose events have been read.
     version: i64,
-    progress: Progress,
+    progress: PublisherProgress,
     /// True once another publisher has taken the sink from this one.
     pub is_fenced: bool,
 }
 
 impl<'a> Publisher<'a> {
-    /// Opens the store. `position` is that which an earlier attempt with this `progress` has reached.
+    /// Opens the store. `position` is the one that an earlier attempt with this `progress` has
+    /// reached.
     pub(crate) fn open(
         context: &Context,
         args: &'a Publish,
-        progress: Progress,
+        progress: PublisherProgress,
         position: Option<String>,
     ) -> Result<Self> {
-        let session = context.open(
-            &args.store,
-            &Selection {
-                branch: args.branch.clone(),
-                at: None,
-            },
-        )?;
+        let selection = Selection {
+            branch: args.branch.clone(),
+            at: None,
+        };
+        let session = context.open(&args.store, &selection)?;
         if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
             session.follow(&args.store)?;
         }
+
         let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
         // The first event is on the topic NAME.transaction. Reading it also checks the name.
         let topic = session.value(
@@ -104,11 +104,12 @@ impl<'a> Publisher<'a> {
             let Err(failure) = self.attempt(destination) else {
                 return Ok(());
             };
-            retries = if self.progress.counters().events > sent {
-                1
-            } else {
-                retries + 1
-            };
+            // Count only the retries since the last progress.
+            if self.progress.counters().events > sent {
+                retries = 0;
+            }
+            retries += 1;
+
             let is_retriable = match destination {
                 Destination::Broker(_) => failure.is(Kind::Unavailable),
                 Destination::File(_) => failure.is(Kind::Full) && !self.args.once,
@@ -128,7 +129,8 @@ impl<'a> Publisher<'a> {
         if self.args.once {
             return self.send_pending(&mut *sink);
         }
-        if !std::mem::replace(&mut self.progress.counters().is_connected, true) {
+        let was_connected = std::mem::replace(&mut self.progress.counters().is_connected, true);
+        if !was_connected {
             self.progress.log(
                 "info",
                 &format!("publishing {} to {destination}", self.name),
@@ -153,6 +155,7 @@ impl<'a> Publisher<'a> {
             );
             self.progress.log("info", &message);
         }
+
         self.position = match resume_point(self.args, state, self.position.clone(), has_published) {
             Resume::After(position) => position,
             Resume::Snapshot => {
@@ -192,18 +195,21 @@ impl<'a> Publisher<'a> {
         if *version == 0 {
             *version = session.head()?;
         }
+
         let mut statement = session
             .connection()
             .prepare_cached(EVENTS)
             .map_err(explain)?;
         // A position knows its format, unlike the version, time or tag that `--after` may give.
+        // Without one, pass the default format.
         let has_format = position
             .as_ref()
             .is_some_and(|text| text.starts_with("e2:"));
-        let format = args
-            .format
-            .as_deref()
-            .or((!has_format).then_some("connect"));
+        let format = match &args.format {
+            Some(format) => Some(format.as_str()),
+            None if has_format => None,
+            None => Some("connect"),
+        };
         let mut rows = statement
             .query((
                 &*position,
@@ -216,60 +222,73 @@ impl<'a> Publisher<'a> {
                 &args.replace_by,
             ))
             .map_err(explain)?;
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        let mut complete = 0;
-        loop {
-            let next = rows.next().and_then(|row| row.map(read).transpose());
-            let (is_due, outcome) = match next {
-                Ok(Some((of, is_last, event))) => {
-                    *version = of.max(*version);
-                    bytes = bytes + event.value.as_ref().map_or(0, String::len);
-                    batch.push(event);
-                    complete = of - i64::from(!is_last);
-                    if batch.len() == 1 {
-                        progress.counters().version.get_or_insert(0.max(of - 1));
-                    }
-                    let limit = if is_last {
-                        BATCH_EVENTS
-                    } else {
-                        MAX_BATCH_EVENTS
-                    };
-                    (batch.len() >= limit || bytes >= MAX_BATCH_BYTES, None)
-                }
-                // The events before an error are valid.
-                end => (true, Some(end.map(drop).map_err(explain))),
+
+        let mut flush = |batch: &mut Batch| -> Result {
+            let Some(last) = batch.events.last() else {
+                return Ok(());
             };
-            if is_due && let Some(last) = batch.last() {
-                let last = last.position.clone();
-                let count = batch.len();
-                sink.send(std::mem::take(&mut batch))
-                    .inspect_err(|failure| *is_fenced = failure.is(Kind::Busy))?;
-                *position = Some(last);
-                bytes = 0;
-                progress.counters().events += count;
-                progress.counters().version = Some(complete);
-                if *mode == "always" {
-                    *mode = "when_needed";
-                }
-                progress.recover();
+            let last_position = last.position.clone();
+            let count = batch.events.len();
+            if let Err(failure) = sink.send(std::mem::take(&mut batch.events)) {
+                *is_fenced = failure.is(Kind::Busy);
+                return Err(failure);
             }
-            if let Some(outcome) = outcome {
-                return outcome.inspect(|()| progress.counters().version = Some(*version));
+            batch.bytes = 0;
+            *position = Some(last_position);
+            progress.counters().events += count;
+            progress.counters().version = Some(batch.complete_version);
+            // The snapshot has begun, so later queries must not start another.
+            if *mode == "always" {
+                *mode = "when_needed";
             }
-        }
+            progress.recover();
+            Ok(())
+        };
+
+        let mut batch = Batch::default();
+        let outcome = loop {
+            let row = match rows
+                .next()
+                .and_then(|row| row.map(EventRow::read).transpose())
+            {
+                Ok(Some(row)) => row,
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(explain(error)),
+            };
+            *version = row.version.max(*version);
+            if batch.events.is_empty() {
+                progress
+                    .counters()
+                    .version
+                    .get_or_insert(0.max(row.version - 1));
+            }
+            let max_events = if row.ends_version {
+                BATCH_EVENTS
+            } else {
+                MAX_BATCH_EVENTS
+            };
+            batch.push(row);
+            if batch.events.len() >= max_events || batch.bytes >= MAX_BATCH_BYTES {
+                flush(&mut batch)?;
+            }
+        };
+
+        // The events before an error are valid, so send them before reporting it.
+        flush(&mut batch)?;
+        outcome?;
+        progress.counters().version = Some(*version);
+        Ok(())
     }
 
     /// Waits for a commit. Meanwhile it reports the problems of a followed file.
     fn wait(&mut self) -> Result {
         loop {
             signals::check()?;
-            // SQLite has resolved the links in the path, so the connection cannot notice this.
-            if self
-                .args
-                .store
-                .canonicalize()
-                .is_ok_and(|path| path.is_dir() && path != self.store)
+            // SQLite has resolved the links in the path, so the connection cannot notice that one
+            // of them has changed. Check that here.
+            if let Ok(path) = self.args.store.canonicalize()
+                && path.is_dir()
+                && path != self.store
             {
                 let message = format!(
                     "{} now leads to another store: open it again",
@@ -277,18 +296,20 @@ impl<'a> Publisher<'a> {
                 );
                 return Err(Failure::new(Kind::NotFound, message));
             }
+
             let explain = |error| self.session.explain(error);
             let statement = self
                 .session
                 .connection()
                 .prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
             let head: i64 = statement
-                .and_then(|mut it| it.query_row([self.version], |row| row.get(0)))
+                .and_then(|mut statement| statement.query_row([self.version], |row| row.get(0)))
                 .map_err(explain)?;
             if head > self.version {
                 self.version = head;
                 return Ok(());
             }
+
             if let Value::String(error) = self
                 .session
                 .value("SELECT max(last_error) FROM maniac_capture", [])?
@@ -310,26 +331,25 @@ pub(crate) enum Resume {
     Lost,
 }
 
-/// `own` is the position that this publisher has reached.
+/// Decides where to continue in a sink. `reached` is the position that this publisher has reached.
 pub(crate) fn resume_point(
     args: &Publish,
     state: SinkState,
-    own: Option<String>,
+    reached: Option<String>,
     has_published: bool,
 ) -> Resume {
-    // The consumers' rows are unknown without a position, so they cannot be deleted.
-    let truncates = args
-        .replace_by
-        .as_ref()
-        .map_or(args.format.as_deref() == Some("stored"), |by| {
-            by == "truncate"
-        });
+    // The consumers' rows are unknown without a position, so they cannot be deleted. A new snapshot
+    // is then possible only if it truncates.
+    let truncates = match &args.replace_by {
+        Some(operation) => operation == "truncate",
+        None => args.format.as_deref() == Some("stored"),
+    };
     match state {
         SinkState::At(position) | SinkState::Rotated { position, .. } => {
             Resume::After(Some(position))
         }
         SinkState::Empty if !has_published => Resume::After(args.after.clone()),
-        SinkState::Expired if has_published => Resume::After(own),
+        SinkState::Expired if has_published => Resume::After(reached),
         SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
         _ if truncates && matches!(args.snapshot.as_deref(), Some("when_needed" | "always")) => {
             Resume::Snapshot
@@ -338,17 +358,48 @@ pub(crate) fn resume_point(
     }
 }
 
-/// Returns an event with its version, and whether it is the last one of that version.
-fn read(row: &Row<'_>) -> rusqlite::Result<(i64, bool, Event)> {
-    let is_last = matches!(row.get_ref(1)?.as_bytes(), Ok(b"end" | b"heartbeat"));
-    Ok((
-        row.get(0)?,
-        is_last,
-        Event {
-            topic: row.get(2)?,
-            key: row.get(3)?,
-            value: row.get(4)?,
-            position: row.get(5)?,
-        },
-    ))
+/// A row of the query for events.
+struct EventRow {
+    version: i64,
+    /// True if the event is the last one of its version.
+    ends_version: bool,
+    event: Event,
+}
+
+impl EventRow {
+    fn read(row: &Row<'_>) -> rusqlite::Result<EventRow> {
+        let ends_version = matches!(row.get_ref(1)?.as_bytes(), Ok(b"end" | b"heartbeat"));
+        Ok(EventRow {
+            version: row.get(0)?,
+            ends_version,
+            event: Event {
+                topic: row.get(2)?,
+                key: row.get(3)?,
+                value: row.get(4)?,
+                position: row.get(5)?,
+            },
+        })
+    }
+}
+
+/// The events that have been read but not sent.
+#[derive(Default)]
+struct Batch {
+    events: Vec<Event>,
+    /// The total size of their values.
+    bytes: usize,
+    /// The newest version that has no events after these.
+    complete_version: i64,
+}
+
+impl Batch {
+    fn push(&mut self, row: EventRow) {
+        self.bytes += row.event.value.as_ref().map_or(0, String::len);
+        self.complete_version = if row.ends_version {
+            row.version
+        } else {
+            row.version - 1
+        };
+        self.events.push(row.event);
+    }
 }

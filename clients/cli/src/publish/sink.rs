@@ -46,7 +46,7 @@ pub(crate) enum SinkState {
     Empty,
     /// Its last event has this position.
     At(String),
-    /// It is a new file. The last event of its predecessor had `position`, which `record` has kept.
+    /// It is a new file. The last event of its predecessor had `position`, as kept in `record`.
     Rotated { position: String, record: PathBuf },
     /// It has received events, and has deleted the last one since.
     Expired,
@@ -59,13 +59,12 @@ pub(crate) struct Executor(Runtime);
 impl Executor {
     #[expect(clippy::disallowed_methods, reason = "its threads report panics")]
     pub(crate) fn new() -> Result<Executor> {
-        Ok(Executor(
-            Builder::new_multi_thread()
-                .worker_threads(1)
-                .on_thread_start(maniac_disk::threads::report_panics)
-                .enable_all()
-                .build()?,
-        ))
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .on_thread_start(maniac_disk::threads::report_panics)
+            .enable_all()
+            .build()?;
+        Ok(Executor(runtime))
     }
 
     /// Returns the future's output, or fails after a signal.

@@ -21,6 +21,7 @@ use crate::executable::own_program;
 use crate::failure::{Failure, Result, at_path};
 use crate::signals;
 
+/// The signals that this process handles. All but SIGCHLD are forwarded to the application.
 const SIGNALS: [i32; 8] = [
     SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
 ];
@@ -46,6 +47,7 @@ struct Watchdog(Child);
 impl Watchdog {
     /// Returns `None` without a shell. Such a container ends all its processes together anyway.
     fn start(application: &Child) -> Option<Watchdog> {
+        // `read` returns when this process dies, because that closes the shell's input.
         let script = format!("read _; kill -9 -{0} || kill -9 {0}", application.id());
         let mut shell = Command::new("/bin/sh");
         shell
@@ -61,8 +63,10 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // This fails if the shell has ended.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
+        // Ignore a failure, which means that the shell has ended.
+        if self.0.kill().is_ok() {
+            let _ = self.0.wait();
+        }
     }
 }
 
@@ -83,46 +87,53 @@ pub(crate) fn check_program(program: &Path) -> Result {
         path.metadata()
             .is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0)
     };
-    let exists = match program.components().count() {
-        1 => env::var_os("PATH").is_none_or(|all| {
-            env::split_paths(&all).any(|path| is_executable(&path.join(program)))
-        }),
-        _ => is_executable(program),
-    };
-    let message = format!(
-        "{} is not an executable program: check its path and its mode",
-        program.display()
-    );
-    if exists {
-        Ok(())
+    let exists = if program.components().count() == 1 {
+        // A bare name is looked up in PATH. Without that variable, assume that it exists.
+        env::var_os("PATH").is_none_or(|directories| {
+            env::split_paths(&directories).any(|path| is_executable(&path.join(program)))
+        })
     } else {
-        Err(Failure::new(Kind::NotFound, message))
+        is_executable(program)
+    };
+    if !exists {
+        let message = format!(
+            "{} is not an executable program: check its path and its mode",
+            program.display()
+        );
+        return Err(Failure::new(Kind::NotFound, message));
     }
+    Ok(())
 }
 
 impl Application {
     /// Starts a command without the `hidden` variables of the environment.
     pub(crate) fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
         let (sender, signals) = mpsc::channel();
-        // After the application's end, signals are ignored so that the last upload completes.
+        // The send fails after the application's end. Signals are then ignored, so that the last
+        // upload completes.
         signals::handle(&SIGNALS, move |number| {
-            sender.send(number).unwrap_or_default()
+            let _ = sender.send(number);
         })?;
         signals::check()?;
+
         let mut command = Command::new(&words[0]);
         for name in hidden {
             command.env_remove(name);
         }
-        // Only the foreground process group may read from a terminal.
+        // Only the foreground process group may read from a terminal, so an application that has
+        // one stays in this process's group.
         if !io::stdin().is_terminal() {
             command.process_group(0);
         }
         let child = end_with_parent(command.args(&words[1..]))
             .spawn()
             .map_err(at_path(words[0].as_ref()))?;
-        let watchdog = (process::id() != 1)
-            .then(|| Watchdog::start(&child))
-            .flatten();
+        // The end of process 1 ends its whole container, so it needs no watchdog.
+        let watchdog = if process::id() == 1 {
+            None
+        } else {
+            Watchdog::start(&child)
+        };
         Ok(Application {
             child,
             signals,
@@ -139,14 +150,13 @@ impl Application {
         Ok(has_exited)
     }
 
+    /// Waits for one signal, up to a timeout, and passes it on to the application.
     fn forward_signal(&self) {
-        let number = self
-            .signals
-            .recv_timeout(SIGNAL_TIMEOUT)
-            .ok()
-            .filter(|number| *number != SIGCHLD);
-        if let Some(signal) = number.and_then(Signal::from_named_raw) {
-            // This fails only for a child that has become another user.
+        if let Ok(number) = self.signals.recv_timeout(SIGNAL_TIMEOUT)
+            && number != SIGCHLD
+            && let Some(signal) = Signal::from_named_raw(number)
+        {
+            // Ignore a failure, which occurs only for a child that has become another user.
             let _ = kill_process(Pid::from_child(&self.child), signal);
         }
     }
@@ -159,9 +169,12 @@ impl Application {
         if self.child.try_wait()?.is_none() {
             kill_process(id, Signal::TERM).map_err(io::Error::from)?;
         }
+        // `poll` waits for a signal, so this loop does not spin.
         while !self.poll()? && start.elapsed() < STOP_TIMEOUT {}
         self.child.kill()?;
         let status = self.child.wait()?;
+
+        // End the processes that the application has left in its group.
         let start = Instant::now();
         if kill_process_group(id, Signal::TERM).is_ok() {
             while test_kill_process_group(id).is_ok() && start.elapsed() < LEFTOVER_TIMEOUT {
@@ -175,7 +188,8 @@ impl Application {
 }
 
 /// As process 1 of a container, runs this command again as a child, reaps all orphans, and returns
-/// its exit code. The command itself cannot reap them, because its threads wait for their own children.
+/// its exit code. The command itself cannot reap them, because its threads wait for their own
+/// children. Returns `None` in any other process.
 pub(crate) fn run_as_init() -> Result<Option<u8>> {
     if process::id() != 1 {
         return Ok(None);
@@ -198,7 +212,10 @@ pub(crate) fn run_as_init() -> Result<Option<u8>> {
 
 /// Returns the code that a shell would.
 fn exit_code(status: ExitStatus) -> u8 {
-    status
-        .code()
-        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) as u8
+    // A shell reports a death by a signal as this number plus the signal's.
+    const SIGNAL_BASE: i32 = 128;
+    match status.code() {
+        Some(code) => code as u8,
+        None => (SIGNAL_BASE + status.signal().unwrap_or_default()) as u8,
+    }
 }

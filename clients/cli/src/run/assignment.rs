@@ -25,20 +25,20 @@ pub(crate) struct Assignment {
 
 impl Assignment {
     pub(crate) fn first(args: &Run) -> Result<Assignment> {
-        let text = match (
-            args.file
-                .extension()
-                .is_some_and(|extension| extension == "toml"),
-            &args.remote,
-        ) {
-            (true, None) => Some(fs::read_to_string(&args.file).map_err(at_path(&args.file))?),
-            (false, Some(_)) => None,
-            _ => {
-                return Err(Failure::new(
-                    FailureKind::Usage,
-                    "give a database with --remote, or a .toml file without it",
-                ));
-            }
+        let is_config = args
+            .file
+            .extension()
+            .is_some_and(|extension| extension == "toml");
+        if is_config == args.remote.is_some() {
+            return Err(Failure::new(
+                FailureKind::Usage,
+                "give a database with --remote, or a .toml file without it",
+            ));
+        }
+        let text = if is_config {
+            Some(fs::read_to_string(&args.file).map_err(at_path(&args.file))?)
+        } else {
+            None
         };
         Ok(Assignment {
             text,

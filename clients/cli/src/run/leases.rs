@@ -13,7 +13,8 @@ use crate::signals;
 pub(crate) struct Leases {
     context: Context,
     all: Mutex<Vec<Arc<Ownership>>>,
-    /// A worker releases a lease only if the prefix has another instance's commits.
+    /// Set when a worker releases a lease, which it does only if the prefix has another instance's
+    /// commits.
     loss: OnceLock<Failure>,
 }
 
@@ -36,16 +37,19 @@ impl Leases {
     ) -> Result<LeaseStatus> {
         let mut all = self.all();
         signals::check()?;
-        let known = all
+        let existing = all
             .iter()
-            .find(|known| known.url == url && known.store == store)
-            .cloned();
-        let ownership = known.unwrap_or_else(|| {
-            let new = Arc::new(Ownership::new(&self.context, url, options, store));
-            all.push(new.clone());
-            new
-        });
+            .find(|ownership| ownership.url == url && ownership.store == store);
+        let ownership = match existing {
+            Some(ownership) => ownership.clone(),
+            None => {
+                let ownership = Arc::new(Ownership::new(&self.context, url, options, store));
+                all.push(ownership.clone());
+                ownership
+            }
+        };
         drop(all);
+
         if action == LeaseAction::Release {
             self.loss.get_or_init(|| ownership.loss("another instance"));
         }
@@ -59,14 +63,17 @@ impl Leases {
             match ownership.lease(session, LeaseAction::Status)?.lease {
                 // After a start during an outage, the lease has yet to be taken.
                 Lease::Held | Lease::Released => (),
-                // The lease may be an old one that the bucket has gone back to, which proves nothing.
+                // The lease may be an old one that the bucket has gone back to, so this is no loss.
                 Lease::Waiting { .. } => (),
                 Lease::Requested { by } => request = Some((ownership.url.clone(), by)),
                 Lease::Taken { by } => return Err(ownership.loss(&by)),
                 Lease::Shared => return Err(ownership.loss("another instance")),
             }
         }
-        self.loss.get().cloned().map_or(Ok(request), Err)
+        if let Some(loss) = self.loss.get() {
+            return Err(loss.clone());
+        }
+        Ok(request)
     }
 
     /// Releases all leases. The last worker must have ended.

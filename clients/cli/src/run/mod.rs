@@ -25,7 +25,11 @@ use crate::failure::Result;
 /// Returns the application's exit code, provided that all its commits are uploaded.
 pub(crate) fn run(context: &Context, args: &Run) -> Result<u8> {
     if args.worker {
-        return worker::run(context, args).map(|()| 0);
+        worker::run(context, args)?;
+        return Ok(0);
     }
-    run_as_init()?.map_or_else(|| parent::run(context, args), Ok)
+    match run_as_init()? {
+        Some(code) => Ok(code),
+        None => parent::run(context, args),
+    }
 }

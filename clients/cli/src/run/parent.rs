@@ -10,7 +10,7 @@ use super::application::{Application, check_program};
 use super::assignment::Assignment;
 use super::leases::Leases;
 use super::ports::{DashboardProxy, check_ports};
-use super::worker_process::{Event, WorkerProcess};
+use super::worker_process::{WorkerEvent, WorkerProcess};
 use crate::args::Run;
 use crate::config::Config;
 use crate::context::{Context, Session};
@@ -32,17 +32,27 @@ pub(crate) fn run(context: &Context, args: &Run) -> Result<u8> {
     let assignment = Assignment::first(args)?;
     let leases = Arc::new(Leases::new(context));
     let dashboard = DashboardProxy::default();
-    // The worker and the ports are closed before a successor can have the leases.
-    let code = Parent {
+    let parent = Parent {
         context,
         assignment,
         leases: leases.clone(),
         dashboard,
         worker: None,
-    }
-    .run(args);
+    };
+    // This consumes the parent, so that the worker and the ports are closed before a successor can
+    // have the leases.
+    let code = parent.run(args);
     leases.release();
     code
+}
+
+/// What the parent waits for in [`Parent::drive`].
+#[derive(Clone, Copy, PartialEq)]
+enum Goal {
+    /// The databases are ready for the application.
+    Prepared,
+    /// The worker has uploaded the last commits, and exits.
+    Stopped,
 }
 
 struct Parent<'a> {
@@ -59,51 +69,60 @@ impl Parent<'_> {
         let config = self.assignment.config(args)?;
         check_program(args.command[0].as_ref())?;
         match self.dashboard.listen(self.context, &config) {
-            // The previous owner may have the port until it releases the lease.
+            // The previous owner may have the port until it releases the lease, so try again below.
             Err(failure) if failure.is(Kind::Exists) => {}
             listening => listening?,
         }
+
+        // Prepare the databases, and start the application.
         let started = self
-            .drive(false)?
+            .drive(Goal::Prepared)?
             .ok_or_else(|| Failure::new(Kind::Internal, "the worker has ended early"))?;
-        self.dashboard
-            .listen(self.context, &config)
-            .and_then(|()| check_ports(&config))?;
+        self.dashboard.listen(self.context, &config)?;
+        check_ports(&config)?;
         let mut application = Application::start(&args.command, hidden_variables(&config))?;
         self.assignment.has_started = true;
         self.assignment.checks_stores = false;
         // If the worker has died, the next one learns of the start from its assignment.
         let _ = started.send(());
+
+        // Stop the application and then the worker, even after a failure. The worker's failure is
+        // reported first.
         let watched = self.watch(&session, &mut application);
         let code = application.stop();
-        self.drive(true).and(watched).and(code)
+        self.drive(Goal::Stopped)?;
+        watched?;
+        code
     }
 
     /// Runs workers until one has finished, or has prepared the databases and awaits the start.
-    fn drive(&mut self, stops: bool) -> Result<Option<Sender<()>>> {
+    fn drive(&mut self, goal: Goal) -> Result<Option<Sender<()>>> {
         let mut deaths = 0;
         let mut is_stopping = false;
         loop {
             let worker = self.worker()?;
-            if !is_stopping && (stops || signals::check().is_err()) {
+            if !is_stopping && (goal == Goal::Stopped || signals::check().is_err()) {
                 worker.link.notify(ToWorker::Stop);
                 is_stopping = true;
             }
             match worker.event(STOP_INTERVAL) {
-                Some(Event::Prepared {
+                Some(WorkerEvent::Prepared {
                     is_offline,
                     started,
                 }) => {
                     self.assignment.is_offline = is_offline;
                     return Ok(Some(started));
                 }
-                Some(Event::Finished(outcome)) => return outcome.map(|()| None),
-                Some(Event::Died { failure, .. }) if deaths + 1 == MAX_DEATHS => {
-                    return Err(failure);
+                Some(WorkerEvent::Finished(outcome)) => {
+                    outcome?;
+                    return Ok(None);
                 }
-                Some(Event::Died { failure, is_fault }) => {
+                Some(WorkerEvent::Died { failure, is_fault }) => {
+                    deaths += 1;
+                    if deaths == MAX_DEATHS {
+                        return Err(failure);
+                    }
                     self.discard_worker(&failure, is_fault);
-                    deaths = deaths + 1;
                     is_stopping = false;
                 }
                 None => {}
@@ -118,24 +137,24 @@ impl Parent<'_> {
         let mut start_at = Instant::now();
         let mut backoff = BACKOFF;
         while !application.poll()? {
+            // Restart a worker that has ended, with a growing delay unless it has run for long.
             if start_at <= Instant::now() && !self.poll_worker() {
                 if start_at.elapsed() > MAX_RESTART_DELAY {
                     backoff = BACKOFF;
                 }
                 start_at = Instant::now() + backoff.next_delay();
             }
-            let (Some((url, by)), Some(worker)) = (self.leases.request(session)?, &self.worker)
-            else {
+
+            let Some((url, by)) = self.leases.request(session)? else {
+                continue;
+            };
+            let Some(worker) = &self.worker else {
                 continue;
             };
             match worker.link.call(ToWorker::CheckHandover, HANDOVER_TIMEOUT) {
                 Ok(()) => {
-                    log(
-                        self.context,
-                        "info",
-                        &url,
-                        &format!("stopping the application for a handover to {by}"),
-                    );
+                    let message = format!("stopping the application for a handover to {by}");
+                    log(self.context, "info", &url, &message);
                     break;
                 }
                 Err(Failure { message, .. }) => {
@@ -151,39 +170,40 @@ impl Parent<'_> {
     /// Returns false if the worker has ended, or cannot be started.
     fn poll_worker(&mut self) -> bool {
         match self.worker().map(|worker| worker.event(Duration::ZERO)) {
-            Ok(None | Some(Event::Prepared { .. })) => {}
-            Ok(Some(Event::Died { failure, is_fault })) => self.discard_worker(&failure, is_fault),
-            Ok(Some(Event::Finished(Err(failure)))) | Err(failure) => {
+            Ok(None | Some(WorkerEvent::Prepared { .. })) => {}
+            Ok(Some(WorkerEvent::Died { failure, is_fault })) => {
+                self.discard_worker(&failure, is_fault)
+            }
+            Ok(Some(WorkerEvent::Finished(Err(failure)))) | Err(failure) => {
                 self.discard_worker(&failure, false)
             }
-            Ok(Some(Event::Finished(Ok(())))) => self.worker = None,
+            Ok(Some(WorkerEvent::Finished(Ok(())))) => self.worker = None,
         }
         self.worker.is_some()
     }
 
     /// Returns the worker, which is started if there is none.
     fn worker(&mut self) -> Result<&mut WorkerProcess> {
-        let start = || {
-            WorkerProcess::start(self.assignment.clone(), self.leases.clone())
-                .inspect(|worker| self.dashboard.forward_to(worker.link.clone()))
+        let worker = match self.worker.take() {
+            Some(worker) => worker,
+            None => {
+                let worker = WorkerProcess::start(self.assignment.clone(), self.leases.clone())?;
+                self.dashboard.forward_to(worker.link.clone());
+                worker
+            }
         };
-        let worker = self.worker.take().map_or_else(start, Ok)?;
         Ok(self.worker.insert(worker))
     }
 
     fn discard_worker(&mut self, failure: &Failure, is_fault: bool) {
-        log(
-            self.context,
-            "error",
-            "process",
-            &format!("{}; restarting the worker", failure.message),
-        );
+        let message = format!("{}; restarting the worker", failure.message);
+        log(self.context, "error", "process", &message);
         self.worker = None;
         self.assignment.checks_stores = is_fault;
     }
 }
 
-/// An application needs the key only if it opens a store.
+/// Returns the variables to hide from the application. It needs the key only if it opens a store.
 fn hidden_variables(config: &Config) -> &'static [&'static str] {
     let is_plain =
         !config.database.is_empty() && config.database.iter().all(|service| service.file.is_some());

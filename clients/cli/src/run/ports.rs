@@ -26,23 +26,29 @@ pub(crate) struct DashboardProxy {
 impl DashboardProxy {
     /// Opens the port, unless it is open or there is no dashboard.
     pub(crate) fn listen(&mut self, context: &Context, config: &Config) -> Result {
-        let Some(dashboard) = config.dashboard.as_ref().filter(|_| self.server.is_none()) else {
+        if self.server.is_some() {
+            return Ok(());
+        }
+        let Some(dashboard) = &config.dashboard else {
             return Ok(());
         };
+
         let worker = self.worker.clone();
         let respond = move |request: &Request| {
             let link = worker
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();
+            let Some(link) = link else {
+                return Response::text(503, "the services are starting");
+            };
             let call = ToWorker::Http {
                 target: request.target().into(),
                 is_authenticated: request.is_authenticated,
             };
-            match link.map(|link| link.call::<(u16, String, String)>(call, RESPONSE_TIMEOUT)) {
-                Some(Ok((status, media_type, body))) => Response::new(status, &media_type, body),
-                Some(Err(failure)) => Response::text(503, &failure.message),
-                None => Response::text(503, "the services are starting"),
+            match link.call::<(u16, String, String)>(call, RESPONSE_TIMEOUT) {
+                Ok((status, media_type, body)) => Response::new(status, &media_type, body),
+                Err(failure) => Response::text(503, &failure.message),
             }
         };
         self.server = Some(dashboard.listen(context, respond)?);
@@ -70,20 +76,16 @@ pub(crate) fn check_ports(config: &Config) -> Result {
         .mirror
         .iter()
         .filter_map(|mirror| Some(mirror.quack.as_ref()?.address().to_string()));
-    nodes
-        .chain(quacks)
-        .try_for_each(|address| match TcpListener::bind(&address) {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::AddrInUse | ErrorKind::PermissionDenied
-                ) =>
-            {
-                Err(Failure::new(
-                    Kind::Exists,
-                    format!("cannot listen on {address}: {error}. Choose another port"),
-                ))
-            }
-            _ => Ok(()),
-        })
+    for address in nodes.chain(quacks) {
+        if let Err(error) = TcpListener::bind(&address)
+            && matches!(
+                error.kind(),
+                ErrorKind::AddrInUse | ErrorKind::PermissionDenied
+            )
+        {
+            let message = format!("cannot listen on {address}: {error}. Choose another port");
+            return Err(Failure::new(Kind::Exists, message));
+        }
+    }
+    Ok(())
 }

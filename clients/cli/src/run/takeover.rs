@@ -34,6 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A bucket that has not answered for this long has an outage.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The steps by which this instance becomes the owner of one database's prefix.
 pub(crate) struct Takeover {
     pub ownership: Ownership,
     context: Context,
@@ -56,7 +57,9 @@ enum LocalCopy {
 impl Takeover {
     /// Returns `None` for a database that needs no lease.
     pub(crate) fn new(context: &Context, service: &DatabaseSettings) -> Result<Option<Takeover>> {
-        if let (Some(_), Some(url)) = (&service.pattern, &service.remote) {
+        if service.pattern.is_some()
+            && let Some(url) = &service.remote
+        {
             let message = format!(
                 "`maniac run` cannot restore a pattern of files from {url}: name each file, or use `maniac serve`"
             );
@@ -82,61 +85,66 @@ impl Takeover {
     pub(crate) fn probe(&self, session: &Session, may_start_offline: bool) -> Result<bool> {
         self.check_mounts()?;
         self.key_id(session)?;
+
         let Ownership { url, options, .. } = &self.ownership;
         let probe = |session: &Session| {
             let result = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
-            // The probe makes no request to a folder.
-            match url
-                .starts_with("file://")
-                .then(|| self.current_history(session))
+            // The probe makes no request to a folder, so read from one to see whether it answers.
+            if url.starts_with("file://")
+                && let Err(failure) = self.current_history(session)
+                && may_pass(&failure)
             {
-                Some(Err(failure)) if may_pass(&failure) => Err(failure),
-                _ => Ok(result),
+                return Err(failure);
             }
+            Ok(result)
         };
         let has_database =
             self.has_store() && self.file.is_some() == self.existing_file().is_some();
         let risk = "If another instance has taken over, the application reads stale rows, and its commits become a \
              diverged history";
+
         let result = match self.within(OUTAGE_TIMEOUT, probe) {
             Err(failure) if may_pass(&failure) && has_database && may_start_offline => {
-                // Finding another process on the same store needs no request.
-                loop {
-                    match self.within(POLL_INTERVAL, |session| {
-                        Ok(self.ownership.lease(session, LeaseAction::Acquire)?.lease)
-                    }) {
-                        Ok(Lease::Shared) => signals::sleep(POLL_INTERVAL)?,
-                        Ok(Lease::Waiting { .. } | Lease::Taken { .. }) => {
-                            return self.probe(session, false);
-                        }
-                        _ => break,
-                    }
+                if self.has_other_lease_holder()? {
+                    return self.probe(session, false);
                 }
-                self.log(
-                    "warning",
-                    &format!("{}; starting without the bucket. {risk}", failure.message),
-                );
+                let message = format!("{}; starting without the bucket. {risk}", failure.message);
+                self.log("warning", &message);
                 return Ok(false);
             }
             Err(failure) if may_pass(&failure) => {
                 if has_database {
-                    self.log(
-                        "error",
-                        &format!(
-                            "{}. To start without the bucket, pass --start-offline. {risk}",
-                            failure.message
-                        ),
+                    let message = format!(
+                        "{}. To start without the bucket, pass --start-offline. {risk}",
+                        failure.message
                     );
+                    self.log("error", &message);
                 }
                 self.retry(|| probe(session))?
             }
             result => result?,
         };
+
         let warnings = result["warnings"].as_array().into_iter().flatten();
         for warning in warnings.filter_map(Value::as_str) {
             self.log("warning", warning);
         }
         Ok(true)
+    }
+
+    /// Waits while another process uses the same store, which needs no request to find out. Returns
+    /// true if the bucket answers after all, and its lease names another instance.
+    fn has_other_lease_holder(&self) -> Result<bool> {
+        loop {
+            let status = self.within(POLL_INTERVAL, |session| {
+                self.ownership.lease(session, LeaseAction::Acquire)
+            });
+            match status.map(|status| status.lease) {
+                Ok(Lease::Shared) => signals::sleep(POLL_INTERVAL)?,
+                Ok(Lease::Waiting { .. } | Lease::Taken { .. }) => return Ok(true),
+                _ => return Ok(false),
+            }
+        }
     }
 
     /// Makes a request, which fails with `Unavailable` after the timeout.
@@ -147,14 +155,20 @@ impl Takeover {
     ) -> Result<T> {
         let request = || request(&Session::without_key()?);
         match Stop::current().with_timeout(timeout, request)? {
-            Err(failure) if failure.is(Kind::Interrupted) => signals::check().and(Err(
-                Failure::new(Kind::Unavailable, "the bucket does not answer"),
-            )),
+            Err(failure) if failure.is(Kind::Interrupted) => {
+                // Unless a signal has interrupted the request, the timeout has.
+                signals::check()?;
+                Err(Failure::new(
+                    Kind::Unavailable,
+                    "the bucket does not answer",
+                ))
+            }
             outcome => outcome,
         }
     }
 
-    /// A volume that is not mounted must not pass for an empty one.
+    /// Fails if a parent directory is missing, because a volume that is not mounted must not pass
+    /// for an empty one.
     fn check_mounts(&self) -> Result {
         let folder = self.ownership.url.strip_prefix("file://");
         let folder =
@@ -185,10 +199,21 @@ impl Takeover {
             let current = self.current_history(session);
             self.unless_defective(current.is_err(), || self.check_local_copy(key_id, current?))
         };
-        self.retry(|| match (compare()?, &self.rebuilder) {
-            (Some(true), _) if is_handover => self.stage().map(drop),
-            (None, Some(rebuilder)) => rebuilder.borrow_mut().stage(|| Ok(false)).map(drop),
-            _ => Ok(()),
+        self.retry(|| {
+            match compare()? {
+                Some(is_behind) => {
+                    if is_behind && is_handover {
+                        self.stage()?;
+                    }
+                }
+                // The store must be rebuilt. Check that this would be allowed.
+                None => {
+                    if let Some(rebuilder) = &self.rebuilder {
+                        rebuilder.borrow_mut().stage(|| Ok(false))?;
+                    }
+                }
+            }
+            Ok(())
         })
         .map_err(|failure| self.with_advice(failure))?;
         session.value("SELECT maniac_key(NULL)", [])?;
@@ -224,8 +249,9 @@ impl Takeover {
         }
     }
 
-    /// Returns true if the prefix has commits that this disk lacks.
-    fn check_local_copy(&self, given: Option<String>, current: Option<History>) -> Result<bool> {
+    /// Returns true if the prefix has commits that this disk lacks. `key_id` is that of this
+    /// instance's key.
+    fn check_local_copy(&self, key_id: Option<String>, current: Option<History>) -> Result<bool> {
         let url = &self.ownership.url;
         if self.has_store() {
             let store = self.open()?;
@@ -238,24 +264,29 @@ impl Takeover {
                 )),
             };
         }
+
+        let Some(current) = current else {
+            return Ok(false);
+        };
         let describe = |id: &Option<String>| match id {
             Some(id) => format!("the key {id}"),
             None => "no key".to_owned(),
         };
-        match current {
-            Some(ref current) if current.key_id != given => {
-                let needed = describe(&current.key_id);
-                let given = describe(&given);
-                let message = format!(
-                    "{url} was written with {needed}, but this instance has {given}: check --keyfile, MANIAC_KEY and MANIAC_KEYFILE"
-                );
-                Err(Failure::new(Kind::Input, message))
-            }
-            Some(_) if self.existing_file().is_some() => Err(self.unrelated()),
-            _ => Ok(current.is_some()),
+        if current.key_id != key_id {
+            let needed = describe(&current.key_id);
+            let given = describe(&key_id);
+            let message = format!(
+                "{url} was written with {needed}, but this instance has {given}: check --keyfile, MANIAC_KEY and MANIAC_KEYFILE"
+            );
+            return Err(Failure::new(Kind::Input, message));
         }
+        if self.existing_file().is_some() {
+            return Err(self.unrelated());
+        }
+        Ok(true)
     }
 
+    /// Downloads the prefix's newest version beside the store.
     fn stage(&self) -> Result<Staging> {
         let Ownership {
             url,
@@ -280,26 +311,23 @@ impl Takeover {
             return Ok(());
         }
         let store = self.context.read_store(&self.ownership.store)?;
-        store
-            .value(ERRORS, [])?
-            .as_str()
-            .map_or(Ok(()), |error| Err(Failure::new(Kind::Busy, error)))
+        if let Some(error) = store.value(ERRORS, [])?.as_str() {
+            return Err(Failure::new(Kind::Busy, error));
+        }
+        Ok(())
     }
 
     /// Logs a warning if the application has exited without creating its file.
     pub(crate) fn warn_if_unused(&self) {
-        if let Some(file) = self
-            .file
-            .as_ref()
-            .filter(|file| !file.exists() && !self.has_store())
+        if let Some(file) = &self.file
+            && !file.exists()
+            && !self.has_store()
         {
-            self.log(
-                "warning",
-                &format!(
-                    "nothing was backed up: the application has not created {}",
-                    file.display()
-                ),
+            let message = format!(
+                "nothing was backed up: the application has not created {}",
+                file.display()
             );
+            self.log("warning", &message);
         }
     }
 
@@ -331,30 +359,31 @@ impl Takeover {
 
     /// Makes the local database continue the prefix's history, and fences the previous owner.
     pub(crate) fn restore(&self, session: &Session) -> Result {
-        let restored = self.retry(|| {
-            self.acquire(session, false)?;
-            let Some(rebuilder) = &self.rebuilder else {
-                return self.claim(session);
-            };
-            for _ in 0..MAX_REBUILDS {
-                if self
-                    .unless_defective(false, || self.claim(session))?
-                    .is_some()
-                {
-                    return Ok(());
-                }
-                rebuilder.borrow_mut().rebuild(|| Ok(false))?;
-            }
-            self.claim(session)
-        });
-        restored
-            .and_then(|()| self.write_file())
-            .map_err(|failure| self.with_advice(failure))?;
-        // The next database may have another key, or none.
+        let with_advice = |failure| self.with_advice(failure);
+        self.retry(|| self.claim_or_rebuild(session))
+            .map_err(with_advice)?;
+        self.write_file().map_err(with_advice)?;
+        // Remove the key from the process, because the next database may have another, or none.
         session.value("SELECT maniac_key(NULL)", [])?;
         Ok(())
     }
 
+    /// Takes the lease and claims the prefix. A defective store is rebuilt first.
+    fn claim_or_rebuild(&self, session: &Session) -> Result {
+        self.acquire(session, false)?;
+        if let Some(rebuilder) = &self.rebuilder {
+            for _ in 0..MAX_REBUILDS {
+                let claimed = self.unless_defective(false, || self.claim(session))?;
+                if claimed.is_some() {
+                    return Ok(());
+                }
+                rebuilder.borrow_mut().rebuild(|| Ok(false))?;
+            }
+        }
+        self.claim(session)
+    }
+
+    /// Brings the store up to date, and makes it the prefix's writer.
     fn claim(&self, session: &Session) -> Result {
         self.update_store(session)?;
         if !self.has_store() {
@@ -363,22 +392,19 @@ impl Takeover {
         // This saves the lease's token in a new store.
         self.acquire(session, false)?;
         let store = self.open()?;
-        match self.ownership.claim(&store) {
-            Err(_)
-                if matches!(
-                    self.ownership.compare(&store)?,
-                    Comparison::Behind | Comparison::Diverged
-                ) =>
-            {
-                Err(Failure::new(
-                    Kind::Busy,
-                    "a writer without the lease has uploaded during the restore",
-                ))
-            }
-            claimed => claimed,
+        let Err(failure) = self.ownership.claim(&store) else {
+            return Ok(());
+        };
+        match self.ownership.compare(&store)? {
+            Comparison::Behind | Comparison::Diverged => Err(Failure::new(
+                Kind::Busy,
+                "a writer without the lease has uploaded during the restore",
+            )),
+            _ => Err(failure),
         }
     }
 
+    /// Replaces the local store with the bucket's, unless it continues the prefix's history.
     fn update_store(&self, session: &Session) -> Result {
         let local_copy = if self.has_store() {
             self.judge_local_copy()?
@@ -388,6 +414,8 @@ impl Takeover {
         if matches!(local_copy, LocalCopy::Continues) {
             return Ok(());
         }
+
+        // A file without a store can only start an empty prefix.
         let store = &self.ownership.store;
         let is_first = !self.has_store() && self.current_history(session)?.is_none();
         if !self.has_store() && self.existing_file().is_some() {
@@ -397,6 +425,7 @@ impl Takeover {
                 Err(self.unrelated())
             };
         }
+
         // The local copy stays until its replacement is complete.
         let staging = match self.stage() {
             Err(failure) if failure.is(Kind::NotFound) && is_first => {
@@ -411,7 +440,10 @@ impl Takeover {
         let new = staging.path(STORE);
         let version = self.context.read_store(&new)?.head()?;
         self.log("info", &format!("restored version {version}"));
-        if let Some(file) = self.file.as_ref().filter(|_| self.has_store()) {
+
+        if self.has_store()
+            && let Some(file) = &self.file
+        {
             if matches!(local_copy, LocalCopy::MayBeUnique) && self.existing_file().is_some() {
                 let kept = keep_file(file)?;
                 let message = format!(
@@ -432,15 +464,15 @@ impl Takeover {
         rename(&new, store)
     }
 
-    /// Records the file, and compares the store with the prefix. Fails unless the store continues the
-    /// prefix, or the bucket has received all of its commits.
+    /// Records the file, and compares the store with the prefix. Fails unless the store continues
+    /// the prefix, or the bucket has received all of its commits.
     fn judge_local_copy(&self) -> Result<LocalCopy> {
         let store = self.open()?;
         let before = store.head()?;
-        let recorded = self
-            .existing_file()
-            .map(|file| store.follow(file))
-            .transpose();
+        let recorded = match self.existing_file() {
+            Some(file) => store.follow(file).map(Some),
+            None => Ok(None),
+        };
         let comparison = self.ownership.compare(&store)?;
         let continues = comparison.continues();
         let recorded = match recorded {
@@ -448,8 +480,10 @@ impl Takeover {
             Err(failure) if continues && failure.is(Kind::Full) => None,
             recorded => recorded?,
         };
-        if let Some(version) =
-            recorded.filter(|version| continues && *version != before && before != 0)
+        if let Some(version) = recorded
+            && continues
+            && version != before
+            && before != 0
         {
             let message = format!(
                 "the file differs from version {before}, and continues as version {version}. That is expected after a \
@@ -457,13 +491,14 @@ impl Takeover {
             );
             self.log("warning", &message);
         }
+
         match comparison {
             Comparison::Equal | Comparison::Ahead => Ok(LocalCopy::Continues),
             Comparison::Unrelated if !self.ownership.is_in_replaced_history(&store)? => {
                 Err(self.unrelated())
             }
             _ if self.may_be_put_back(&store)? => Err(self.put_back()),
-            // The history that has the file's commits will expire.
+            // The history that has the file's commits will expire, so keep the file.
             Comparison::Unrelated => Ok(LocalCopy::MayBeUnique),
             Comparison::Behind => self.judge_older_copy(&store),
             Comparison::Diverged => {
@@ -484,14 +519,16 @@ impl Takeover {
         }
     }
 
-    /// Returns true if the file and its store are an earlier state of their folder. Only the operator
-    /// knows whether that is meant to undo later commits, unless this instance was a standby.
+    /// Returns true if the file and its store are an earlier state of their folder. Only the
+    /// operator knows whether that is meant to undo later commits, unless this instance was a
+    /// standby.
     fn may_be_put_back(&self, store: &Session) -> Result<bool> {
         Ok(self.existing_file().is_some()
             && !self.has_seen_owner.get()
             && self.ownership.is_put_back(store)?)
     }
 
+    /// Returns the failure by which `unless_defective` recognizes a store that was put back.
     fn put_back(&self) -> Failure {
         let message = format!(
             "{} was copied or put back, and lacks commits of {}",
@@ -518,8 +555,10 @@ impl Takeover {
 
     /// Exports the file from the store, unless it exists or the store has no transaction.
     fn write_file(&self) -> Result {
-        let is_needed = self.existing_file().is_none() && self.has_store();
-        let Some(file) = self.file.as_ref().filter(|_| is_needed) else {
+        if self.existing_file().is_some() || !self.has_store() {
+            return Ok(());
+        }
+        let Some(file) = &self.file else {
             return Ok(());
         };
         if self.open()?.head()? == 0 {
@@ -533,16 +572,16 @@ impl Takeover {
         self.ownership.current_history(session)
     }
 
+    /// Returns the identifier of this instance's key, if it has one.
     fn key_id(&self, session: &Session) -> Result<Option<String>> {
-        let key = match (
-            &self.context.keyfile,
-            env::var_os("MANIAC_KEY"),
-            env::var_os("MANIAC_KEYFILE"),
-        ) {
-            (Some(path), ..) => read_key(path)?,
-            (_, Some(key), _) => key.into_encoded_bytes(),
-            (.., Some(path)) => read_key(path.as_ref())?,
-            _ => return Ok(None),
+        let key = if let Some(path) = &self.context.keyfile {
+            read_key(path)?
+        } else if let Some(key) = env::var_os("MANIAC_KEY") {
+            key.into_encoded_bytes()
+        } else if let Some(path) = env::var_os("MANIAC_KEYFILE") {
+            read_key(path.as_ref())?
+        } else {
+            return Ok(None);
         };
         let id = session.value("SELECT maniac_key(?)", [key])?;
         session.value("SELECT maniac_key(NULL)", [])?;
@@ -553,22 +592,23 @@ impl Takeover {
         self.ownership.store.join("log").exists()
     }
 
-    /// A file without a byte is a placeholder, and not a database.
+    /// Returns the application's file unless it is missing or empty. An empty file is a
+    /// placeholder, and not a database.
     fn existing_file(&self) -> Option<&Path> {
-        let exists = |file: &&Path| {
-            file.metadata().map_or_else(
-                |error| error.kind() != io::ErrorKind::NotFound,
-                |found| found.len() > 0,
-            )
+        let file = self.file.as_deref()?;
+        let exists = match file.metadata() {
+            Ok(metadata) => metadata.len() > 0,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
         };
-        self.file.as_deref().filter(exists)
+        exists.then_some(file)
     }
 
     fn open(&self) -> Result<Session> {
         self.context.open_store(&self.ownership.store)
     }
 
-    /// Without a file, a corrupt store may have the only copy of the last commits.
+    /// Adds the remedies to a report of corruption. Without a file, a corrupt store may have the
+    /// only copy of the last commits, so moving it away is left to the operator.
     fn with_advice(&self, mut failure: Failure) -> Failure {
         if !failure.is(Kind::Corrupt) {
             return failure;
@@ -619,9 +659,8 @@ fn may_pass(failure: &Failure) -> bool {
 
 fn remove_durably(path: &Path) -> Result {
     match fs::remove_file(path) {
+        Ok(()) => sync_parent(path).map_err(at_path(path)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed
-            .and_then(|()| sync_parent(path))
-            .map_err(at_path(path)),
+        Err(error) => Err(at_path(path)(error)),
     }
 }

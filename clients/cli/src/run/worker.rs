@@ -25,7 +25,8 @@ use crate::{serve, signals};
 
 /// Reports its outcome to the parent, whose link is the standard input.
 pub(crate) fn run(context: &Context, args: &Run) -> Result {
-    // A service manager may signal all processes, but this one must outlast the application.
+    // A service manager may signal all processes, but this one must outlast the application, so it
+    // ignores the signals.
     signals::handle(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2], drop)?;
     let worker = Arc::new(Worker {
         context: context.clone(),
@@ -44,13 +45,21 @@ pub(crate) fn run(context: &Context, args: &Run) -> Result {
         || std::process::exit(INTERRUPTED.into()),
     )?;
     let parent = PARENT.get_or_init(|| link);
-    parent.call(ToParent::Finished(worker.work(parent, args)), Duration::MAX)
+    let outcome = worker.work(parent, args);
+    parent.call(ToParent::Finished(outcome), Duration::MAX)
 }
 
 struct Worker {
     context: Context,
     stop: Stop,
-    serving: OnceLock<(Config, Option<Dashboard>)>,
+    /// Set once the services have started.
+    serving: OnceLock<Serving>,
+}
+
+/// What the worker needs to answer the parent while the services run.
+struct Serving {
+    config: Config,
+    dashboard: Option<Dashboard>,
 }
 
 impl Worker {
@@ -62,19 +71,23 @@ impl Worker {
             checks_store: assignment.checks_stores,
             is_owner: false,
         };
+
+        // Only a worker before the application's start may change its files.
         if !assignment.has_started {
             for service in config.database.iter_mut() {
                 service.rebuild = options;
             }
             assignment.is_offline = self.stop.enter(|| self.prepare(&config, args))?;
-            parent.call::<()>(
-                ToParent::Prepared {
-                    is_offline: assignment.is_offline,
-                },
-                Duration::MAX,
-            )?;
-            options.checks_store &= assignment.is_offline;
+            let prepared = ToParent::Prepared {
+                is_offline: assignment.is_offline,
+            };
+            parent.call::<()>(prepared, Duration::MAX)?;
+            // The preparation has checked the stores, unless it had to skip a database.
+            if !assignment.is_offline {
+                options.checks_store = false;
+            }
         }
+
         for service in &mut config.database {
             service.rebuild = RebuildOptions {
                 is_owner: !assignment.is_offline,
@@ -88,21 +101,30 @@ impl Worker {
                 service.rebuild.checks_store = self.stop.enter(rebuild).is_err();
             }
         }
+
+        // The parent listens on the dashboard's port, and forwards the requests.
         let has_dashboard = config.dashboard.take().is_some();
         let publish = |observers| {
-            let dashboard = has_dashboard
-                .then(|| Dashboard::start(observers))
-                .transpose()?;
-            self.serving.get_or_init(|| (config.clone(), dashboard));
+            let dashboard = if has_dashboard {
+                Some(Dashboard::start(observers)?)
+            } else {
+                None
+            };
+            self.serving.get_or_init(|| Serving {
+                config: config.clone(),
+                dashboard,
+            });
             Ok(())
         };
         let served = self
             .stop
             .enter(|| serve::run_observed(&self.context, config.clone(), publish));
-        self.takeovers(&config)
-            .iter()
-            .flatten()
-            .for_each(Takeover::warn_if_unused);
+
+        if let Ok(takeovers) = self.takeovers(&config) {
+            for takeover in &takeovers {
+                takeover.warn_if_unused();
+            }
+        }
         served
     }
 
@@ -116,6 +138,9 @@ impl Worker {
                 online.push(takeover);
             }
         }
+
+        // Finish each phase for all databases before the next, so that no owner is disturbed
+        // unless all checks have passed.
         for takeover in online.iter() {
             takeover.check(&session, args.handover)?;
         }
@@ -129,40 +154,43 @@ impl Worker {
     }
 
     fn takeovers(&self, config: &Config) -> Result<Vec<Takeover>> {
-        let takeovers = config
-            .database
-            .iter()
-            .filter_map(|service| Takeover::new(&self.context, service).transpose());
-        let mut takeovers = takeovers.collect::<Result<Vec<_>>>()?;
+        let mut takeovers = Vec::new();
+        for service in &config.database {
+            if let Some(takeover) = Takeover::new(&self.context, service)? {
+                takeovers.push(takeover);
+            }
+        }
         // All instances take their leases in the same order, which prevents a deadlock.
         takeovers.sort_by(|one, other| one.ownership.url.cmp(&other.ownership.url));
         Ok(takeovers)
     }
 
     fn answer(&self, call: ToWorker) -> Result<Value> {
-        match (call, self.serving.get()) {
-            (ToWorker::Stop, _) => self.stop.request(),
-            (ToWorker::CheckHandover, Some((config, _))) => {
-                self.takeovers(config)?
-                    .iter()
-                    .try_for_each(Takeover::check_handover)?;
+        let starting = || Failure::new(Kind::Busy, "the services are starting");
+        match call {
+            ToWorker::Stop => {
+                self.stop.request();
+                Ok(Value::Null)
             }
-            (
-                ToWorker::Http {
-                    target,
-                    is_authenticated,
-                },
-                Some((_, Some(dashboard))),
-            ) => {
-                let request = Request::forwarded(&target, is_authenticated);
-                let response = dashboard.respond(
-                    &request.ok_or_else(|| Failure::new(Kind::Input, "the path is invalid"))?,
-                );
+            ToWorker::CheckHandover => {
+                let serving = self.serving.get().ok_or_else(starting)?;
+                for takeover in &self.takeovers(&serving.config)? {
+                    takeover.check_handover()?;
+                }
+                Ok(Value::Null)
+            }
+            ToWorker::Http {
+                target,
+                is_authenticated,
+            } => {
+                let serving = self.serving.get().ok_or_else(starting)?;
+                let dashboard = serving.dashboard.as_ref().ok_or_else(starting)?;
+                let request = Request::forwarded(&target, is_authenticated)
+                    .ok_or_else(|| Failure::new(Kind::Input, "the path is invalid"))?;
+                let response = dashboard.respond(&request);
                 let (status, media_type, body) = response.parts();
-                return Ok(json!([status, media_type, String::from_utf8_lossy(body)]));
+                Ok(json!([status, media_type, String::from_utf8_lossy(body)]))
             }
-            _ => return Err(Failure::new(Kind::Busy, "the services are starting")),
         }
-        Ok(Value::Null)
     }
 }

@@ -1,13 +1,13 @@
 //! Starts one worker, answers its calls, and reports its end.
 
-use std::env;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
-use std::process::Child;
+use std::process::{Child, ExitStatus};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
+use std::{env, io};
 
 use maniac_base::Kind;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ use crate::stop::Stop;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A change in the worker's state.
-pub(crate) enum Event {
+pub(crate) enum WorkerEvent {
     /// The databases are ready. The worker waits until `started` reports the application's start.
     Prepared {
         is_offline: bool,
@@ -43,20 +43,24 @@ pub(crate) struct WorkerProcess {
     pub link: Arc<Link>,
     child: Child,
     /// `None` reports the end of the link.
-    events: Receiver<Option<Event>>,
+    events: Receiver<Option<WorkerEvent>>,
     /// Cancels the requests that the parent makes for this worker.
     calls: Stop,
 }
 
 impl WorkerProcess {
     pub(crate) fn start(assignment: Assignment, leases: Arc<Leases>) -> Result<WorkerProcess> {
-        let (ours, theirs) = UnixStream::pair()?;
+        let (parent_end, worker_end) = UnixStream::pair()?;
         let (sender, events) = mpsc::channel();
         let calls = Stop::default();
-        ours.set_write_timeout(Some(WRITE_TIMEOUT))?;
+        parent_end.set_write_timeout(Some(WRITE_TIMEOUT))?;
+
+        // A send fails only after this value was dropped, when the event is no longer needed.
         let stop = calls.clone();
         let closed = sender.clone();
-        let report = move |event| drop(sender.send(Some(event)));
+        let report = move |event| {
+            let _ = sender.send(Some(event));
+        };
         let answer = move |call| match call {
             ToParent::Assignment => Ok(json!(assignment)),
             ToParent::Lease {
@@ -64,32 +68,37 @@ impl WorkerProcess {
                 options,
                 store,
                 action,
-            } => Ok(json!(
-                stop.enter(|| leases.perform(url, options, store, action))?
-            )),
+            } => {
+                let status = stop.enter(|| leases.perform(url, options, store, action))?;
+                Ok(json!(status))
+            }
             ToParent::Prepared { is_offline } => {
                 let (started, start) = mpsc::channel();
-                report(Event::Prepared {
+                report(WorkerEvent::Prepared {
                     is_offline,
                     started,
                 });
                 start
                     .recv()
-                    .map(|()| Value::Null)
-                    .map_err(|error| Failure::new(Kind::Interrupted, error))
+                    .map_err(|error| Failure::new(Kind::Interrupted, error))?;
+                Ok(Value::Null)
             }
             ToParent::Finished(outcome) => {
-                report(Event::Finished(outcome));
+                report(WorkerEvent::Finished(outcome));
                 Ok(Value::Null)
             }
         };
-        let link = Link::start(ours, answer, move || drop(closed.send(None)))?;
-        // Without the application's words, a search for its process does not find this one.
+        let on_close = move || {
+            let _ = closed.send(None);
+        };
+        let link = Link::start(parent_end, answer, on_close)?;
+
+        // Omit the application's words, so that a search for its process does not find the worker.
         let options = env::args_os().skip(1).take_while(|word| word != "--");
         let child = own_command()
             .args(options)
             .args(["--worker", "--", "-"])
-            .stdin(OwnedFd::from(theirs))
+            .stdin(OwnedFd::from(worker_end))
             .spawn()?;
         Ok(WorkerProcess {
             link,
@@ -100,26 +109,34 @@ impl WorkerProcess {
     }
 
     /// Waits for the next event, up to `timeout`.
-    pub(crate) fn event(&mut self, timeout: Duration) -> Option<Event> {
-        self.events.recv_timeout(timeout).ok()?.or_else(|| {
-            let status = self.child.kill().and_then(|()| self.child.wait());
-            let is_fault = !status
-                .as_ref()
-                .is_ok_and(|status| status.signal() == Some(SIGKILL));
-            let cause = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-            let failure = Failure::new(
-                Kind::Unavailable,
-                format!("the worker has ended with {cause}"),
-            );
-            Some(Event::Died { failure, is_fault })
-        })
+    pub(crate) fn event(&mut self, timeout: Duration) -> Option<WorkerEvent> {
+        if let Some(event) = self.events.recv_timeout(timeout).ok()? {
+            return Some(event);
+        }
+
+        // The link has ended without an outcome.
+        let (cause, is_fault) = match self.kill() {
+            Ok(status) => (status.to_string(), status.signal() != Some(SIGKILL)),
+            Err(error) => (error.to_string(), true),
+        };
+        let failure = Failure::new(
+            Kind::Unavailable,
+            format!("the worker has ended with {cause}"),
+        );
+        Some(WorkerEvent::Died { failure, is_fault })
+    }
+
+    /// Kills the process unless it has ended, and returns its exit status.
+    fn kill(&mut self) -> io::Result<ExitStatus> {
+        self.child.kill()?;
+        self.child.wait()
     }
 }
 
 impl Drop for WorkerProcess {
     fn drop(&mut self) {
         self.calls.request();
-        // This fails only if the process is gone.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
+        // Ignore a failure, which means that the process is gone.
+        let _ = self.kill();
     }
 }

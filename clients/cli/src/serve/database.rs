@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::supervisor::Supervised;
 use crate::context::{Context, Session};
 use crate::database::bucket_note;
-use crate::database::ownership::{Comparison, Connection, Ownership};
+use crate::database::ownership::{Comparison, ConnectOutcome, Ownership};
 use crate::database::rebuild::{MAX_REBUILDS, Rebuilder};
 use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
@@ -40,20 +40,17 @@ fn upload_once(
     let mut ownership = service.ownership(context)?;
     let is_new = !directory.exists();
     let session = service.open(context)?;
-    let started = service
-        .record(&session)
-        .and_then(|()| service.configure(&session));
-    let connect = |ownership: &mut Ownership| {
-        check_history(&session, ownership, rebuilder)?;
-        Ok(ownership.connect_finally(&session)? == Connection::Uploading)
-    };
-    let uploads = match started.and_then(|()| ownership.as_mut().map_or(Ok(true), connect)) {
-        Err(failure) if is_new => {
-            session.discard_if_empty(&directory);
+
+    let uploads = match start_once(service, &session, ownership.as_mut(), rebuilder) {
+        Ok(uploads) => uploads,
+        Err(failure) => {
+            if is_new {
+                session.discard_if_empty(&directory);
+            }
             return Err(failure);
         }
-        uploads => uploads?,
     };
+
     let status = describe(&session, &directory)?;
     if uploads && !status.remote.is_null() {
         session.wait_for_upload()?;
@@ -64,6 +61,31 @@ fn upload_once(
     let version = session.head()?;
     close(context, &directory, session);
     Ok(version)
+}
+
+/// Records the file, and connects to the bucket if there is one. Returns false if another instance
+/// owns the prefix.
+fn start_once(
+    service: &DatabaseSettings,
+    session: &Session,
+    ownership: Option<&mut Ownership>,
+    rebuilder: &mut Option<Rebuilder>,
+) -> Result<bool> {
+    service.record(session)?;
+    service.configure(session)?;
+    let Some(ownership) = ownership else {
+        return Ok(true);
+    };
+    check_history(session, ownership, rebuilder)?;
+    Ok(ownership.connect_finally(session)? == ConnectOutcome::Uploading)
+}
+
+/// Says whether the service can try again if a connection to the bucket fails.
+#[derive(Clone, Copy)]
+enum Attempt {
+    Repeatable,
+    /// The service is about to exit.
+    Last,
 }
 
 /// The step at which the start of a database stands.
@@ -116,16 +138,16 @@ impl DatabaseService {
         if !rebuilder.is_needed()? {
             return Ok(());
         }
+
         self.session = None;
         self.stage = Stage::Opening;
         match &mut self.ownership {
             Some(ownership) => ownership.forget_comparison(),
             None => self.ownership = self.service.ownership(&self.context)?,
         }
-        rebuilder.rebuild(|| {
-            self.ownership
-                .as_ref()
-                .map_or(Ok(false), Ownership::owns_prefix)
+        rebuilder.rebuild(|| match &self.ownership {
+            Some(ownership) => ownership.owns_prefix(),
+            None => Ok(false),
         })
     }
 
@@ -142,10 +164,11 @@ impl DatabaseService {
     }
 
     fn is_store_at_fault(&mut self, failure: &Failure) -> Result<bool> {
+        let Some(rebuilder) = &mut self.rebuilder else {
+            return Ok(false);
+        };
         let blames_bucket = self.stage != Stage::Opening;
-        self.rebuilder.as_mut().map_or(Ok(false), |rebuilder| {
-            rebuilder.explains_failure(failure, blames_bucket)
-        })
+        rebuilder.explains_failure(failure, blames_bucket)
     }
 
     fn set_owner(&mut self, is_owner: bool) {
@@ -156,10 +179,10 @@ impl DatabaseService {
 
     /// Returns true if waiting may correct a failure of the current stage.
     fn may_pass(&self, failure: &Failure) -> bool {
+        if self.rebuilder.as_ref().is_some_and(Rebuilder::is_pending) {
+            return !failure.is(Kind::Input);
+        }
         match self.stage {
-            _ if self.rebuilder.as_ref().is_some_and(Rebuilder::is_pending) => {
-                !failure.is(Kind::Input)
-            }
             Stage::AwaitingFile => true,
             Stage::Opening => failure.is(Kind::Full) && self.service.file.is_some(),
             Stage::Connecting => !failure.is(Kind::Input),
@@ -169,7 +192,7 @@ impl DatabaseService {
 
     /// Connects to the bucket. Until that succeeds, `maniac status` shows why it has not. The last
     /// attempt returns false if the service stands by and has nothing to upload.
-    fn connect(&mut self, session: &Session, is_last: bool) -> Result<bool> {
+    fn connect(&mut self, session: &Session, attempt: Attempt) -> Result<bool> {
         let directory = self.service.directory()?;
         if self.ownership.is_none()
             && self.service.cluster.is_none()
@@ -179,10 +202,11 @@ impl DatabaseService {
         {
             self.ownership = self.service.ownership(&self.context)?;
         }
-        for ownership in self.ownership.iter() {
+        if let Some(ownership) = &self.ownership {
             check_history(session, ownership, &mut self.rebuilder)?;
         }
-        let connected = self.start_uploads(session, is_last);
+
+        let connected = self.start_uploads(session, attempt);
         match &connected {
             Ok(is_uploading) => self.set_owner(*is_uploading),
             Err(failure) if failure.is(Kind::Stale) => self.set_owner(false),
@@ -197,30 +221,31 @@ impl DatabaseService {
     }
 
     /// Returns false if the service stands by.
-    fn start_uploads(&mut self, session: &Session, is_last: bool) -> Result<bool> {
+    fn start_uploads(&mut self, session: &Session, attempt: Attempt) -> Result<bool> {
         let Some(ownership) = &mut self.ownership else {
             self.service.connect(session)?;
             return Ok(true);
         };
-        let connection = if is_last {
-            ownership.connect_finally(session)?
-        } else {
-            ownership.connect(session)?
+        let connection = match attempt {
+            Attempt::Repeatable => ownership.connect(session)?,
+            Attempt::Last => ownership.connect_finally(session)?,
         };
         match (connection, &mut self.rebuilder) {
-            (Connection::Uploading, _) => Ok(true),
-            (Connection::StandingBy, _) => Ok(false),
-            (Connection::StoreWasExchanged, Some(rebuilder)) => Err(require_rebuild(
+            (ConnectOutcome::Uploading, _) => Ok(true),
+            (ConnectOutcome::StandingBy, _) => Ok(false),
+            (ConnectOutcome::StoreWasExchanged, Some(rebuilder)) => Err(require_rebuild(
                 rebuilder,
                 "the store was exchanged for one that lacks commits of the bucket",
             )),
-            (Connection::StoreWasExchanged, None) => {
+            (ConnectOutcome::StoreWasExchanged, None) => {
                 ownership.adopt_store(session)?;
                 Ok(true)
             }
         }
     }
 
+    /// Starts the capture, the node and the uploads on an open store. `is_configured` is true if an
+    /// earlier attempt has only failed to connect.
     fn start_on(&mut self, session: &Session, is_configured: bool) -> Result {
         let directory = self.service.directory()?;
         self.service.follow(session)?;
@@ -237,6 +262,7 @@ impl DatabaseService {
         if !is_configured {
             self.service.configure(session)?;
         }
+
         self.stage = Stage::Connecting;
         if self.service.remote.is_some() && bucket_note::read(&directory).is_none() {
             bucket_note::write(&directory, NO_ANSWER);
@@ -245,11 +271,17 @@ impl DatabaseService {
             let failure = Failure::new(Kind::Unavailable, NO_ANSWER);
             self.store.set_failure(ServedPart::Backup, failure);
         }
-        self.connect(session, false)?;
+        self.connect(session, Attempt::Repeatable)?;
+
         self.stage = Stage::Running;
         self.service.replaces = false;
         self.store.clear_failure();
         release_cache(session)?;
+        self.log_start(session, &directory)
+    }
+
+    /// Logs that the service runs, or else the problem of its capture.
+    fn log_start(&mut self, session: &Session, directory: &Path) -> Result {
         if let Value::String(warning) =
             session.value("SELECT max(warning) FROM maniac_capture", [])?
         {
@@ -276,24 +308,29 @@ impl DatabaseService {
     fn try_start(&mut self) -> Result {
         if let Some(failure) = self.service.missing_file() {
             self.stage = Stage::AwaitingFile;
-            // The store may have the only copy of the lost file's last commits, and uploads them.
-            self.session = self
-                .session
-                .take()
-                .or_else(|| self.service.open_existing(&self.context).ok());
+            // The store may have the only copy of the lost file's last commits. Open it, so that it
+            // uploads them.
+            if self.session.is_none() {
+                self.session = self.service.open_existing(&self.context).ok();
+            }
             return Err(failure);
         }
-        let is_configured = self.stage == Stage::Connecting;
-        if std::mem::replace(&mut self.stage, Stage::Opening) == Stage::AwaitingFile {
-            // A restore may have replaced the store.
+
+        let previous_stage = self.stage;
+        self.stage = Stage::Opening;
+        if previous_stage == Stage::AwaitingFile {
+            // A restore may have replaced the store, so open it again.
             self.session = None;
         }
-        let session = self
-            .session
-            .take()
-            .map_or_else(|| self.service.open(&self.context), Ok)?;
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => self.service.open(&self.context)?,
+        };
+        let is_configured = previous_stage == Stage::Connecting;
         let started = self.start_on(&session, is_configured);
-        // The connection to a store that was moved or replaced would fail at each attempt.
+
+        // The connection to a store that was moved or replaced would fail at each attempt, so it is
+        // not kept.
         let is_gone = self.stage == Stage::Opening
             && started
                 .as_ref()
@@ -316,18 +353,25 @@ impl DatabaseService {
         {
             return Err(Failure::new(Kind::Corrupt, "the store must be rebuilt"));
         }
+
+        // Check the capture.
         if follows && status.capture["state"] == "stopped" {
-            // A standby takes over at once. A capture that has ended starts again, or names the reason.
+            // Follow again. A standby then takes over at once, and a capture that has ended starts
+            // again or names the reason.
             return self.service.follow(session);
-        } else if follows && status.capture.is_null() && status.failure.is_none() {
-            let advice = self
-                .rebuilder
-                .as_ref()
-                .map_or("", |_| ". To continue from the file, pass --rebuild-store");
+        }
+        if follows && status.capture.is_null() && status.failure.is_none() {
+            let advice = if self.rebuilder.is_some() {
+                ". To continue from the file, pass --rebuild-store"
+            } else {
+                ""
+            };
             let message =
                 format!("the store was deleted, or has stopped following its file{advice}");
             return Err(Failure::new(Kind::NotFound, message));
         }
+
+        // Check the uploads and the lease.
         if let Some(ownership) = &self.ownership {
             if status.remote.is_null() && status.failure.is_none() {
                 self.stage = Stage::Connecting;
@@ -336,14 +380,14 @@ impl DatabaseService {
                     "the store has lost the settings of its bucket",
                 ));
             }
-            ownership
-                .check(session, &status.remote)
-                .inspect_err(|failure| {
-                    if !failure.is(Kind::Interrupted) {
-                        self.stage = Stage::Connecting;
-                    }
-                })?;
+            if let Err(failure) = ownership.check(session, &status.remote) {
+                if !failure.is(Kind::Interrupted) {
+                    self.stage = Stage::Connecting;
+                }
+                return Err(failure);
+            }
         }
+
         self.log.set(problems(&status));
         release_cache(session)
     }
@@ -357,6 +401,8 @@ impl DatabaseService {
         if !has_file && !has_store && (self.session.is_none() || service.is_match) {
             return Ok(());
         }
+
+        // The file may have appeared, or become usable, only since the last attempt to start.
         let is_first = has_file && matches!(self.stage, Stage::AwaitingFile | Stage::Opening);
         let session = if is_first {
             service.open(&self.context)?
@@ -366,69 +412,85 @@ impl DatabaseService {
         if service.cluster.is_some() && self.stage != Stage::Running {
             return self.stop_node(&session);
         }
+
+        // A failure to record is reported last, so that the earlier commits are still uploaded.
         let recorded = match missing {
             Some(_) if service.is_match || session.head()? == 0 => Ok(()),
             Some(failure) => Err(failure),
-            None if is_first => service
-                .record(&session)
-                .and_then(|()| service.configure(&session)),
-            None => service.record(&session),
+            None => match service.record(&session) {
+                Ok(()) if is_first => service.configure(&session),
+                recorded => recorded,
+            },
         };
+
         let has_lost_bucket = match &self.ownership {
             Some(ownership) => !has_bucket(&session)? || ownership.has_lost_writes(&session),
             None => false,
         };
-        if (self.stage != Stage::Running || has_lost_bucket)
-            && (recorded.is_ok() || !is_first)
-            && !self.connect(&session, true)?
-        {
-            return recorded;
+        let needs_connection = self.stage != Stage::Running || has_lost_bucket;
+        let may_have_commits = recorded.is_ok() || !is_first;
+        if needs_connection && may_have_commits {
+            let is_uploading = self.connect(&session, Attempt::Last)?;
+            if !is_uploading {
+                return recorded;
+            }
         }
+
+        // If the prefix rejects the last commits, upload them as a diverged history.
         let closed = self.close_uploaded(session);
-        if let (Err(failure), Some(ownership)) = (&closed, &self.ownership)
+        if let Err(failure) = &closed
+            && let Some(ownership) = &self.ownership
             && failure.is(Kind::Input)
         {
             ownership.rescue(&self.service.open_existing(&self.context)?)?;
         }
-        closed.and(recorded)
+        closed?;
+        recorded
     }
 
     /// Transfers the leadership, and stops the node. Local commits then wait for its restart.
     fn stop_node(&self, session: &Session) -> Result {
-        self.service.cluster.iter().try_for_each(|_| {
-            session
-                .value("SELECT maniac_cluster_stop('restart')", [])
-                .map(drop)
-        })
+        if self.service.cluster.is_some() {
+            session.value("SELECT maniac_cluster_stop('restart')", [])?;
+        }
+        Ok(())
     }
 
     /// Closes the store, and fails unless its bucket then has all its versions.
     fn close_uploaded(&mut self, session: Session) -> Result {
-        // In a cluster, the leader answers for the bucket.
+        // In a cluster, the leader answers for the bucket, so another node only stops.
         const LEADS: &str = "SELECT 1 FROM maniac_cluster WHERE role = 'leader' AND is_local";
         let directory = self.service.directory()?;
         if is_node(&directory) && session.records(LEADS, []).unwrap_or_default().is_empty() {
             return self.stop_node(&session);
         }
+
+        // Wait briefly for the newest version, which is NULL if the store has no bucket.
         let due = session
             .value(
                 "SELECT (SELECT latest_version FROM maniac_store, maniac_remote)",
                 [],
             )?
             .as_i64();
-        let uploaded =
-            due.map(|due| session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]));
+        let uploaded = match due {
+            Some(due) => session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]),
+            None => Ok(Value::Null),
+        };
         self.stop_node(&session)?;
         // Closing waits for as long as the upload makes progress.
         close(&self.context, &directory, (session, self.session.take()));
         match uploaded {
-            Some(Err(failure)) if failure.is(Kind::Busy) => {}
-            uploaded => return uploaded.transpose().map(drop),
+            Ok(_) => return Ok(()),
+            Err(failure) if failure.is(Kind::Busy) => {}
+            Err(failure) => return Err(failure),
         }
+
+        // The wait has timed out. Find out whether closing has completed the upload.
         let session = Session::new(self.context.locate(&directory)?.read(None, None)?);
         match session.value("SELECT maniac_wait_remote(?, '0 seconds')", [due]) {
+            Ok(_) => return Ok(()),
             Err(failure) if failure.is(Kind::Busy) => {}
-            uploaded => return uploaded.map(drop),
+            Err(failure) => return Err(failure),
         }
         let remote = describe(&session, &directory)?.remote;
         let message = format!(
@@ -446,6 +508,7 @@ impl DatabaseService {
 impl Supervised for DatabaseService {
     fn name(&self) -> String {
         // The default store's path may change when the file appears, because links are resolved.
+        // The name must not change, so derive it from the file's path.
         let beside = self
             .service
             .file
@@ -484,15 +547,15 @@ impl Supervised for DatabaseService {
         if self.service.is_alone && !self.may_pass(&failure) {
             // The empty store of a node stays, so that no application creates a standalone one.
             let directory = self.service.directory()?;
-            if let Some(session) = self
-                .session
-                .take()
-                .filter(|_| self.is_new && !is_node(&directory))
+            if let Some(session) = self.session.take()
+                && self.is_new
+                && !is_node(&directory)
             {
                 session.discard_if_empty(&directory);
             }
             return Err(failure);
         }
+
         let has_store = self
             .service
             .directory()
@@ -524,9 +587,8 @@ impl Supervised for DatabaseService {
 }
 
 fn has_bucket(session: &Session) -> Result<bool> {
-    Ok(!session
-        .records("SELECT 1 FROM maniac_remote", [])?
-        .is_empty())
+    let remotes = session.records("SELECT 1 FROM maniac_remote", [])?;
+    Ok(!remotes.is_empty())
 }
 
 /// Fails, and makes a rebuild due, if a new store has taken the place of the file's own.
@@ -535,16 +597,16 @@ fn check_history(
     ownership: &Ownership,
     rebuilder: &mut Option<Rebuilder>,
 ) -> Result {
-    let Some(rebuilder) = rebuilder
-        .as_mut()
-        .filter(|rebuilder| rebuilder.knows_file())
-    else {
+    let Some(rebuilder) = rebuilder else {
         return Ok(());
     };
+    if !rebuilder.knows_file() {
+        return Ok(());
+    }
     if has_bucket(session)? && !rebuilder.trusts_file() {
         return Ok(());
     }
-    // The connection that follows reports a failed comparison.
+    // Ignore a failed comparison, because the connection that follows reports it.
     match ownership.compare(session) {
         Ok(Comparison::Unrelated) if !has_bucket(session)? => {
             Err(require_rebuild(rebuilder, "the store has lost its history"))
@@ -568,23 +630,17 @@ fn require_rebuild(rebuilder: &mut Rebuilder, reason: &str) -> Failure {
 }
 
 /// Returns the current errors that a corrupt store can cause.
-fn store_errors(status: &StoreStatus) -> impl Iterator<Item = &str> {
-    let of_capture =
-        Some(&status.capture["last_error"]).filter(|_| status.capture["state"] != "paused");
-    let others = [
-        &status.store["checkpoint_error"],
-        &status.remote["store_corruption"],
-    ];
-    let errors = of_capture
-        .into_iter()
-        .chain(others)
-        .filter_map(Value::as_str);
-    errors.chain(
-        status
-            .failure
-            .as_ref()
-            .map(|failure| failure.message.as_str()),
-    )
+fn store_errors(status: &StoreStatus) -> Vec<&str> {
+    let mut errors = Vec::new();
+    if status.capture["state"] != "paused" {
+        errors.extend(status.capture["last_error"].as_str());
+    }
+    errors.extend(status.store["checkpoint_error"].as_str());
+    errors.extend(status.remote["store_corruption"].as_str());
+    if let Some(failure) = &status.failure {
+        errors.push(failure.message.as_str());
+    }
+    errors
 }
 
 /// Closes a store, and logs messages while its last checkpoint or upload takes long.
@@ -592,7 +648,7 @@ fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
     let context = context.clone();
     let store = directory.display().to_string();
     let (_closing, closed) = mpsc::channel::<()>();
-    // Without the thread, only the messages are missing.
+    // Ignore a failure to start the thread, because only the messages are then missing.
     let _ = threads::spawn("maniac-closing", move || {
         while closed.recv_timeout(CLOSING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             log(

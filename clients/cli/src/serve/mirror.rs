@@ -23,11 +23,13 @@ use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The mirror first retries by itself, because a query may release its memory.
+/// The process is restarted after this many checks without memory. Until then the mirror retries by
+/// itself, because a query may release its memory.
 const MAX_CHECKS_WITHOUT_MEMORY: u32 = 5;
 /// The dashboard waits this long for a process.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A mirror that has stopped with another kind of error would stop again, or fence its successor.
+/// The errors after which a stopped mirror is restarted. With another kind it would stop again, or
+/// fence its successor.
 const RESTARTED_KINDS: [Kind; 4] = [
     Kind::Unavailable,
     Kind::Internal,
@@ -76,7 +78,8 @@ impl MirrorService {
         if *has_tenants || !self.settings.is_local() {
             return Ok(database.clone());
         }
-        // The store's own service may be creating it.
+
+        // The store's own service may be creating it, so try a second time.
         let open = || {
             self.context
                 .database(store)
@@ -87,6 +90,7 @@ impl MirrorService {
             signals::sleep(CHECK_INTERVAL)?;
             open()?;
         }
+
         if database.is_some() || is_encrypted(store) {
             return Ok(database.clone());
         }
@@ -95,6 +99,7 @@ impl MirrorService {
         Ok(Some(directory.join(database_name("served", name))))
     }
 
+    /// Configures DuckDB, attaches the mirror, and starts the servers for its readers.
     fn attach(&self, duckdb: &DuckDb) -> Result {
         let settings = &self.settings;
         let socket = &duckdb.socket;
@@ -104,22 +109,25 @@ impl MirrorService {
             keyfile,
             ..
         } = settings.clone();
-        let label = Label {
+        let mut label = Label {
             name,
             branch: settings.branch().into(),
             store,
             keyfile,
             is_ready: false,
         };
+
         if let Some(limit) = &settings.memory_limit {
             socket.execute(&format!("SET memory_limit = {}", literal(limit)))?;
         }
         if settings.lake.is_some() {
-            // DuckDB would keep the files that maintenance deletes, up to its memory limit.
+            // Without this, DuckDB would keep the files that maintenance deletes, up to its memory
+            // limit.
             socket.execute("SET enable_external_file_cache = false")?;
         }
         if !settings.setup.is_empty() {
-            // DuckDB would try to download the extension that defines the type of a secret.
+            // DuckDB would try to download the extension that defines the type of a secret, so load
+            // the provided ones first.
             for extension in ["httpfs", "postgres_scanner"] {
                 duckdb.load_if_provided(extension)?;
             }
@@ -127,9 +135,11 @@ impl MirrorService {
         for sql in settings.setup.iter() {
             socket.execute(sql)?;
         }
-        for lake in settings.lake.iter() {
+        if let Some(lake) = &settings.lake {
             self.attach_lake(duckdb, lake)?;
         }
+
+        // Let other commands find the process now, so that they can wait for the initial load.
         socket.ask(&Command::SetLabel(json!(label).to_string()))?;
         for path in settings.file.iter().chain([&settings.store]) {
             listen_for_queries(socket, path)?;
@@ -141,19 +151,15 @@ impl MirrorService {
             "maniac_attach"
         };
         socket.execute(&call(function, Some(utf8(&settings.store)?), &options))?;
+
         if let Some(catalog) = &settings.iceberg_catalog {
             socket.execute(&call("maniac_iceberg_serve", None, &json!(catalog)))?;
         }
-        for quack in settings.quack.iter() {
+        if let Some(quack) = &settings.quack {
             quack.start(duckdb)?;
         }
-        socket.ask(&Command::SetLabel(
-            json!(Label {
-                is_ready: true,
-                ..label
-            })
-            .to_string(),
-        ))?;
+        label.is_ready = true;
+        socket.ask(&Command::SetLabel(json!(label).to_string()))?;
         Ok(())
     }
 
@@ -162,12 +168,14 @@ impl MirrorService {
         let absolute = |path| self.settings.directory.join(path).display().to_string();
         let lake = lake.trim_start_matches("ducklake:");
         let catalog = match lake.split_once(':') {
-            Some(("sqlite", path)) => duckdb
-                .load("sqlite_scanner")
-                .map(|()| format!("sqlite:{}", absolute(path)))?,
-            Some(("postgres" | "postgresql", server)) => duckdb
-                .load("postgres_scanner")
-                .map(|()| with_timeouts(server))?,
+            Some(("sqlite", path)) => {
+                duckdb.load("sqlite_scanner")?;
+                format!("sqlite:{}", absolute(path))
+            }
+            Some(("postgres" | "postgresql", server)) => {
+                duckdb.load("postgres_scanner")?;
+                with_timeouts(server)
+            }
             Some(_) => lake.to_owned(),
             None => absolute(lake),
         };
@@ -176,8 +184,11 @@ impl MirrorService {
             duckdb.load("httpfs")?;
         }
         duckdb.load("ducklake")?;
-        let mut options =
-            Vec::from_iter(data_path.map(|path| format!("DATA_PATH {}", literal(path))));
+
+        let mut options = Vec::new();
+        if let Some(path) = data_path {
+            options.push(format!("DATA_PATH {}", literal(path)));
+        }
         if catalog.starts_with("sqlite:") {
             // Otherwise each reader of the catalog blocks the mirror's commits.
             options.push("META_JOURNAL_MODE 'WAL'".into());
@@ -201,14 +212,15 @@ impl MirrorService {
             proven.insert(key, self.settings.clone());
             return Ok(());
         };
-        let previous = proven
-            .get(&key)
-            .filter(|previous| format!("{previous:?}") != self.settings());
-        let Some(previous) =
-            previous.filter(|_| failure.is(Kind::Input) || failure.is(Kind::NotFound))
-        else {
+        let Some(previous) = proven.get(&key) else {
             return Err(failure);
         };
+        let have_changed = format!("{previous:?}") != self.settings();
+        let are_rejected = failure.is(Kind::Input) || failure.is(Kind::NotFound);
+        if !have_changed || !are_rejected {
+            return Err(failure);
+        }
+
         self.settings = previous.clone();
         Err(Failure::new(
             failure.kind,
@@ -220,23 +232,27 @@ impl MirrorService {
     fn watch(&mut self, socket: &Socket) -> Result {
         self.observer.state().failure = None;
         let quack = self.settings.quack.as_ref();
-        self.log.started(&quack.map_or("running".into(), |quack| {
-            format!("running, at {}", quack.uri())
-        }));
+        let message = match quack {
+            Some(quack) => format!("running, at {}", quack.uri()),
+            None => "running".to_owned(),
+        };
+        self.log.started(&message);
+
         let mut checks_without_memory = 0;
         loop {
             let status = socket.ask(&self.observer.status_request())?;
-            checks_without_memory = if status["lacks_memory"] == true {
-                checks_without_memory + 1
+            if status["lacks_memory"] == true {
+                checks_without_memory += 1;
             } else {
-                0
-            };
+                checks_without_memory = 0;
+            }
             if checks_without_memory > MAX_CHECKS_WITHOUT_MEMORY {
                 return Err(Failure::new(
                     Kind::Unavailable,
                     "DuckDB is out of memory: raise `memory_limit`",
                 ));
             }
+
             let rows = rows(&status["mirrors"]);
             let problems = rows.iter().flat_map(mirror_problems);
             self.log.set(
@@ -244,34 +260,36 @@ impl MirrorService {
                     .map(|problem| format!("{}: {}", problem.subject, problem.summary))
                     .collect(),
             );
-            // One tenant's lost store must not restart the others.
-            let kinds = RESTARTED_KINDS
-                .into_iter()
-                .filter(|kind| !self.settings.has_tenants || *kind != Kind::NotFound);
-            for row in rows
-                .iter()
-                .filter(|row| row["state"] == "Error" && row["retry_at"].is_null())
-            {
-                if let Some(kind) = kinds
-                    .clone()
-                    .find(|kind| row["error_kind"] == kind.codes().name)
-                {
-                    return Err(Failure::new(
-                        kind,
-                        "the mirror has stopped: check its store, disk and `memory_limit`",
-                    ));
-                }
+            if let Some(kind) = rows.iter().find_map(|row| self.restart_cause(row)) {
+                return Err(Failure::new(
+                    kind,
+                    "the mirror has stopped: check its store, disk and `memory_limit`",
+                ));
             }
-            if quack.map_or(Ok(false), |quack| quack.enforce_timeout(socket))? {
-                log(
-                    &self.context,
-                    "error",
-                    &self.name(),
-                    "disconnected Quack's clients: a result exceeded `timeout`",
-                );
+
+            if let Some(quack) = quack
+                && quack.enforce_timeout(socket)?
+            {
+                let message = "disconnected Quack's clients: a result exceeded `timeout`";
+                log(&self.context, "error", &self.name(), message);
             }
             signals::sleep(CHECK_INTERVAL)?;
         }
+    }
+
+    /// Returns the kind of error of a mirror that has stopped, if a restart may correct it.
+    fn restart_cause(&self, mirror: &Value) -> Option<Kind> {
+        if mirror["state"] != "Error" || !mirror["retry_at"].is_null() {
+            return None;
+        }
+        let kind = RESTARTED_KINDS
+            .into_iter()
+            .find(|kind| mirror["error_kind"] == kind.codes().name)?;
+        // One tenant's lost store must not restart the others.
+        if self.settings.has_tenants && kind == Kind::NotFound {
+            return None;
+        }
+        Some(kind)
     }
 }
 
@@ -290,21 +308,22 @@ fn with_timeouts(server: &str) -> String {
     } else {
         server
     };
-    if !["postgres://", "postgresql://"]
-        .iter()
-        .any(|scheme| server.starts_with(scheme))
-    {
+    let is_uri = server.starts_with("postgres://") || server.starts_with("postgresql://");
+    if !is_uri {
         return format!("postgres:{} {server}", TIMEOUTS.join(" "));
     }
-    match server.rsplit_once('?').filter(|(_, parameters)| {
-        parameters
+
+    // A password may contain a question mark too. Parameters differ from the rest of a password by
+    // an equals sign before any `@`.
+    if let Some((uri, parameters)) = server.rsplit_once('?')
+        && parameters
             .split('@')
             .next()
             .is_some_and(|first| first.contains('='))
-    }) {
-        Some((uri, parameters)) => format!("postgres:{uri}?{}&{parameters}", TIMEOUTS.join("&")),
-        None => format!("postgres:{server}?{}", TIMEOUTS.join("&")),
+    {
+        return format!("postgres:{uri}?{}&{parameters}", TIMEOUTS.join("&"));
     }
+    format!("postgres:{server}?{}", TIMEOUTS.join("&"))
 }
 
 /// Lets `maniac query` find the process by a path.
@@ -340,21 +359,25 @@ impl Supervised for MirrorService {
         let mut duckdb = DuckDb::start(self.database()?.as_deref(), None, |command| {
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
-                // httpfs would copy the backup's credentials into settings.
-                for (name, _) in std::env::vars_os()
-                    .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"))
-                {
-                    command.env_remove(name);
+                // httpfs would copy the backup's credentials into settings, so hide them.
+                for (name, _) in std::env::vars_os() {
+                    if name.as_encoded_bytes().starts_with(b"AWS_") {
+                        command.env_remove(name);
+                    }
                 }
             }
         })?;
+
         self.observer.state().socket = Some(duckdb.socket.clone());
         let attached = self.attach(&duckdb);
-        let outcome = self
-            .keep_working_settings(attached)
-            .and_then(|()| self.watch(&duckdb.socket));
+        let outcome = match self.keep_working_settings(attached) {
+            Ok(()) => self.watch(&duckdb.socket),
+            Err(failure) => Err(failure),
+        };
         self.observer.state().socket = None;
-        signals::check().and_then(|()| outcome.map_err(|failure| duckdb.explain(failure)))
+
+        signals::check()?;
+        outcome.map_err(|failure| duckdb.explain(failure))
     }
 
     fn report(&mut self, failure: Failure) -> Result {
@@ -420,7 +443,7 @@ impl Observer for MirrorObserver {
     }
 
     fn storage(&self) -> Vec<Value> {
-        // The databases of different processes may have the same name.
+        // The databases of different processes may have the same name, so prefix the mirror's.
         let name = |row: &Value| {
             format!(
                 "{}/{}",

@@ -33,6 +33,9 @@ use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 use crate::stop::Stop;
 
+/// The highest soft limit of open files that macOS accepts (setrlimit(2)).
+const OPEN_MAX: u64 = 10_240;
+
 /// Makes `run` read its configuration file again.
 static RELOAD: AtomicBool = AtomicBool::new(false);
 
@@ -99,22 +102,14 @@ pub(crate) fn run_observed(
 ) -> Result {
     // A signal must end the retries in order, even before any store is open.
     Stop::default().enter(|| Session::without_store(context))?;
-    let limit = getrlimit(Resource::Nofile);
-    // macOS has no hard limit, but refuses a soft one above its `OPEN_MAX` (setrlimit(2)).
-    let current = limit.maximum.or(limit.current.max(Some(10_240)));
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
-        log(
-            context,
-            "error",
-            "process",
-            &format!("cannot raise the limit of open files: {error}"),
-        );
-    }
+    raise_file_limit(context);
+
     let observers = Observers::default();
     let matches = list_matches(&config, &[]);
     let mut supervisor = Supervisor::new(context, observers.clone());
     supervisor.update(services(context, &config, &matches)?);
     observe(observers.clone())?;
+
     let mut active = ActiveConfig {
         context,
         config,
@@ -126,9 +121,22 @@ pub(crate) fn run_observed(
     supervisor.run(|| active.changes())
 }
 
+/// Raises the soft limit of open files as far as possible, and logs a failure.
+fn raise_file_limit(context: &Context) {
+    let limit = getrlimit(Resource::Nofile);
+    // macOS has no hard limit, but refuses a soft one above `OPEN_MAX`.
+    let current = limit.maximum.or(limit.current.max(Some(OPEN_MAX)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
+        let message = format!("cannot raise the limit of open files: {error}");
+        log(context, "error", "process", &message);
+    }
+}
+
 /// Returns a service for each section of the configuration, and for each file of a pattern.
 fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<Services> {
     let mut services = Services::new();
+
+    // Serve each file and each store once. A database that is named precedes a pattern's match.
     let mut stores = HashSet::new();
     let mut files = HashSet::new();
     let named = config
@@ -139,13 +147,14 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
     let patterns = config.database.iter().zip(matches);
     let matched = patterns
         .clone()
-        .flat_map(|(service, found)| found.files.iter().map(|file| service.for_match(file)));
+        .flat_map(|(service, listing)| listing.files.iter().map(|file| service.for_match(file)));
     for service in named.chain(matched) {
         let is_new_file = files.insert(service.file.as_deref().map(location));
         if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
             services.push(Box::new(DatabaseService::new(context, service)?));
         }
     }
+
     if let Some(settings) = &config.verify {
         services.push(Box::new(Schedule::new(context, config, settings)));
     }
@@ -155,9 +164,15 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
     for publish in &config.publish {
         services.push(Box::new(PublishService::new(context, publish.clone())));
     }
-    for (service, found) in patterns {
-        if let Some((pattern, failure)) = service.file.as_ref().zip(found.failure.clone()) {
-            services.push(Box::new(FailedListing::new(context, pattern, failure)));
+    for (service, listing) in patterns {
+        if let Some(pattern) = &service.file
+            && let Some(failure) = &listing.failure
+        {
+            services.push(Box::new(FailedListing::new(
+                context,
+                pattern,
+                failure.clone(),
+            )));
         }
     }
     Ok(services)
@@ -174,13 +189,19 @@ struct Matches {
 fn list_matches(config: &Config, previous: &[Matches]) -> Vec<Matches> {
     let list = |(index, service): (usize, &DatabaseSettings)| {
         let mut matches = Matches::default();
-        for found in service.pattern.iter().flat_map(|pattern| pattern.list()) {
-            match found {
-                Ok(file) => matches.files.extend([file]),
-                Err(failure) => matches.failure = Some(failure),
+        if let Some(pattern) = &service.pattern {
+            for entry in pattern.list() {
+                match entry {
+                    Ok(file) => {
+                        matches.files.insert(file);
+                    }
+                    Err(failure) => matches.failure = Some(failure),
+                }
             }
         }
-        if let Some(previous) = previous.get(index).filter(|_| matches.failure.is_some()) {
+        if matches.failure.is_some()
+            && let Some(previous) = previous.get(index)
+        {
             matches.files.extend(previous.files.iter().cloned());
         }
         matches
@@ -215,24 +236,33 @@ impl ActiveConfig<'_> {
                 ),
             }
         }
-        let matches = Some(list_matches(&self.config, &self.matches))
-            .filter(|matches| *matches != self.matches)?;
-        let services =
-            services(context, &self.config, &matches).inspect(|_| self.matches = matches);
-        services
-            .inspect_err(|failure| log("error", &failure.to_string()))
-            .ok()
+
+        let matches = list_matches(&self.config, &self.matches);
+        if matches == self.matches {
+            return None;
+        }
+        match services(context, &self.config, &matches) {
+            Ok(services) => {
+                self.matches = matches;
+                Some(services)
+            }
+            Err(failure) => {
+                log("error", &failure.to_string());
+                None
+            }
+        }
     }
 
+    /// Reads the file again, and returns its services. A failure keeps the previous configuration.
     fn reload(&mut self, path: &Path) -> Result<Services> {
         let config = Config::read(path)?;
-        config
-            .check_settings(self.context)
-            .and_then(|()| config.check_keys())?;
+        config.check_settings(self.context)?;
+        config.check_keys()?;
         let matches = list_matches(&config, &[]);
         let services = services(self.context, &config, &matches)?;
+
         if config.dashboard != self.config.dashboard {
-            // The new server may need the port of the old one.
+            // The new server may need the port of the old one, so close that first.
             self.server = None;
             match self.listen(config.dashboard.as_ref()) {
                 Ok(server) => self.server = server,
@@ -310,7 +340,7 @@ impl Supervised for FailedListing {
     }
 
     fn finish(self: Box<Self>) -> Result {
-        // A directory that does not exist has no commits.
+        // A directory that does not exist has no commits, so none can have been missed.
         if self.stop.is_requested() && !self.failure.is(maniac_base::Kind::NotFound) {
             Err(self.failure)
         } else {

@@ -17,7 +17,7 @@ use crate::context::{Context, Session, source_name};
 use crate::failure::{Failure, Result};
 use crate::monitoring::location;
 use crate::publish::destination::Destination;
-use crate::publish::progress::{Counters, Progress};
+use crate::publish::progress::{Counters, PublisherProgress};
 use crate::publish::publisher::Publisher;
 use crate::signals;
 
@@ -64,16 +64,17 @@ impl PublishConfig {
         {
             return Err("has an empty `keyfile`".into());
         }
+
         let kind = source_name(&args.store)
             .map_err(|failure| format!("has an invalid `store`: {}", failure.message))?
             .kind;
-        for relative in args
-            .keyfile
-            .iter_mut()
-            .chain((!kind.is_remote()).then_some(&mut args.store))
-        {
-            *relative = directory.join(&*relative);
+        if let Some(keyfile) = &mut args.keyfile {
+            *keyfile = directory.join(&*keyfile);
         }
+        if !kind.is_remote() {
+            args.store = directory.join(&args.store);
+        }
+
         let destination = match Destination::parse(&args.url) {
             Err(failure) => return Err(format!("has an invalid `url`: {}", failure.message)),
             Ok(Destination::Stdout) => {
@@ -98,7 +99,7 @@ impl PublishConfig {
 pub(crate) struct PublishService {
     config: PublishConfig,
     context: Context,
-    progress: Progress,
+    progress: PublisherProgress,
     /// The position that the last attempt has reached.
     position: Option<String>,
 }
@@ -107,7 +108,7 @@ impl PublishService {
     pub(crate) fn new(context: &Context, config: PublishConfig) -> PublishService {
         let context = context.with_key(config.args.keyfile.as_ref());
         PublishService {
-            progress: Progress::new(&context, Some(config.label.clone())),
+            progress: PublisherProgress::new(&context, Some(config.label.clone())),
             config,
             context,
             position: None,
@@ -115,13 +116,11 @@ impl PublishService {
     }
 
     fn has_commit(&self) -> Result<bool> {
-        Ok(Session::new(
-            self.context
-                .locate(&self.config.args.store)?
-                .read(None, None)?,
-        )
-        .head()?
-            != 0)
+        let branch = self
+            .context
+            .locate(&self.config.args.store)?
+            .read(None, None)?;
+        Ok(Session::new(branch).head()? != 0)
     }
 
     /// Returns the age of the first version after `version`, or 0 if there is none.
@@ -143,22 +142,18 @@ impl Supervised for PublishService {
 
     fn settings(&self) -> String {
         // The path of a default store changes when its file appears, because links are resolved.
+        // Resolve them here too, so that this does not count as a change.
         let store = self
             .config
             .args
             .store
             .canonicalize()
             .unwrap_or_else(|_| location(&self.config.args.store).into());
-        format!(
-            "{:?}",
-            (
-                Publish {
-                    store,
-                    ..self.config.args.clone()
-                },
-                self.config.is_followed_here
-            )
-        )
+        let args = Publish {
+            store,
+            ..self.config.args.clone()
+        };
+        format!("{:?}", (args, self.config.is_followed_here))
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
@@ -166,12 +161,13 @@ impl Supervised for PublishService {
     }
 
     fn start(&mut self) -> Result {
-        // The snapshot must follow the file's first copy. The database reports why that is late.
+        // The snapshot must follow the file's first copy, so wait for that. The database's own
+        // service reports why it is late.
         while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
             signals::sleep(POLL_INTERVAL)?;
         }
         let mut args = self.config.args.clone();
-        // A retry is not a new start.
+        // A retry is not a new start, so it must not send another snapshot.
         if args.snapshot.as_deref() == Some("always") && self.progress.counters().events > 0 {
             args.snapshot = Some("when_needed".into());
         }
@@ -185,7 +181,8 @@ impl Supervised for PublishService {
         let is_fenced = publisher.is_fenced;
         self.position = publisher.into_position();
         match outcome {
-            // Two publishers that retried would take the sink from each other forever.
+            // Two publishers that retried would take the sink from each other forever, so this one
+            // waits for its stop.
             Err(failure) if is_fenced => {
                 self.progress
                     .fail(&failure, "restart the service to publish from here again");
@@ -212,10 +209,11 @@ impl Observer for PublishService {
             events,
             errors,
             is_connected,
-            problem,
+            mut problem,
         } = self.progress.counters().clone();
-        let problem = problem
-            .or((!is_connected).then(|| Failure::new(Kind::Busy, "the publisher is starting")));
+        if problem.is_none() && !is_connected {
+            problem = Some(Failure::new(Kind::Busy, "the publisher is starting"));
+        }
         vec![json!({
             "publisher": self.config.label,
             "version": version,

@@ -65,7 +65,7 @@ struct Launched {
 }
 
 /// The outcome of a service's thread.
-enum Event {
+enum ServiceEvent {
     Started(Box<dyn Supervised>, Stop),
     Ended(String, Result),
 }
@@ -78,13 +78,16 @@ pub(crate) struct Supervisor {
     launched: HashMap<String, Launched>,
     waiting: Services,
     running: VecDeque<(Box<dyn Supervised>, Stop)>,
-    events: (Sender<Event>, Receiver<Event>),
+    sender: Sender<ServiceEvent>,
+    events: Receiver<ServiceEvent>,
+    /// The first failure of a service that has ended after the stop.
     failure: Option<Failure>,
 }
 
 impl Supervisor {
     /// `observers` will always hold those of the configured services.
     pub(crate) fn new(context: &Context, observers: Observers) -> Supervisor {
+        let (sender, events) = mpsc::channel();
         Supervisor {
             context: context.clone(),
             stop: Stop::current().child(),
@@ -92,7 +95,8 @@ impl Supervisor {
             launched: HashMap::new(),
             waiting: Vec::new(),
             running: VecDeque::new(),
-            events: mpsc::channel(),
+            sender,
+            events,
             failure: None,
         }
     }
@@ -121,8 +125,8 @@ impl Supervisor {
         self.observers.replace(observers);
     }
 
-    /// Runs until the stop, and returns the first failure to finish a service. `changes` returns new
-    /// services for `update`. It is called at each check, and once more after the stop.
+    /// Runs until the stop, and returns the first failure to finish a service. `changes` returns
+    /// new services for `update`. It is called at each check, and once more after the stop.
     pub(crate) fn run(mut self, mut changes: impl FnMut() -> Option<Services>) -> Result {
         let mut checked_at = Instant::now();
         let mut is_stopping = false;
@@ -130,18 +134,24 @@ impl Supervisor {
             if !is_stopping && (self.stop.is_requested() || checked_at.elapsed() >= CHECK_INTERVAL)
             {
                 is_stopping = self.stop.is_requested();
-                for services in changes() {
+                if let Some(services) = changes() {
                     self.update(services);
                 }
                 self.receive(Duration::ZERO);
                 self.check()?;
                 checked_at = Instant::now();
             }
+
             self.launch()?;
             self.finish_stopped()?;
+
             if is_stopping && self.launched.is_empty() && self.waiting.is_empty() {
-                return self.failure.map_or(Ok(()), Err);
-            } else if is_stopping || !self.waiting.is_empty() {
+                return match self.failure {
+                    Some(failure) => Err(failure),
+                    None => Ok(()),
+                };
+            }
+            if is_stopping || !self.waiting.is_empty() {
                 self.receive(START_DELAY);
             } else {
                 self.stop.sleep(CHECK_INTERVAL);
@@ -169,31 +179,38 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Starts a service on a thread of its own. `failure` is that of its last check. If the start
+    /// fails for good, all services are stopped.
     fn start(
         &self,
         mut service: Box<dyn Supervised>,
         stop: Stop,
         failure: Option<Failure>,
     ) -> Result {
-        let all = self.stop.clone();
+        let stop_of_all = self.stop.clone();
         self.spawn(move || {
             match stop.enter(|| without_panic(|| start_with_retries(&mut *service, failure))) {
-                Ok(()) => Event::Started(service, stop),
+                Ok(()) => ServiceEvent::Started(service, stop),
                 Err(failure) => {
-                    all.request();
-                    Event::Ended(service.name(), Err(failure))
+                    stop_of_all.request();
+                    ServiceEvent::Ended(service.name(), Err(failure))
                 }
             }
         })
     }
 
+    /// Checks the services whose last check is oldest, and restarts those that fail.
     fn check(&mut self) -> Result {
         let due: Vec<_> = self
             .running
             .drain(..self.running.len().min(MAX_CHECKS_PER_INTERVAL))
             .collect();
         for (mut service, stop) in due {
-            match stop.enter(|| signals::check().and_then(|()| without_panic(|| service.check()))) {
+            let outcome = stop.enter(|| {
+                signals::check()?;
+                without_panic(|| service.check())
+            });
+            match outcome {
                 Err(failure) if !stop.is_requested() => self.start(service, stop, Some(failure))?,
                 _ => self.running.push_back((service, stop)),
             }
@@ -201,34 +218,40 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Finishes each running service whose stop is requested, on a thread of its own.
     fn finish_stopped(&mut self) -> Result {
-        let stopped;
-        (stopped, self.running) = self
+        let (stopped, running): (VecDeque<_>, VecDeque<_>) = self
             .running
             .drain(..)
             .partition(|(_, stop)| stop.is_requested());
-        stopped.into_iter().try_for_each(|(service, _)| {
+        self.running = running;
+        for (service, _) in stopped {
             self.spawn(|| {
-                Event::Ended(
-                    service.name(),
-                    Stop::default().enter(|| without_panic(|| service.finish())),
-                )
-            })
-        })
+                let name = service.name();
+                // A new stop lets the service upload its last commits without an interrupt.
+                let outcome = Stop::default().enter(|| without_panic(|| service.finish()));
+                ServiceEvent::Ended(name, outcome)
+            })?;
+        }
+        Ok(())
     }
 
-    fn spawn(&self, work: impl FnOnce() -> Event + Send + 'static) -> Result {
-        let sender = self.events.0.clone();
-        threads::spawn("maniac-service", move || drop(sender.send(work())))?;
+    fn spawn(&self, work: impl FnOnce() -> ServiceEvent + Send + 'static) -> Result {
+        let sender = self.sender.clone();
+        threads::spawn("maniac-service", move || {
+            // This fails only if the supervisor has ended, and no longer needs the event.
+            let _ = sender.send(work());
+        })?;
         Ok(())
     }
 
     /// Handles the pending events, after waiting up to `timeout` for the first.
     fn receive(&mut self, mut timeout: Duration) {
-        while let Ok(event) = self.events.1.recv_timeout(std::mem::take(&mut timeout)) {
+        while let Ok(event) = self.events.recv_timeout(timeout) {
+            timeout = Duration::ZERO;
             match event {
-                Event::Started(service, stop) => self.running.push_back((service, stop)),
-                Event::Ended(name, outcome) => {
+                ServiceEvent::Started(service, stop) => self.running.push_back((service, stop)),
+                ServiceEvent::Ended(name, outcome) => {
                     self.launched.remove(&name);
                     match outcome {
                         Err(failure) if self.stop.is_requested() && self.failure.is_none() => {
@@ -243,6 +266,7 @@ impl Supervisor {
     }
 }
 
+/// Runs `work`, and turns a panic into a failure.
 fn without_panic(work: impl FnOnce() -> Result) -> Result {
     threads::catch(work)
         .map_err(|panic| Failure::new(Kind::Internal, panic))
@@ -250,8 +274,10 @@ fn without_panic(work: impl FnOnce() -> Result) -> Result {
 }
 
 /// Returns when the service has started or is stopped. `failure` is that of its last check.
-fn start_with_retries(service: &mut dyn Supervised, failure: Option<Failure>) -> Result {
-    let mut failure = failure.inspect(|_| service.close());
+fn start_with_retries(service: &mut dyn Supervised, mut failure: Option<Failure>) -> Result {
+    if failure.is_some() {
+        service.close();
+    }
     let mut backoff = BACKOFF;
     while signals::check().is_ok() {
         if let Some(failure) = failure {

@@ -22,31 +22,43 @@ const START_DELAY: Duration = Duration::from_secs(60);
 /// The delay after a failure. It doubles, because each attempt downloads all backups.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(300), Duration::MAX);
 
+/// The service that verifies the databases and mirrors at an interval.
 pub(crate) struct Schedule {
     context: Context,
     config: Config,
     settings: VerifySettings,
-    status: Arc<Status>,
+    status: Arc<SharedOutcome>,
 }
 
-/// The time of the last success, and the failure since then.
-#[derive(Default)]
-struct Status(Mutex<(Option<SystemTime>, Option<Failure>)>);
+/// The outcome of the verifications so far.
+#[derive(Clone, Default)]
+struct Outcome {
+    last_success: Option<SystemTime>,
+    /// The failure since that success.
+    failure: Option<Failure>,
+}
 
-impl Status {
-    fn lock(&self) -> MutexGuard<'_, (Option<SystemTime>, Option<Failure>)> {
+/// Shares the outcome with the dashboard's threads.
+#[derive(Default)]
+struct SharedOutcome(Mutex<Outcome>);
+
+impl SharedOutcome {
+    fn lock(&self) -> MutexGuard<'_, Outcome> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Observer for Status {
+impl Observer for SharedOutcome {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
         Vec::new()
     }
 
     fn verifications(&self) -> Vec<Value> {
-        let (success, failure) = self.lock().clone();
-        let seconds = success
+        let Outcome {
+            last_success,
+            failure,
+        } = self.lock().clone();
+        let seconds = last_success
             .and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
             .unwrap_or_default();
         vec![
@@ -95,27 +107,37 @@ impl Supervised for Schedule {
             .markers()
             .filter_map(|marker| marker.metadata().ok()?.modified().ok())
             .min();
-        self.status.lock().0 = success;
+        self.status.lock().last_success = success;
+
+        // The first verification is due one interval after the last success.
         let interval = self.settings.interval;
         let age = success.and_then(|time| time.elapsed().ok());
         let mut delay = interval
             .saturating_sub(age.unwrap_or(interval))
             .max(START_DELAY);
         let mut backoff = BACKOFF;
+
         while signals::sleep(delay.min(interval)).is_ok() {
             let mut drill = Drill::new(self.settings.directory.as_deref());
             drill.configuration(&self.context, &self.config);
             if signals::check().is_err() {
                 break;
-            } else if let Err(failure) = drill.finish() {
+            }
+            if let Err(failure) = drill.finish() {
                 self.report(failure)?;
                 delay = backoff.next_delay();
                 continue;
             }
-            // Without its marker, a store is only verified earlier after a restart.
-            self.markers()
-                .for_each(|marker| drop(fs::write(marker, "\n")));
-            *self.status.lock() = (Some(SystemTime::now()), None);
+
+            // Ignore a failed write: a store without its marker is only verified earlier after a
+            // restart.
+            for marker in self.markers() {
+                let _ = fs::write(marker, "\n");
+            }
+            *self.status.lock() = Outcome {
+                last_success: Some(SystemTime::now()),
+                failure: None,
+            };
             log(&self.context, "info", "verify", "passed");
             delay = interval;
             backoff = BACKOFF;
@@ -125,7 +147,7 @@ impl Supervised for Schedule {
 
     fn report(&mut self, failure: Failure) -> Result {
         log(&self.context, "error", "verify", &failure.to_string());
-        self.status.lock().1 = Some(failure);
+        self.status.lock().failure = Some(failure);
         Ok(())
     }
 }

@@ -26,16 +26,20 @@ pub(crate) struct Drill<'a> {
 }
 
 pub(crate) fn run(context: &Context, args: &Verify) -> Result {
-    let config = args
+    let is_config = args
         .store
         .extension()
-        .filter(|extension| *extension == "toml")
-        .map(|_| Config::read(&args.store));
-    let config = config.transpose()?;
+        .is_some_and(|extension| extension == "toml");
+    let config = if is_config {
+        Some(Config::read(&args.store)?)
+    } else {
+        None
+    };
     let configured = config
         .as_ref()
         .and_then(|config| config.verify.as_ref()?.directory.as_deref());
     let mut drill = Drill::new(args.directory.as_deref().or(configured));
+
     if let Some(config) = &config {
         drill.configuration(context, config);
     } else if source_name(&args.store)?.kind.is_remote() {
@@ -51,12 +55,14 @@ pub(crate) fn run(context: &Context, args: &Verify) -> Result {
             mirror::kept(context, store.path()),
         ] {
             drill.attempt(|drill| {
-                mirrors?
-                    .iter()
-                    .try_for_each(|mirror| drill.mirror(mirror, mirror.name()))
+                for mirror in &mirrors? {
+                    drill.mirror(mirror, mirror.name())?;
+                }
+                Ok(())
             });
         }
     }
+
     signals::check()?;
     context.output.rows(
         &["kind", "name", "version", "result"].map(String::from),
@@ -67,16 +73,17 @@ pub(crate) fn run(context: &Context, args: &Verify) -> Result {
 
 /// Returns the databases of a configuration, with the files that its patterns match now.
 pub(crate) fn databases(config: &Config) -> Vec<Result<DatabaseSettings>> {
-    let expand = |service: &DatabaseSettings| match &service.pattern {
-        Some(pattern) => Vec::from_iter(
-            pattern
-                .list()
-                .into_iter()
-                .map(|file| Ok(service.for_match(&file?))),
-        ),
-        None => vec![Ok(service.clone())],
-    };
-    config.database.iter().flat_map(expand).collect()
+    let mut databases = Vec::new();
+    for service in &config.database {
+        let Some(pattern) = &service.pattern else {
+            databases.push(Ok(service.clone()));
+            continue;
+        };
+        for file in pattern.list() {
+            databases.push(file.map(|file| service.for_match(&file)));
+        }
+    }
+    databases
 }
 
 impl<'a> Drill<'a> {
@@ -97,13 +104,11 @@ impl<'a> Drill<'a> {
                     &context.with_key(service.keyfile.as_ref()),
                     &service.directory()?,
                 )?;
-                match service.remote.filter(|_| !is_uploaded) {
-                    Some(url) => Err(Failure::new(
-                        FailureKind::Problem,
-                        format!("nothing is uploaded to {url} yet"),
-                    )),
-                    None => Ok(()),
+                if !is_uploaded && let Some(url) = service.remote {
+                    let message = format!("nothing is uploaded to {url} yet");
+                    return Err(Failure::new(FailureKind::Problem, message));
                 }
+                Ok(())
             });
         }
         for settings in config.mirror.iter() {
@@ -128,17 +133,23 @@ impl<'a> Drill<'a> {
         }
     }
 
+    /// Runs a check unless a signal has arrived, and records its failure.
     fn attempt<T>(&mut self, check: impl FnOnce(&mut Self) -> Result<T>) {
-        let failure = signals::check().and_then(|()| check(self)).err();
-        self.failures.extend(failure);
+        if let Err(interrupted) = signals::check() {
+            self.failures.push(interrupted);
+        } else if let Err(failure) = check(self) {
+            self.failures.push(failure);
+        }
     }
 
-    /// Returns true if the store has a bucket.
+    /// Compares a store with its file and its bucket. Returns true if it has a bucket.
     fn store(&mut self, context: &Context, store: &Path) -> Result<bool> {
         let session = Session::new(context.locate(store)?.branch("main")?);
         let status = describe(&session, store)?;
         let has_bucket = !status.remote.is_null();
-        // In a cluster, only the leader's process may write to the bucket, and it verifies daily.
+
+        // In a cluster, only the leader's process may write to the bucket, and it verifies daily. A
+        // node's bucket is therefore not repaired here.
         if has_bucket
             && status.cluster.is_empty()
             && let Some(repair) = verify_bucket(&session, true)?
@@ -148,10 +159,10 @@ impl<'a> Drill<'a> {
         if has_bucket {
             session.wait_for_upload()?;
         }
-        let result = match session.json(
-            "SELECT maniac_verify(?)",
-            [self.directory.map(utf8).transpose()?],
-        ) {
+
+        let directory = self.directory.map(utf8).transpose()?;
+        let result = match session.json("SELECT maniac_verify(?)", [directory]) {
+            // Find out whether the bucket is at fault, and repair it if so.
             Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
                 let outcome = match verify_bucket(&session, false) {
                     Ok(repair) => {
@@ -167,20 +178,23 @@ impl<'a> Drill<'a> {
             result => result?,
         };
         for (kind, name) in [("file", &result["file"]), ("bucket", &result["url"])] {
-            let row = vec![
-                json!(kind),
-                name.clone(),
-                result["version"].clone(),
-                json!("equal"),
-            ];
-            self.rows.extend(name.is_string().then_some(row));
+            if name.is_string() {
+                self.rows.push(vec![
+                    json!(kind),
+                    name.clone(),
+                    result["version"].clone(),
+                    json!("equal"),
+                ]);
+            }
         }
+
         match describe(&session, store)?.capture["corruption"].as_str() {
             Some(corruption) => Err(Failure::new(FailureKind::Problem, corruption)),
             None => Ok(has_bucket),
         }
     }
 
+    /// Verifies a mirror of the running service, or the mirror of each of its tenants.
     fn served(&mut self, settings: &MirrorSettings) -> Result {
         let name = &settings.name;
         let running = mirror::served(&settings.store)?
@@ -199,12 +213,13 @@ impl<'a> Drill<'a> {
         mirror.wait()?;
         let tenants =
             mirror.records("SELECT mirror FROM maniac_tenants() WHERE mirror IS NOT NULL")?;
-        tenants
-            .iter()
-            .filter_map(|row| row["mirror"].as_str())
-            .try_for_each(|tenant| self.mirror(&mirror, tenant))
+        for tenant in tenants.iter().filter_map(|row| row["mirror"].as_str()) {
+            self.mirror(&mirror, tenant)?;
+        }
+        Ok(())
     }
 
+    /// Compares the mirror `name`, which `process` runs, with its source.
     fn mirror(&mut self, process: &Mirror, name: &str) -> Result {
         if name == process.name() {
             process.wait()?;
@@ -219,7 +234,9 @@ impl<'a> Drill<'a> {
         } else {
             Vec::from_iter(listed).join(", ")
         };
-        // A correct view may differ from its query if rows tie at a limit.
+
+        // A correct view may differ from its query if rows tie at a limit, so a view that was
+        // recomputed is no failure.
         if differing
             .iter()
             .any(|table| table["result"] != "recomputed")

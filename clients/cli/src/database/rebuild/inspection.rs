@@ -40,6 +40,7 @@ pub(crate) struct Inspection {
 }
 
 impl Inspection {
+    /// Runs [`inspect`] in a child process, and reads its output.
     pub(crate) fn of(context: &Context, store: &Path) -> Result<Inspection> {
         let mut command = own_command();
         if let Some(path) = &context.keyfile {
@@ -52,18 +53,26 @@ impl Inspection {
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut child = command.spawn()?;
+
+        // Read the output on another thread, so that this one can react to a signal.
         let output = child.stdout.take().expect("it is a pipe");
         let reader = threads::spawn("maniac-inspect", || io::read_to_string(output));
-        while reader.as_ref().is_ok_and(|reader| !reader.is_finished())
-            && signals::sleep(POLL_INTERVAL).is_ok()
-        {}
-        let status = child.kill().and_then(|()| child.wait())?;
+        if let Ok(reader) = &reader {
+            while !reader.is_finished() {
+                if signals::sleep(POLL_INTERVAL).is_err() {
+                    break;
+                }
+            }
+        }
+        child.kill()?;
+        let status = child.wait()?;
         signals::check()?;
+
         let output = reader?.join().unwrap_or_else(|_| Ok(String::new()))?;
-        let (first, second) = output.split_once('\n').unwrap_or_default();
+        let (inventory_line, corruption_line) = output.split_once('\n').unwrap_or_default();
         let corruption = match status.signal() {
             Some(libc::SIGBUS) => Some("a page cannot be read".to_owned()),
-            _ => serde_json::from_str(second).map_err(|_| {
+            _ => serde_json::from_str(corruption_line).map_err(|_| {
                 Failure::new(
                     Kind::Unavailable,
                     format!("the check of {} has ended with {status}", store.display()),
@@ -71,7 +80,7 @@ impl Inspection {
             })?,
         };
         Ok(Inspection {
-            inventory: serde_json::from_str(first).ok(),
+            inventory: serde_json::from_str(inventory_line).ok(),
             corruption,
         })
     }
@@ -85,6 +94,7 @@ pub(crate) fn inspect(context: &Context, store: &Path) -> Result {
         'tags', json((SELECT json_group_array(json_array(name, version)) FROM maniac_tags))) FROM maniac_store";
     let inventory = || Session::new(context.database(store).read(None, None)?).json(INVENTORY, []);
     writeln!(io::stdout(), "{}", inventory().unwrap_or_default())?;
+
     let check =
         || Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(store)?]);
     let corruption = match check() {
@@ -92,12 +102,14 @@ pub(crate) fn inspect(context: &Context, store: &Path) -> Result {
             let describe = |issue: &JsonObject| {
                 format!("{}: {}", text(&issue["file"]), text(&issue["problem"]))
             };
-            // A new store would not correct a limit, a permission or a newer format.
+            // A new store would not correct a limit, a permission or a newer format, so report
+            // corruption only if there is no other kind of issue.
             let is_corrupt = |issue: &JsonObject| issue["kind"] == Kind::Corrupt.codes().name;
-            issues
-                .first()
-                .filter(|_| issues.iter().all(is_corrupt))
-                .map(describe)
+            if issues.iter().all(is_corrupt) {
+                issues.first().map(describe)
+            } else {
+                None
+            }
         }
         Err(failure) => {
             let has_lost_log = store

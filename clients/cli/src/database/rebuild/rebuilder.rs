@@ -1,6 +1,7 @@
 //! Decides whether a store must be rebuilt and may be, and replaces it.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -42,12 +43,18 @@ pub(crate) struct RebuildOptions {
 }
 
 /// Distinguishes a file or directory from a later one of the same name.
-type Identity = (u64, Option<SystemTime>);
+#[derive(Clone, Copy, PartialEq)]
+struct Identity {
+    inode: u64,
+    created: Option<SystemTime>,
+}
 
 fn identity(path: &Path) -> Option<Identity> {
-    path.metadata()
-        .ok()
-        .map(|found| (found.ino(), found.created().ok()))
+    let metadata = path.metadata().ok()?;
+    Some(Identity {
+        inode: metadata.ino(),
+        created: metadata.created().ok(),
+    })
 }
 
 /// Returns the page size in the header of an SQLite file, in bytes.
@@ -55,10 +62,12 @@ fn identity(path: &Path) -> Option<Identity> {
 fn page_size_of(file: &Path) -> Option<u32> {
     const MAGIC: &[u8; 16] = b"SQLite format 3\0";
     let mut header = [0; MAGIC.len() + 2];
-    // Closing an ordinary descriptor would release the locks that this process has on the file.
+    // Closing an ordinary descriptor would release the locks that this process has on the file, so
+    // use a `ForeignFile`.
     ForeignFile::open(file).ok()?.read(&mut header, 0).ok()?;
     let size = header.strip_prefix(MAGIC)?.try_into().ok()?;
     match u16::from_be_bytes(size) {
+        // The largest size does not fit in the two bytes, and is stored as 1.
         1 => Some(1 << 16),
         size => Some(size.into()),
     }
@@ -80,7 +89,8 @@ struct Defect {
     reason: String,
     store: Option<Identity>,
     inventory: Option<Inventory>,
-    /// It is remembered, because each attempt downloads or copies the database.
+    /// Why the rebuild was refused. It is remembered, because each attempt downloads or copies the
+    /// database.
     refusal: Option<Failure>,
     /// The time at which the store is inspected again, if the refusal may end by itself.
     expires_at: Option<Instant>,
@@ -171,13 +181,17 @@ impl Rebuilder {
             let has_new_store = store.is_some() && defect.store != store;
             let has_new_file = matches!(defect.cause, Cause::PageSize(size) if page_size_of(&self.file) != Some(size));
             let has_expired = defect.expires_at.is_some_and(|time| time <= Instant::now());
-            // The same error will not cause an inspection, which alone finds such a defect again.
-            self.options.checks_store |= has_new_file || has_expired;
+            // Only an inspection finds such a defect again, and the same error will not cause one,
+            // so request it here.
+            if has_new_file || has_expired {
+                self.options.checks_store = true;
+            }
             if !has_file || has_new_store || has_new_file || has_expired {
                 self.defect = None;
                 self.dismissed.clear();
             }
         }
+
         if self.options.checks_store && has_file && store.is_some() && self.defect.is_none() {
             self.inspect()?;
         }
@@ -194,7 +208,8 @@ impl Rebuilder {
         if let Some(corruption) = corruption {
             let reason = format!("the store is corrupt: {corruption}");
             self.set_defect(Cause::Corruption, reason, inventory);
-        } else if let (Some(old @ 1..), Some(new)) = (store_page_size, page_size_of(&self.file))
+        } else if let Some(old @ 1..) = store_page_size
+            && let Some(new) = page_size_of(&self.file)
             && old != new
         {
             let reason = format!("the file's page size has changed from {old} to {new} bytes");
@@ -221,12 +236,13 @@ impl Rebuilder {
     ) -> Result<bool> {
         self.dismissed
             .retain(|_, time| time.elapsed() < INSPECTION_INTERVAL);
-        for error in errors
-            .into_iter()
-            .map(|error| error.replace(|c: char| c.is_ascii_hexdigit(), ""))
-        {
-            self.options.checks_store |= !self.dismissed.contains_key(&error);
-            self.dismissed.entry(error).or_insert_with(Instant::now);
+        for error in errors {
+            // Remove the numbers, so that errors which differ only in them count as one.
+            let error = error.replace(|c: char| c.is_ascii_hexdigit(), "");
+            if let Entry::Vacant(entry) = self.dismissed.entry(error) {
+                entry.insert(Instant::now());
+                self.options.checks_store = true;
+            }
         }
         self.is_needed()
     }
@@ -241,36 +257,37 @@ impl Rebuilder {
         let is_expected = [Kind::Busy, Kind::Stale, Kind::Full, Kind::Interrupted]
             .iter()
             .any(|kind| failure.is(*kind));
+        if is_expected {
+            return Ok(false);
+        }
+
+        // A store that has lost its files needs no inspection.
         let has = |name| self.store().join(name).exists();
         // `maniac_follow(NULL)` also removes SOURCE, so only the operator can declare it lost.
         let has_lost_source = self.options.trusts_file && has("REMOTE") && !has("SOURCE");
-        if !is_expected
-            && self.defect.is_none()
-            && self.knows_file()
-            && (!has("log") || has_lost_source)
-        {
-            self.require(if has("log") {
+        if self.defect.is_none() && self.knows_file() && (!has("log") || has_lost_source) {
+            let reason = if has("log") {
                 "the store has lost the name of its file"
             } else {
                 "the store was deleted"
-            });
+            };
+            self.require(reason);
             return self.is_needed();
         }
-        // A failed read of a local file is `Unavailable` too. Only its path distinguishes it.
-        let directory = format!(
-            "{}/",
-            self.store()
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-        );
+
+        // A failed read of a local file is `Unavailable` too. Only its path distinguishes it from
+        // an outage, so look for the store's directory in the message.
+        let store_name = self.store().file_name().unwrap_or_default();
+        let directory = format!("{}/", store_name.to_string_lossy());
         let is_outage =
             blames_bucket && failure.is(Kind::Unavailable) && !failure.message.contains(&directory);
         let has_other_cause = failure.is(Kind::NewerFormat) || is_outage;
-        Ok(
-            !is_expected
-                && self.explains((!has_other_cause).then_some(failure.message.as_str()))?,
-        )
+        let local_error = if has_other_cause {
+            None
+        } else {
+            Some(failure.message.as_str())
+        };
+        self.explains(local_error)
     }
 
     /// Makes a rebuild due, because the store is missing or has another history than the bucket.
@@ -284,22 +301,21 @@ impl Rebuilder {
         &mut self,
         owns_prefix: impl FnOnce() -> Result<bool>,
     ) -> Result<StagedStore> {
-        match &self.defect {
-            Some(Defect {
-                refusal: Some(refusal),
-                ..
-            }) => Err(refusal.clone()),
-            Some(Defect {
-                cause: Cause::PageSize(_),
-                ..
-            }) => self.stage_from_file(owns_prefix),
-            _ => Ok(StagedStore {
-                staging: self.stage_from_bucket(owns_prefix)?,
-                replaces_root: None,
-            }),
+        if let Some(defect) = &self.defect {
+            if let Some(refusal) = &defect.refusal {
+                return Err(refusal.clone());
+            }
+            if matches!(defect.cause, Cause::PageSize(_)) {
+                return self.stage_from_file(owns_prefix);
+            }
         }
+        Ok(StagedStore {
+            staging: self.stage_from_bucket(owns_prefix)?,
+            replaces_root: None,
+        })
     }
 
+    /// Downloads the bucket's store, or creates an empty one if the bucket has no history.
     fn stage_from_bucket(&mut self, owns_prefix: impl FnOnce() -> Result<bool>) -> Result<Staging> {
         let staging = match self.download() {
             Err(failure) if failure.is(Kind::NotFound) && self.current_history()?.is_none() => {
@@ -363,8 +379,8 @@ impl Rebuilder {
         Ok(self.options.trusts_file || owns_prefix()? || self.is_last_writer()?)
     }
 
-    /// Returns the refusal. If this instance has lost the prefix, the file has commits that no store
-    /// could record, so it is first uploaded as a diverged history.
+    /// Returns the refusal. If this instance has lost the prefix, the file has commits that no
+    /// store could record, so it is first uploaded as a diverged history.
     fn refuse_stale_file(&mut self, staging: Staging) -> Result<Failure> {
         staging.remove_store()?;
         let mut rescue = String::new();
@@ -387,7 +403,7 @@ impl Rebuilder {
         Ok(self.refuse(Kind::Input, &advice))
     }
 
-    /// Returns the URL of the history.
+    /// Uploads the file through a temporary store, and returns the URL of the diverged history.
     fn upload_file_as_diverged(&self, staging: &Staging) -> Result<String> {
         let session = self.context.create_for(&self.file, &staging.path(STORE))?;
         session.follow(&self.file)?;
@@ -411,9 +427,16 @@ impl Rebuilder {
             );
             return Err(self.refuse(Kind::Corrupt, &advice));
         }
-        let (true, Some(defect), store) = (self.is_needed()?, &self.defect, self.store()) else {
-            return staging.remove_store();
+
+        // Another process may have rebuilt the store meanwhile.
+        let is_needed = self.is_needed()?;
+        let defect = match &self.defect {
+            Some(defect) if is_needed => defect,
+            _ => return staging.remove_store(),
         };
+
+        // Complete the new store while it is still staged.
+        let store = self.store();
         let kept_reason = match defect.cause {
             Cause::Corruption => KeptReason::Corrupt,
             Cause::OtherHistory | Cause::PageSize(_) => KeptReason::Replaced,
@@ -433,7 +456,9 @@ impl Rebuilder {
             .map_err(at_path(store))?;
         // The link keeps the lease's token and lock. Without it, the holder writes them again.
         let _ = fs::hard_link(store.join("LEASE"), staged.join("LEASE"));
-        for kept in kept.iter() {
+
+        // Exchange the stores.
+        if let Some(kept) = &kept {
             rename(store, kept)?;
         }
         rename(&staged, store)?;
@@ -448,36 +473,32 @@ impl Rebuilder {
         Ok(())
     }
 
-    /// A restore rarely needs the key, and sets it for all stores that the process opens meanwhile.
+    /// Stages the bucket's store. A restore rarely needs the key, and sets it for all stores that
+    /// the process opens meanwhile. The first attempt is therefore made without it.
     fn download(&self) -> Result<Staging> {
-        match stage_store(
-            &Context {
-                keyfile: None,
-                ..self.context
-            },
-            &self.restore,
-        ) {
-            Err(failure)
-                if self.context.keyfile.is_some()
-                    && (failure.is(Kind::Input) || failure.is(Kind::Corrupt)) =>
-            {
-                let staging = stage_store(&self.context, &self.restore);
-                Stop::default()
-                    .enter(|| self.session()?.value("SELECT maniac_key(NULL)", []))
-                    .and(staging)
-            }
-            staging => staging,
+        let failure = match stage_store(&self.context_without_key(), &self.restore) {
+            Ok(staging) => return Ok(staging),
+            Err(failure) => failure,
+        };
+        let may_need_key = failure.is(Kind::Input) || failure.is(Kind::Corrupt);
+        if self.context.keyfile.is_none() || !may_need_key {
+            return Err(failure);
         }
+
+        let staging = stage_store(&self.context, &self.restore);
+        // Remove the key from the process again, even after a failure or a signal.
+        Stop::default().enter(|| self.session()?.value("SELECT maniac_key(NULL)", []))?;
+        staging
     }
 
+    /// Returns the error that refuses the rebuild, and remembers it for later attempts.
     fn refuse(&mut self, kind: Kind, advice: &str) -> Failure {
         let Some(defect) = &mut self.defect else {
             return Failure::new(kind, advice);
         };
-        defect
-            .refusal
-            .insert(Failure::new(kind, format!("{}. {advice}", defect.reason)))
-            .clone()
+        let refusal = Failure::new(kind, format!("{}. {advice}", defect.reason));
+        defect.refusal = Some(refusal.clone());
+        refusal
     }
 
     fn current_history(&self) -> Result<Option<History>> {
@@ -485,7 +506,8 @@ impl Rebuilder {
         current_history(&self.session()?, &self.restore.source, options.as_deref())
     }
 
-    /// The kept stores count too, because a crash may have interrupted a rebuild.
+    /// Returns true if the store was the last to write to the prefix. The kept stores count too,
+    /// because a crash may have interrupted a rebuild.
     fn is_last_writer(&self) -> Result<bool> {
         let kept_stores = kept::list(self.store()).into_iter().map(|kept| kept.path);
         for store in [self.store().to_owned()].into_iter().chain(kept_stores) {
@@ -494,20 +516,19 @@ impl Rebuilder {
                 utf8(&store)?,
                 options_text(self.restore.options.as_ref()),
             );
-            if self
-                .session()?
-                .value("SELECT _maniac_remote_last_writer(?, ?, ?)", parameters)?
-                == 1
-            {
+            let sql = "SELECT _maniac_remote_last_writer(?, ?, ?)";
+            if self.session()?.value(sql, parameters)? == 1 {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    /// Returns true if the staged store has the file's content, so that recording the file in it
+    /// adds no version.
     fn equals_file(&self, staged: &Path) -> Result<bool> {
         let session = Session::new(self.context.database(staged).branch("main")?);
-        // A capture refuses a file with another page size.
+        // A capture refuses a file with another page size, so compare that first.
         let page_size = session.value("SELECT page_size FROM maniac_store", [])?;
         if page_size_of(&self.file).is_some_and(|of_file| page_size != of_file) {
             return Ok(false);
@@ -517,10 +538,14 @@ impl Rebuilder {
     }
 
     fn session(&self) -> Result<Session> {
-        Session::without_store(&Context {
+        Session::without_store(&self.context_without_key())
+    }
+
+    fn context_without_key(&self) -> Context {
+        Context {
             keyfile: None,
             ..self.context
-        })
+        }
     }
 
     fn store(&self) -> &Path {

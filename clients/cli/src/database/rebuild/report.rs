@@ -70,11 +70,10 @@ impl RebuildReport {
 
     pub(super) fn write(&self, store: &Path) -> Result {
         let path = store.join(NAME);
-        let write = |mut file: File| {
-            file.write_all(json!(self).to_string().as_bytes())
-                .and_then(|()| file.sync_all())
-        };
-        File::create(&path).and_then(write).map_err(at_path(&path))
+        let mut file = File::create(&path).map_err(at_path(&path))?;
+        file.write_all(json!(self).to_string().as_bytes())
+            .map_err(at_path(&path))?;
+        file.sync_all().map_err(at_path(&path))
     }
 
     fn describe_losses(&self) -> String {
