@@ -114,39 +114,41 @@ impl Database {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
         let encode = |text: &OsStr| percent_encode(text.as_encoded_bytes(), ESCAPED).to_string();
         let keyfile = self.keyfile.as_deref().map(Path::as_os_str);
-        let beside = self
-            .path
-            .is_file()
-            .then(|| store_of(&self.path).ok()?)
-            .flatten();
-        let follow = beside.as_ref().map(|_| self.path.as_os_str());
+
+        // A plain file stands for the store beside it. `follow` then names the file.
+        let beside = if self.path.is_file() {
+            store_of(&self.path).unwrap_or(None)
+        } else {
+            None
+        };
+        let follow = beside.is_some().then_some(self.path.as_os_str());
+        let store = beside.as_ref().unwrap_or(&self.path);
+
+        let mut uri = format!("file:{}?vfs=maniac&quiet=1", encode(store.as_ref()));
         let parameters = [
             ("branch", branch.map(OsStr::new)),
             ("at", at.map(OsStr::new)),
             ("keyfile", keyfile),
             ("follow", follow),
         ];
-        let query = parameters
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("&{name}={}", encode(value?))));
-        format!(
-            "file:{}?vfs=maniac&quiet=1{}",
-            encode(beside.as_ref().unwrap_or(&self.path).as_ref()),
-            query.collect::<String>()
-        )
+        for (name, value) in parameters {
+            if let Some(value) = value {
+                uri += &format!("&{name}={}", encode(value));
+            }
+        }
+        uri
     }
 
     fn connect(&self, uri: String, mode: OpenFlags) -> Result<Branch> {
         load()?;
-        match Connection::open_with_flags(
-            uri,
-            mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX,
-        ) {
+        let flags = mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        match Connection::open_with_flags(uri, flags) {
             Ok(connection) => Ok(Branch {
                 database: self.clone(),
                 connection,
             }),
             Err(error) => {
+                // SQLite's error does not say why the store cannot be opened, so ask the extension.
                 let reason: Option<String> = Connection::open_in_memory()?.query_row(
                     "SELECT maniac_last_error()",
                     [],
@@ -188,8 +190,7 @@ pub struct Change {
 
 /// A [`Connection`] to one branch, to which it dereferences.
 ///
-/// # Errors
-/// The methods fail as the SQL functions that they call.
+/// Each method calls one of Maniac's SQL functions. [`Error::kind`] classifies its failure.
 #[derive(Debug)]
 pub struct Branch {
     database: Database,
@@ -203,22 +204,36 @@ impl Branch {
     }
 
     /// Returns the branch's current name.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_branch`.
     pub fn name(&self) -> Result<String> {
         Ok(self.query_row("SELECT maniac_branch()", [], |row| row.get(0))?)
     }
 
     /// Returns the version that the connection sees.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_head`.
     pub fn head(&self) -> Result<i64> {
         self.version_from("SELECT maniac_head()", &[])
     }
 
     /// Creates a branch at this one's head, and opens it.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_branch_create`, for example if the name is taken, or fails like
+    /// [`Database::branch`].
     pub fn fork(&self, name: &str) -> Result<Branch> {
         self.version_from("SELECT maniac_branch_create(?)", &[&name])?;
         self.database.branch(name)
     }
 
     /// Merges `source` into this branch, and returns this branch's head.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_merge`. With [`OnConflict::Abort`], any conflict is one, and
+    /// the table `maniac_conflicts` then lists the conflicts.
     pub fn merge(&self, source: &Branch, on_conflict: OnConflict) -> Result<i64> {
         let on_conflict = match on_conflict {
             OnConflict::Abort => "abort",
@@ -234,12 +249,18 @@ impl Branch {
     }
 
     /// Tags the head, so that it is retained, and returns its version.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_tag`.
     pub fn tag(&self, name: &str) -> Result<i64> {
         self.version_from("SELECT maniac_tag(?)", &[&name])
     }
 
     /// Records the commits of a plain SQLite file in `main` until this connection closes. Returns
     /// the head once the store has the file's current content.
+    ///
+    /// # Errors
+    /// Fails if the path is not UTF-8, and otherwise returns the error of `maniac_follow`.
     pub fn follow(&self, file: &Path) -> Result<i64> {
         let file = file
             .to_str()
@@ -248,6 +269,9 @@ impl Branch {
     }
 
     /// Returns the rows that have changed after a version, in commit order.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_changes`, for example if the version is no longer retained.
     pub fn changes(&self, after: i64) -> Result<Vec<Change>> {
         let mut statement =
             self.prepare("SELECT version, table_name, op, key, old, new FROM maniac_changes(?)")?;

@@ -24,13 +24,8 @@ impl Error {
     /// Returns `None` if the error does not come from Maniac.
     pub fn kind(&self) -> Option<String> {
         let message = self.to_string();
-        Some(
-            message
-                .split_once("maniac: ")?
-                .1
-                .split_once(": ")?
-                .0
-                .to_owned(),
-        )
+        let (_, labelled) = message.split_once("maniac: ")?;
+        let (kind, _) = labelled.split_once(": ")?;
+        Some(kind.to_owned())
     }
 }

@@ -1,5 +1,10 @@
 //! Opens Maniac stores with `rusqlite`, and mirrors them with `duckdb`.
 //!
+//! Start from a [`Database`], or from a [`DatabaseManager`] for a directory of them. Opening one
+//! gives a [`Branch`], which is a `rusqlite` connection. With the feature `duckdb`,
+//! `DucklakeReplica` mirrors a store. These types only wrap the extensions' SQL functions, and the
+//! other functions are available through the connections.
+//!
 //! The crate loads the extensions at run time. It finds them in the directory that
 //! `MANIAC_LIB_DIR` names, or else beside the program, in `../lib`, or in `..`.
 //!

@@ -12,23 +12,43 @@ use crate::error::{Error, Result};
 
 /// Returns the path of an extension's file.
 fn find(name: &str) -> Result<PathBuf> {
-    let directories = match env::var_os("MANIAC_LIB_DIR") {
-        Some(directory) => vec![PathBuf::from(directory)],
-        None => env::current_exe()
+    let directories = library_directories();
+    for directory in &directories {
+        if let Ok(path) = directory.join(name).canonicalize() {
+            return Ok(path);
+        }
+    }
+
+    let searched = if directories.is_empty() {
+        "a known directory, because the program's own path is unknown".to_owned()
+    } else {
+        let names: Vec<_> = directories
             .iter()
-            .flat_map(|program| [".", "../lib", ".."].map(|up| program.with_file_name(up)))
-            .collect(),
+            .map(|directory| directory.display().to_string())
+            .collect();
+        names.join(", ")
     };
-    directories.iter().find_map(|directory| directory.join(name).canonicalize().ok()).ok_or_else(|| {
-        let searched: Vec<_> = directories.iter().map(|directory| directory.display().to_string()).collect();
-        let searched = if searched.is_empty() { "a known directory, because the program's own path is unknown".to_owned() } else { searched.join(", ") };
-        let advice = if cfg!(target_env = "musl") && name.ends_with(".duckdb_extension") {
-                "mirrors load it into DuckDB, and only the packages for glibc have it. Install one of those, or set"
-            } else { "set" };
-        Error::Open(format!(
-            "maniac: unavailable: {name} is not in {searched}: {advice} MANIAC_LIB_DIR to its directory"
-        ))
-    })
+    let advice = if cfg!(target_env = "musl") && name.ends_with(".duckdb_extension") {
+        "mirrors load it into DuckDB, and only the packages for glibc have it. Install one of those, or set"
+    } else {
+        "set"
+    };
+    Err(Error::Open(format!(
+        "maniac: unavailable: {name} is not in {searched}: {advice} MANIAC_LIB_DIR to its directory"
+    )))
+}
+
+/// Returns the directories that may have the extensions, in the order of the search.
+fn library_directories() -> Vec<PathBuf> {
+    if let Some(directory) = env::var_os("MANIAC_LIB_DIR") {
+        return vec![PathBuf::from(directory)];
+    }
+    let Ok(program) = env::current_exe() else {
+        return Vec::new();
+    };
+    [".", "../lib", ".."]
+        .map(|relative| program.with_file_name(relative))
+        .to_vec()
 }
 
 /// Returns the path of the DuckDB extension.

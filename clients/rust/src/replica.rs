@@ -54,8 +54,7 @@ pub struct SchemaEvolution {
 
 /// A DuckDB database with one mirror. Dropping it detaches the mirror.
 ///
-/// # Errors
-/// The methods fail as the SQL functions that they call.
+/// Each method calls one of Maniac's SQL functions.
 #[derive(Debug)]
 pub struct DucklakeReplica {
     connection: Connection,
@@ -67,6 +66,7 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
+/// Returns the options as further arguments of a call, each after a comma.
 fn further(options: &[String]) -> String {
     options.iter().flat_map(|option| [", ", option]).collect()
 }
@@ -74,6 +74,10 @@ fn further(options: &[String]) -> String {
 impl DucklakeReplica {
     /// Mirrors a store, a plain SQLite file, a bucket or a cluster (`maniac://host:port`). Returns
     /// after the initial load.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be opened, if the extension cannot be found or loaded, or if
+    /// `setup` or `maniac_attach` fails.
     pub fn connect(source: &str, config: &ReplicaConfig) -> Result<DucklakeReplica> {
         let flags = Config::default().allow_unsigned_extensions()?;
         let connection = Connection::open_with_flags(
@@ -97,6 +101,9 @@ impl DucklakeReplica {
     }
 
     /// Returns the mirror's state and lag.
+    ///
+    /// # Errors
+    /// Fails if `maniac_status` fails, or has no row for the mirror.
     pub fn status(&self) -> Result<ReplicationStatus> {
         let sql = format!(
             "SELECT state, applied_version, lag_ms, last_error FROM maniac_status(mirror := {})",
@@ -113,11 +120,17 @@ impl DucklakeReplica {
     }
 
     /// Waits until queries see everything that was committed before the call.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_wait`.
     pub fn wait(&self) -> Result<()> {
         self.call("maniac_wait", "")
     }
 
     /// Runs a query. The mirror's tables are in its schema.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error if the query cannot be prepared or run.
     pub fn query(&self, sql: &str) -> Result<QueryResult> {
         let mut statement = self.connection.prepare(sql)?;
         let rows = statement.query_map([], |row| {
@@ -133,6 +146,9 @@ impl DucklakeReplica {
     }
 
     /// Runs a query on the tables as they were at a version. It names them without their schema.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_query_at`, or that of the query.
     pub fn query_at_version(&self, sql: &str, version: u64) -> Result<QueryResult> {
         self.query(&format!(
             "FROM maniac_query_at({}, {}, at := {version})",
@@ -142,17 +158,26 @@ impl DucklakeReplica {
     }
 
     /// Stops applying transactions.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_pause`.
     pub fn pause(&self) -> Result<()> {
         self.call("maniac_pause", "")
     }
 
     /// Resumes a paused or failed mirror.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_resume`.
     pub fn resume(&self) -> Result<()> {
         self.call("maniac_resume", "")
     }
 
     /// Starts a change in the background. Queries see the old form until the new one is complete,
     /// which `maniac_evolve_status` reports.
+    ///
+    /// # Errors
+    /// Returns the error of `maniac_evolve` if the change cannot be started.
     pub fn evolve_schema(&self, evolution: &SchemaEvolution) -> Result<()> {
         self.call(
             "maniac_evolve",
@@ -173,7 +198,7 @@ impl DucklakeReplica {
 
 impl Drop for DucklakeReplica {
     fn drop(&mut self) {
-        // The caller may have detached the mirror through the connection.
+        // Ignore a failure, because the caller may have detached the mirror through the connection.
         let _ = self.call("maniac_detach", "");
     }
 }
