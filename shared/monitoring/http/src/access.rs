@@ -15,8 +15,11 @@ use crate::message::{Request, Response};
 /// A client without the token gets the status code of this path, but not its body.
 const HEALTH_PATH: &str = "/healthz";
 
+/// What a request is checked against.
 pub(crate) struct Access {
+    /// The token that requests must present, if the server has one.
     pub token: Option<String>,
+    /// The server's certificate, whose names are accepted in the Host header.
     pub certificate: Option<CertificateDer<'static>>,
 }
 
@@ -33,26 +36,30 @@ impl Access {
             let message = "The Host header must be localhost, an IP address, or a name in the server's certificate.";
             return Err(Response::text(421, message));
         }
+
+        // A health probe is admitted without the token, but does not count as authenticated.
         let is_probe = request.uri.path() == HEALTH_PATH
             && !request.headers.contains_key(header::AUTHORIZATION);
-        let token = self.token.as_ref().filter(|_| !is_probe);
-        if let Some(token) = token {
+        let mut is_authenticated = false;
+        if !is_probe && let Some(token) = &self.token {
             let presented = text(header::AUTHORIZATION).and_then(credential);
-            if !presented
-                .is_some_and(|presented| presented.as_bytes().ct_eq(token.as_bytes()).into())
-            {
+            // Compare in constant time, so that the duration does not reveal a matching prefix.
+            is_authenticated = presented
+                .is_some_and(|presented| presented.as_bytes().ct_eq(token.as_bytes()).into());
+            if !is_authenticated {
                 let message =
                     "Send the token as a bearer token, or as the password of any user name.";
                 return Err(Response::text(401, message));
             }
         }
+
         if request.method != Method::GET && request.method != Method::HEAD {
             return Err(Response::text(
                 405,
                 "This server is read-only. Write through SQLite.",
             ));
         }
-        Ok(Request::new(&request.uri, token.is_some()))
+        Ok(Request::new(&request.uri, is_authenticated))
     }
 
     /// Accepts only hosts that another site cannot point at this server, which prevents DNS
@@ -79,13 +86,11 @@ fn credential(authorization: &str) -> Option<String> {
     let (scheme, value) = authorization.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "bearer" => Some(value.trim().to_owned()),
-        "basic" => Some(
-            String::from_utf8(STANDARD.decode(value.trim()).ok()?)
-                .ok()?
-                .split_once(':')?
-                .1
-                .to_owned(),
-        ),
+        "basic" => {
+            let decoded = String::from_utf8(STANDARD.decode(value.trim()).ok()?).ok()?;
+            let (_user, password) = decoded.split_once(':')?;
+            Some(password.to_owned())
+        }
         _ => None,
     }
 }

@@ -61,7 +61,7 @@ impl Request {
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters
             .iter()
-            .find(|(known, _)| known == name)
+            .find(|(parameter, _)| parameter == name)
             .map(|(_, value)| value.as_str())
     }
 }
@@ -111,26 +111,24 @@ impl Response {
             .status
             .try_into()
             .unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
-        let headers = [
-            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
-            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            (header::CACHE_CONTROL, "no-store"),
-        ];
-        let required = match self.status {
-            401 => Some((
+
+        let headers = response.headers_mut();
+        let mut set = |name, value| headers.insert(name, HeaderValue::from_static(value));
+        set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
+        set(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+        set(header::CACHE_CONTROL, "no-store");
+        // HTTP requires a further header with each of these two status codes.
+        if self.status == 401 {
+            set(
                 header::WWW_AUTHENTICATE,
                 "Basic realm=\"Maniac\", charset=\"UTF-8\"",
-            )),
-            405 => Some((header::ALLOW, "GET, HEAD")),
-            _ => None,
-        };
-        let headers = headers.into_iter().chain(required);
-        response
-            .headers_mut()
-            .extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-        response.headers_mut().extend(
-            HeaderValue::try_from(self.content_type).map(|value| (header::CONTENT_TYPE, value)),
-        );
+            );
+        } else if self.status == 405 {
+            set(header::ALLOW, "GET, HEAD");
+        }
+        if let Ok(content_type) = HeaderValue::try_from(self.content_type) {
+            headers.insert(header::CONTENT_TYPE, content_type);
+        }
         response
     }
 }

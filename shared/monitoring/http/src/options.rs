@@ -67,9 +67,15 @@ impl ListenOptions {
                 ))
             })?,
         };
-        let token = self.token_file.as_deref().map(read_token).transpose()?;
+        let token = match &self.token_file {
+            Some(path) => Some(read_token(path)?),
+            None => None,
+        };
         let (tls, certificate) = match (&self.tls_cert, &self.tls_key) {
-            (Some(cert), Some(key)) => Some(read_identity(cert, key)?).unzip(),
+            (Some(cert), Some(key)) => {
+                let (config, certificate) = read_identity(cert, key)?;
+                (Some(config), Some(certificate))
+            }
             (None, None) => (None, None),
             _ => {
                 return Err(invalid(
@@ -77,6 +83,7 @@ impl ListenOptions {
                 ));
             }
         };
+
         if !ip.is_loopback() && (token.is_none() || tls.is_none()) {
             return Err(invalid(format!(
                 "other machines can reach the address {ip}: give token_file, tls_cert and tls_key, or listen on \
@@ -134,7 +141,7 @@ fn read_identity(
     let chain =
         CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain = chain.map_err(|error| unusable("tls_cert", cert, error))?;
-    let own = chain
+    let server_certificate = chain
         .first()
         .cloned()
         .ok_or_else(|| unusable("tls_cert", cert, "it has no certificate in PEM format"))?;
@@ -159,7 +166,7 @@ fn read_identity(
                     format!("it must be the key of {}: {error}", cert.display()),
                 )
             })?;
-    Ok((Arc::new(config), own))
+    Ok((Arc::new(config), server_certificate))
 }
 
 #[cfg(test)]

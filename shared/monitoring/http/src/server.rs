@@ -25,6 +25,7 @@ use crate::options::{Endpoint, ListenError, ListenOptions};
 
 /// A further connection closes the oldest one, so that idle clients cannot lock out others.
 const MAX_CONNECTIONS: usize = 64;
+/// Further requests wait for their turn.
 const MAX_CONCURRENT_HANDLERS: usize = 4;
 const MAX_HEADER_BYTES: usize = 32 * 1024;
 /// The time for a TLS handshake, and for each request's header.
@@ -39,15 +40,18 @@ pub struct Server {
     running: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
 }
 
+/// The state that all connections share.
 struct Service {
     access: Access,
     tls: Option<TlsAcceptor>,
     handler: Box<dyn Fn(&Request) -> Response + Send + Sync>,
+    /// Limits the number of concurrent calls of `handler`.
     handlers: Arc<Semaphore>,
 }
 
 impl Server {
-    /// Starts to listen. Up to four threads call `handler` at once. Its panic is a response 500.
+    /// Starts to listen. Up to four threads call `handler` at once. If it panics, the client gets
+    /// the status 500.
     ///
     /// # Errors
     /// Fails if the options are invalid, or the port cannot be opened.
@@ -67,20 +71,20 @@ impl Server {
             handler: Box::new(handler),
             handlers,
         };
-        std::net::TcpListener::bind(address)
-            .and_then(|listener| Server::spawn(listener, service))
-            .map_err(|error| {
-                let (kind, advice) = match error.kind() {
-                    io::ErrorKind::AddrInUse => {
-                        (Kind::Exists, ". Choose another port, or 0 for any free one")
-                    }
-                    _ => (Kind::Unavailable, ""),
-                };
-                ListenError {
-                    kind,
-                    message: format!("cannot listen on {address}: {error}{advice}"),
+        let to_error = |error: io::Error| {
+            let (kind, advice) = match error.kind() {
+                io::ErrorKind::AddrInUse => {
+                    (Kind::Exists, ". Choose another port, or 0 for any free one")
                 }
-            })
+                _ => (Kind::Unavailable, ""),
+            };
+            ListenError {
+                kind,
+                message: format!("cannot listen on {address}: {error}{advice}"),
+            }
+        };
+        let listener = std::net::TcpListener::bind(address).map_err(to_error)?;
+        Server::spawn(listener, service).map_err(to_error)
     }
 
     /// Returns the scheme, address and port, such as `http://127.0.0.1:9464`.
@@ -89,15 +93,13 @@ impl Server {
     }
 
     fn spawn(listener: std::net::TcpListener, service: Service) -> io::Result<Server> {
-        let url = format!(
-            "{}://{}",
-            if service.tls.is_some() {
-                "https"
-            } else {
-                "http"
-            },
-            listener.local_addr()?
-        );
+        let scheme = if service.tls.is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        let url = format!("{scheme}://{}", listener.local_addr()?);
+
         listener.set_nonblocking(true)?;
         #[expect(clippy::disallowed_methods, reason = "its threads report panics")]
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -110,10 +112,11 @@ impl Server {
             let _context = runtime.enter();
             TcpListener::from_std(listener)?
         };
+
         let (stop, stopped) = oneshot::channel();
         let thread = threads::spawn("maniac-http", move || {
             runtime.spawn(accept(listener, Arc::new(service)));
-            // The sender never sends. It is dropped.
+            // The sender never sends, so this returns when the `Server` drops it.
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         })?;
@@ -147,7 +150,8 @@ async fn accept(listener: TcpListener, service: Arc<Service>) {
             oldest.abort();
         }
         connections.push_back(tokio::spawn(service.clone().connect(stream)));
-        // The new connection reads its request, and an aborted one closes its socket.
+        // Yield, so that the new connection can read its request, and an aborted one can close its
+        // socket.
         tokio::task::yield_now().await;
     }
 }
@@ -173,7 +177,7 @@ impl Service {
             .timer(TokioTimer::new())
             .header_read_timeout(READ_TIMEOUT)
             .max_buf_size(MAX_HEADER_BYTES);
-        // An error concerns only this client, which hyper has answered where that is possible.
+        // Ignore an error: it concerns only this client, which hyper has answered if it could.
         let _ = builder
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service)
@@ -189,6 +193,7 @@ impl Service {
         let handling = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let response = (self.handler)(&request);
+            // Only a health probe gets here without the token, and it learns only the status.
             if self.access.token.is_some() && !request.is_authenticated {
                 response.without_body()
             } else {
