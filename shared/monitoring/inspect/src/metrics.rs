@@ -20,15 +20,17 @@ pub const METRICS: Relation = Relation {
 /// Returns the rows of `maniac_metrics`.
 pub fn metrics(observation: &Observation) -> Rows {
     Box::new(samples(observation).into_iter().map(|sample| {
+        let labels = Value::from_iter(sample.labels.iter().cloned());
+        let metric_type = if sample.is_counter() {
+            "counter"
+        } else {
+            "gauge"
+        };
         Ok(vec![
             Field::text(sample.name),
-            Field::Text(Value::from_iter(sample.labels.iter().cloned()).to_string()),
+            Field::Text(labels.to_string()),
             Field::Real(sample.value),
-            Field::text(if sample.is_counter() {
-                "counter"
-            } else {
-                "gauge"
-            }),
+            Field::text(metric_type),
             Field::text(sample.description),
         ])
     }))

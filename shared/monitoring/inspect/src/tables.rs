@@ -36,26 +36,28 @@ impl StoreTables {
         }
     }
 
+    /// Starts a query, and returns the declaration of its table with the rows.
     fn open(&self, query: &Query<'_>) -> Result<(Relation, Rows), Failure> {
         let store = &self.store;
         let main = BranchId::MAIN;
-        let id = |name| {
+        let branch_id = |name| {
             store
                 .refs()
                 .branch(name)
                 .map(|branch| branch.id)
                 .map_err(failure)
         };
+
         let (relation, rows) = match *query {
-            Query::Store => (
-                relations::STORE,
-                relations::store(store, main, store.branch_head(main).map_err(failure)?),
-            ),
-            Query::Capture => (
-                CAPTURE,
-                Ok(maniac_follow::capture(store)
-                    .map_err(|error| Failure::new(error.kind(), error))?),
-            ),
+            Query::Store => {
+                let head = store.branch_head(main).map_err(failure)?;
+                (relations::STORE, relations::store(store, main, head))
+            }
+            Query::Capture => {
+                let rows = maniac_follow::capture(store)
+                    .map_err(|error| Failure::new(error.kind(), error))?;
+                (CAPTURE, Ok(rows))
+            }
             Query::Remote => (relations::REMOTE, relations::remote(store)),
             Query::Cluster => (CLUSTER, cluster(store).map_err(HistoryError::from)),
             Query::WriteLocks => (WRITE_LOCKS, write_locks(store).map_err(HistoryError::from)),
@@ -66,17 +68,13 @@ impl StoreTables {
                 after,
                 up_to,
             } => {
-                let range = [after, up_to].map(|version| Some(Version(version as u64)));
+                let selection = LogOf {
+                    within: (Some(Version(after as u64)), Some(Version(up_to as u64))),
+                    ..LogOf::default()
+                };
                 (
                     relations::LOG,
-                    relations::log(
-                        store,
-                        id(branch)?,
-                        LogOf {
-                            within: range.into(),
-                            ..LogOf::default()
-                        },
-                    ),
+                    relations::log(store, branch_id(branch)?, selection),
                 )
             }
             Query::RowHistory {
@@ -86,16 +84,12 @@ impl StoreTables {
                 after,
                 limit,
             } => {
-                let (_, head) = store.newest_snapshot(id(branch)?).map_err(failure)?;
-                let rows = relations::row_history(
-                    &head,
-                    table.to_owned(),
-                    key.to_owned(),
-                    Version(after as u64),
-                );
+                let (_, head) = store.newest_snapshot(branch_id(branch)?).map_err(failure)?;
+                let after = Version(after as u64);
+                let rows = relations::row_history(&head, table.to_owned(), key.to_owned(), after);
                 (
                     relations::ROW_HISTORY,
-                    rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }),
+                    rows.map(|rows| first_rows(rows, limit)),
                 )
             }
             Query::Changes {
@@ -103,21 +97,13 @@ impl StoreTables {
                 version,
                 limit,
             } => {
-                let [from, to] =
-                    [version - 1, version].map(|version| Some(Point::Version(version)));
-                let rows = relations::changes(
-                    store,
-                    id(branch)?,
-                    ChangesOf {
-                        from,
-                        to,
-                        ..ChangesOf::default()
-                    },
-                );
-                (
-                    relations::CHANGES,
-                    rows.map(|rows| -> Rows { Box::new(rows.take(limit as usize)) }),
-                )
+                let selection = ChangesOf {
+                    from: Some(Point::Version(version - 1)),
+                    to: Some(Point::Version(version)),
+                    ..ChangesOf::default()
+                };
+                let rows = relations::changes(store, branch_id(branch)?, selection);
+                (relations::CHANGES, rows.map(|rows| first_rows(rows, limit)))
             }
         };
         Ok((relation, rows.map_err(failure)?))
@@ -140,15 +126,20 @@ impl StoreReader for StoreTables {
                 "the store was deleted, moved or replaced after it was opened",
             ));
         }
+
         let (relation, rows) = self.open(query)?;
-        let names = || relation.columns.iter().map(|(name, _)| *name);
-        rows.map(|row| {
-            Ok(names()
-                .zip(row.map_err(failure)?.into_iter().map(json))
-                .collect())
-        })
-        .collect()
+        let mut objects = Vec::new();
+        for row in rows {
+            let names = relation.columns.iter().map(|(name, _)| *name);
+            let values = row.map_err(failure)?.into_iter().map(json);
+            objects.push(names.zip(values).collect());
+        }
+        Ok(objects)
     }
+}
+
+fn first_rows(rows: Rows, limit: u32) -> Rows {
+    Box::new(rows.take(limit as usize))
 }
 
 fn failure(error: impl Into<HistoryError>) -> Failure {

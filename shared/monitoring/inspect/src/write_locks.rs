@@ -27,16 +27,18 @@ pub const WRITE_LOCKS: Relation = Relation {
 pub fn write_locks(store: &Arc<Store>) -> Result<Rows, StoreError> {
     let mut holders = maniac_cluster::lock_holders(store)?;
     // A capture holds the lock of `main` for as long as it runs, and no other writer may have it.
+    // That is no open transaction, so leave it out.
     if store.followed_file().path()?.is_some() {
         holders.retain(|holder| holder.branch != BranchId::MAIN);
     }
+
     let branches = if holders.is_empty() {
         Vec::new()
     } else {
         store.refs().all_branches()?
     };
     let rows = holders.into_iter().map(move |holder| {
-        // This node may not have received a new branch yet.
+        // This node may not have received a new branch yet. Its name is then NULL.
         let branch = branches.iter().find(|branch| branch.id == holder.branch);
         let node = holder.node.as_ref();
         Ok(vec![
