@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use crate::lag_history::{LagHistory, SAMPLE_INTERVAL};
 use crate::metrics::{encode, samples};
-use crate::observation::{Failure, Observation, Observer, Query, StoreReader, StoreStatus, text};
+use crate::observation::{
+    Failure, Observation, Observer, Query, StoreReader, StoreStatus, rows_or_record, text,
+};
 use crate::problems::{Problem, mirror_problems, problems};
 use crate::versions;
 
@@ -111,32 +113,25 @@ impl Dashboard {
             ["metrics"] => return self.metrics(),
             ["healthz"] => return self.health(),
             ["api", "overview"] => Ok(self.overview(request)),
-            ["api", "store"] => self
-                .store(request)
-                .map(|store| details(&*store, request.is_authenticated)),
-            ["api", "versions"] => self
-                .store(request)
-                .and_then(|store| versions::recent(&*store, branch(request))),
+            ["api", "store"] => self.store_details(request),
+            ["api", "versions"] => self.recent_versions(request),
             ["api", "timeline"] => self.timeline(request),
             ["api", "row"] if request.is_authenticated => self.row_history(request),
             ["api", "changes"] if request.is_authenticated => self.changes(request),
             ["api", "changes" | "row"] => {
                 return Response::text(403, "Row values are shown only with a token_file.");
             }
-            ref path => {
-                return match ASSETS.iter().find(|(name, ..)| *name == path.join("/")) {
-                    Some((_, media_type, content)) => Response::new(200, media_type, *content),
-                    None => {
-                        Response::text(404, "This server has the paths /, /metrics and /healthz.")
-                    }
-                };
-            }
+            ref segments => return asset(&segments.join("/")),
         };
         match result {
             Ok(value) => Response::json(200, &value),
-            Err(Failure { kind, message }) if kind == "input" => Response::text(400, &message),
             Err(Failure { kind, message }) => {
-                Response::text(if kind == "not found" { 404 } else { 503 }, &message)
+                let status = match kind.as_str() {
+                    "input" => 400,
+                    "not found" => 404,
+                    _ => 503,
+                };
+                Response::text(status, &message)
             }
         }
     }
@@ -150,33 +145,43 @@ impl Dashboard {
 
     fn health(&self) -> Response {
         let problems = problems(&Observation::without_storage(&*self.observer));
-        let lines = problems.iter().map(|problem| {
-            format!(
-                "{} {}: {}",
-                problem.component, problem.subject, problem.summary
-            )
-        });
         if problems.is_empty() {
-            Response::text(200, "ok")
-        } else {
-            Response::text(503, &lines.collect::<Vec<_>>().join("\n"))
+            return Response::text(200, "ok");
         }
+        let lines: Vec<String> = problems
+            .iter()
+            .map(|problem| {
+                format!(
+                    "{} {}: {}",
+                    problem.component, problem.subject, problem.summary
+                )
+            })
+            .collect();
+        Response::text(503, &lines.join("\n"))
     }
 
     fn overview(&self, request: &Request) -> Value {
         let observation = Observation::without_storage(&*self.observer);
         let problems = problems(&observation);
         let describe = |problem: &Problem| {
+            // A detail may quote row values, so it needs the token.
+            let detail = if request.is_authenticated {
+                problem.detail.as_ref()
+            } else {
+                None
+            };
             json!({
                 "subject": problem.subject,
                 "component": problem.component,
                 "summary": problem.summary,
-                "detail": problem.detail.as_ref().filter(|_| request.is_authenticated),
+                "detail": detail,
                 "advice": problem.advice,
             })
         };
+
+        // List failed mirrors first, and then those with the longest lag. Lag counts in whole
+        // seconds, so that healthy mirrors keep their order.
         let mut mirrors: Vec<&Value> = observation.mirrors.iter().collect();
-        // Lag counts in whole seconds, so that healthy mirrors keep their order.
         mirrors.sort_by_cached_key(|row| {
             (
                 mirror_problems(row).is_empty(),
@@ -188,6 +193,7 @@ impl Dashboard {
             visible["lag_history"] = self.lag.of(text(&row["mirror"])).into();
             visible
         });
+
         json!({
             "version": env!("CARGO_PKG_VERSION"),
             "shows_values": request.is_authenticated,
@@ -218,6 +224,16 @@ impl Dashboard {
         })
     }
 
+    fn store_details(&self, request: &Request) -> Result<Value, Failure> {
+        let store = self.store(request)?;
+        Ok(details(&*store, request.is_authenticated))
+    }
+
+    fn recent_versions(&self, request: &Request) -> Result<Value, Failure> {
+        let store = self.store(request)?;
+        versions::recent(&*store, branch(request))
+    }
+
     fn timeline(&self, request: &Request) -> Result<Value, Failure> {
         let after = integer(request, "after", 0)?;
         let up_to = integer(request, "up_to", 0)?;
@@ -234,11 +250,21 @@ impl Dashboard {
     }
 
     fn row_history(&self, request: &Request) -> Result<Value, Failure> {
-        let [table, key] = ["table", "key"].map(|name| request.parameter(name).unwrap_or_default());
+        let table = request.parameter("table").unwrap_or_default();
+        let key = request.parameter("key").unwrap_or_default();
         versions::row_history(&*self.store(request)?, branch(request), table, key)
     }
 }
 
+/// Returns one of the page's files.
+fn asset(path: &str) -> Response {
+    match ASSETS.iter().find(|(name, ..)| *name == path) {
+        Some((_, media_type, content)) => Response::new(200, media_type, *content),
+        None => Response::text(404, "This server has the paths /, /metrics and /healthz."),
+    }
+}
+
+/// Returns a required parameter that is an integer of at least `min`.
 fn integer(request: &Request, name: &str, min: i64) -> Result<i64, Failure> {
     let number = request
         .parameter(name)
@@ -267,12 +293,8 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
         backup_failure,
         ..
     } = StoreStatus::read(reader);
-    let [branches, mut migrations] = [Query::Branches, Query::Migrations].map(|query| {
-        reader.rows(&query).unwrap_or_else(|error| {
-            failure.get_or_insert(error);
-            Vec::new()
-        })
-    });
+    let branches = rows_or_record(reader, &Query::Branches, &mut failure);
+    let mut migrations = rows_or_record(reader, &Query::Migrations, &mut failure);
     for row in &mut migrations {
         let has_error = !row["error"].is_null();
         if !shows_values {
@@ -292,6 +314,7 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
     })
 }
 
+/// Returns a row with only these columns.
 fn project(row: &Value, columns: &[&str]) -> Value {
     columns
         .iter()

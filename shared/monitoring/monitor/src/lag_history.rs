@@ -64,13 +64,8 @@ fn record(observer: &dyn Observer, series: &Mutex<Series>) {
         if samples.len() == MAX_SAMPLES {
             samples.pop_front();
         }
-        samples.push_back(
-            status["lag_ms"]
-                .as_u64()
-                .unwrap_or(0)
-                .try_into()
-                .unwrap_or(u32::MAX),
-        );
+        let lag_ms = status["lag_ms"].as_u64().unwrap_or(0);
+        samples.push_back(u32::try_from(lag_ms).unwrap_or(u32::MAX));
         series.insert(name.to_owned(), samples);
     }
 }

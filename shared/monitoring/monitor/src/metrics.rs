@@ -83,8 +83,8 @@ const STORE: &[Definition<StoreStatus>] = &[
     ("maniac_history_bytes", "The size of the history.", |status| status.store["history_bytes"].as_f64()),
     ("maniac_history_max_bytes", "The size above which history is pruned.", |status| status.store["max_history_bytes"].as_f64()),
     ("maniac_history_start_timestamp_seconds", "The time of the oldest retained version.", |status| unix_time(&status.store["oldest_time"])),
-    ("maniac_capture_up", "1 if the store's plain file is being followed.", |status| is_up(status, "capture").filter(|_| !status.capture.is_null())),
-    ("maniac_backup_up", "1 unless uploads to the bucket fail or have stopped.", |status| is_up(status, "backup").filter(|_| status.has_backup())),
+    ("maniac_capture_up", "1 if the store's plain file is being followed.", |status| if status.capture.is_null() { None } else { is_up(status, "capture") }),
+    ("maniac_backup_up", "1 unless uploads to the bucket fail or have stopped.", |status| if status.has_backup() { is_up(status, "backup") } else { None }),
     ("maniac_backup_diverged_histories", "The diverged histories in the bucket that no operator has acknowledged.", |status| status.remote["diverged_histories"].as_f64()),
     ("maniac_backup_version", "The newest version in the bucket.", |status| status.remote["version"].as_f64()),
     ("maniac_backup_lag_seconds", "The age of the oldest commit that is not in the bucket.", |status| seconds(&status.remote["lag_ms"])),
@@ -119,19 +119,17 @@ fn seconds(ms: &Value) -> Option<f64> {
     Some(ms.as_f64()? / 1000.0)
 }
 
+/// Converts an ISO 8601 time to seconds since the Unix epoch.
 fn unix_time(time: &Value) -> Option<f64> {
-    Some(
-        time.as_str()?
-            .parse::<jiff::Timestamp>()
-            .ok()?
-            .as_millisecond() as f64
-            / 1000.0,
-    )
+    let timestamp: jiff::Timestamp = time.as_str()?.parse().ok()?;
+    Some(timestamp.as_millisecond() as f64 / 1000.0)
 }
 
+/// Returns 1 if this component of a store has no problem.
 fn is_up(status: &StoreStatus, component: &str) -> Option<f64> {
+    let problems = store_problems(status);
     flag(
-        store_problems(status)
+        problems
             .iter()
             .all(|problem| problem.component != component),
     )
@@ -140,102 +138,100 @@ fn is_up(status: &StoreStatus, component: &str) -> Option<f64> {
 type Labels = Vec<(&'static str, String)>;
 
 /// Returns all samples. Those of one metric are adjacent.
-pub fn samples(
-    Observation {
-        mirrors,
-        publishers,
-        verifications,
-        storage,
-        stores,
-    }: &Observation,
-) -> Vec<Sample> {
+pub fn samples(observation: &Observation) -> Vec<Sample> {
     let label = |name, row: &Value| (name, text(&row[name]).to_owned());
-    let store = |status: &StoreStatus| ("store", status.location.clone());
-    let nodes = stores.iter().flat_map(|status| {
-        status.cluster.iter().map(move |node| {
-            (
-                vec![store(status), ("node", node["node"].to_string())],
-                node,
-            )
-        })
-    });
-    let mut samples = evaluate(
-        MIRROR,
-        mirrors.iter().map(|row| (vec![label("mirror", row)], row)),
-    );
-    samples.extend(evaluate(
-        PUBLISHER,
-        publishers
-            .iter()
-            .map(|row| (vec![label("publisher", row)], row)),
-    ));
-    samples.extend(evaluate(
-        VERIFICATION,
-        verifications.iter().map(|row| (Vec::new(), row)),
-    ));
-    samples.extend(evaluate(
-        STORAGE,
-        storage
-            .iter()
-            .map(|row| (vec![label("database", row)], row)),
-    ));
-    samples.extend(evaluate(
-        STORE,
-        stores.iter().map(|status| (vec![store(status)], status)),
-    ));
-    samples.extend(evaluate(NODE, nodes));
-    let write_locks = stores.iter().flat_map(|status| {
-        status.write_locks.iter().map(move |lock| {
+    let store_label = |status: &StoreStatus| ("store", status.location.clone());
+
+    // Give each subject its labels.
+    let mirrors = observation
+        .mirrors
+        .iter()
+        .map(|row| (vec![label("mirror", row)], row));
+    let publishers = observation
+        .publishers
+        .iter()
+        .map(|row| (vec![label("publisher", row)], row));
+    let verifications = observation
+        .verifications
+        .iter()
+        .map(|row| (Vec::new(), row));
+    let storage = observation
+        .storage
+        .iter()
+        .map(|row| (vec![label("database", row)], row));
+    let mut stores = Vec::new();
+    let mut nodes = Vec::new();
+    let mut write_locks = Vec::new();
+    for status in &observation.stores {
+        stores.push((vec![store_label(status)], status));
+        for node in &status.cluster {
+            let labels = vec![store_label(status), ("node", node["node"].to_string())];
+            nodes.push((labels, node));
+        }
+        for lock in &status.write_locks {
             let node = lock["node"]
                 .as_u64()
                 .map_or(String::new(), |id| id.to_string());
-            (
-                vec![store(status), label("branch", lock), ("node", node)],
-                lock,
-            )
-        })
-    });
+            let labels = vec![store_label(status), label("branch", lock), ("node", node)];
+            write_locks.push((labels, lock));
+        }
+    }
+
+    let mut samples = evaluate(MIRROR, mirrors);
+    samples.extend(evaluate(PUBLISHER, publishers));
+    samples.extend(evaluate(VERIFICATION, verifications));
+    samples.extend(evaluate(STORAGE, storage));
+    samples.extend(evaluate(STORE, stores));
+    samples.extend(evaluate(NODE, nodes));
     samples.extend(evaluate(WRITE_LOCK, write_locks));
     samples
 }
 
+/// Returns a sample for each metric and each subject that has a value for it.
 fn evaluate<'a, T: 'a>(
     definitions: &[Definition<T>],
-    subjects: impl Iterator<Item = (Labels, &'a T)>,
+    subjects: impl IntoIterator<Item = (Labels, &'a T)>,
 ) -> Vec<Sample> {
-    let subjects: Vec<_> = subjects.collect();
-    let samples = definitions
-        .iter()
-        .flat_map(|&(name, description, value_of)| {
-            subjects.iter().filter_map(move |(labels, subject)| {
-                Some(Sample {
+    let subjects: Vec<_> = subjects.into_iter().collect();
+    let mut samples = Vec::new();
+    for &(name, description, value_of) in definitions {
+        for (labels, subject) in &subjects {
+            if let Some(value) = value_of(subject) {
+                samples.push(Sample {
                     name,
                     description,
-                    value: value_of(subject)?,
                     labels: labels.clone(),
-                })
-            })
-        });
-    samples.collect()
+                    value,
+                });
+            }
+        }
+    }
+    samples
 }
 
 /// Returns the samples in the text format of version 0.0.4.
 pub(crate) fn encode(samples: &[Sample]) -> prometheus::Result<String> {
-    let families = samples
+    let families: Vec<_> = samples
         .chunk_by(|one, other| one.name == other.name)
-        .map(|samples| {
-            let mut family = MetricFamily::default();
-            family.set_name(samples[0].name.to_owned());
-            family.set_help(samples[0].description.to_owned());
-            family.set_field_type(if samples[0].is_counter() {
-                MetricType::COUNTER
-            } else {
-                MetricType::GAUGE
-            });
-            family.set_metric(samples.iter().map(metric).collect());
-            family
-        });
-    TextEncoder::new().encode_to_string(&families.collect::<Vec<_>>())
+        .map(family)
+        .collect();
+    TextEncoder::new().encode_to_string(&families)
+}
+
+/// Groups the samples of one metric. There must be at least one.
+fn family(samples: &[Sample]) -> MetricFamily {
+    let first = &samples[0];
+    let metric_type = if first.is_counter() {
+        MetricType::COUNTER
+    } else {
+        MetricType::GAUGE
+    };
+    let mut family = MetricFamily::default();
+    family.set_name(first.name.to_owned());
+    family.set_help(first.description.to_owned());
+    family.set_field_type(metric_type);
+    family.set_metric(samples.iter().map(metric).collect());
+    family
 }
 
 fn metric(sample: &Sample) -> Metric {

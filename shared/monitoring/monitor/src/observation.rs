@@ -144,16 +144,14 @@ impl StoreStatus {
     /// Reads the tables that can be read, and records the first error.
     pub fn read(reader: &dyn StoreReader) -> StoreStatus {
         let mut failure = reader.startup_failure();
-        let mut rows = |query| {
-            reader.rows(&query).unwrap_or_else(|error| {
-                failure.get_or_insert(error);
-                Vec::new()
-            })
-        };
-        let [store, capture, remote] = [Query::Store, Query::Capture, Query::Remote]
-            .map(|query| rows(query).pop().unwrap_or_default());
+        let mut rows = |query| rows_or_record(reader, &query, &mut failure);
+        let store = rows(Query::Store).pop().unwrap_or_default();
+        let capture = rows(Query::Capture).pop().unwrap_or_default();
+        let remote = rows(Query::Remote).pop().unwrap_or_default();
         let cluster = rows(Query::Cluster);
-        // A node that does not answer would make this query wait as long as the last one.
+
+        // A node that does not answer would make this query wait as long as the last one, so skip
+        // it after a failure.
         let write_locks = if failure.is_none() {
             reader.rows(&Query::WriteLocks).unwrap_or_default()
         } else {
@@ -194,6 +192,10 @@ impl StoreStatus {
     /// A node keeps naming its last leader while no quorum can elect another, so a role alone does
     /// not prove that.
     pub(crate) fn has_leader(&self) -> Option<bool> {
+        if !self.is_node && self.cluster.is_empty() {
+            return None;
+        }
+
         let is_local = |node: &Value| node["is_local"] == 1;
         let is_live = |node: &&Value| {
             is_local(node)
@@ -203,13 +205,14 @@ impl StoreStatus {
         };
         let voters = || self.cluster.iter().filter(|node| node["role"] != "learner");
         let has_leader = match voters().find(|node| node["role"] == "leader") {
+            // This node leads only while it hears from a majority of the voters.
             Some(leader) if is_local(leader) => {
                 2 * voters().filter(is_live).count() > voters().count()
             }
             Some(leader) => is_live(&leader) && self.cluster.iter().any(is_local),
             None => false,
         };
-        (self.is_node || !self.cluster.is_empty()).then_some(has_leader)
+        Some(has_leader)
     }
 }
 
@@ -250,6 +253,22 @@ impl Observation {
             verifications: observer.verifications(),
             storage: Vec::new(),
             stores,
+        }
+    }
+}
+
+/// Returns the rows of a query. If it fails, there are none, and `first_failure` gets the error
+/// unless it has one.
+pub(crate) fn rows_or_record(
+    reader: &dyn StoreReader,
+    query: &Query<'_>,
+    first_failure: &mut Option<Failure>,
+) -> Vec<Value> {
+    match reader.rows(query) {
+        Ok(rows) => rows,
+        Err(failure) => {
+            first_failure.get_or_insert(failure);
+            Vec::new()
         }
     }
 }

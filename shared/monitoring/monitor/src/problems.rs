@@ -6,13 +6,15 @@ use serde_json::Value;
 
 use crate::observation::{Observation, StoreStatus, text};
 
+/// An upload counts as stalled when its lag exceeds its interval by this much.
 const MAX_OVERDUE_MS: u64 = 600_000;
 
 /// Something that has stopped, or keeps failing.
 pub struct Problem {
     /// The mirror's name, the store's directory or the process id.
     pub subject: String,
-    /// One of `mirror`, `publisher`, `store`, `capture`, `backup`, `history`, `cluster` and `process`.
+    /// One of `mirror`, `publisher`, `store`, `capture`, `backup`, `history`, `cluster` and
+    /// `process`.
     pub component: &'static str,
     /// What has happened. It never contains a row value.
     pub summary: String,
@@ -24,43 +26,50 @@ pub struct Problem {
 
 /// Returns the problems of all mirrors and stores. The process is healthy if there are none.
 pub(crate) fn problems(observation: &Observation) -> Vec<Problem> {
-    let mirrors = observation.mirrors.iter().flat_map(mirror_problems);
-    // The process may have no store that reports the panic.
-    let is_unreported = |panic: &&str| {
+    let panic = unreported_panic(&observation.stores);
+
+    let mut problems = Vec::new();
+    problems.extend(observation.mirrors.iter().flat_map(mirror_problems));
+    problems.extend(observation.publishers.iter().filter_map(publisher_problem));
+    problems.extend(
         observation
-            .stores
+            .verifications
             .iter()
-            .all(|status| status.store["thread_error"] != *panic)
-    };
-    let panic = threads::first_panic().filter(is_unreported).map(|panic| {
-        let subject = std::process::id().to_string();
-        let advice = advice_for("internal");
-        Problem {
-            subject,
-            component: "process",
-            summary: panic.to_owned(),
-            detail: None,
-            advice,
-        }
-    });
-    let publishers = observation.publishers.iter().filter_map(publisher_problem);
-    let verifications = observation
-        .verifications
+            .filter_map(verification_problem),
+    );
+    problems.extend(observation.stores.iter().flat_map(store_problems));
+    problems.extend(panic);
+    problems
+}
+
+/// Returns the first panic of a background thread, unless one of the stores reports it. The process
+/// may have no store that would.
+fn unreported_panic(stores: &[StoreStatus]) -> Option<Problem> {
+    let panic = threads::first_panic()?;
+    if stores
         .iter()
-        .filter_map(|row| row["last_error"].as_str())
-        .map(|error| Problem {
-            subject: "verify".to_owned(),
-            component: "backup",
-            summary: "the last verification has failed: see the service's log".to_owned(),
-            detail: Some(error.to_owned()),
-            advice: "Correct the cause, and run `maniac verify`. The service retries.".to_owned(),
-        });
-    mirrors
-        .chain(publishers)
-        .chain(verifications)
-        .chain(observation.stores.iter().flat_map(store_problems))
-        .chain(panic)
-        .collect()
+        .any(|status| status.store["thread_error"] == panic)
+    {
+        return None;
+    }
+    Some(Problem {
+        subject: std::process::id().to_string(),
+        component: "process",
+        summary: panic.to_owned(),
+        detail: None,
+        advice: advice_for("internal"),
+    })
+}
+
+fn verification_problem(row: &Value) -> Option<Problem> {
+    let error = row["last_error"].as_str()?;
+    Some(Problem {
+        subject: "verify".to_owned(),
+        component: "backup",
+        summary: "the last verification has failed: see the service's log".to_owned(),
+        detail: Some(error.to_owned()),
+        advice: "Correct the cause, and run `maniac verify`. The service retries.".to_owned(),
+    })
 }
 
 /// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user
@@ -81,33 +90,16 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
             "See the log of `maniac serve`, which restarts it.".to_owned(),
         )];
     }
-    let failed = ["Error", "Detached"]
-        .contains(&text(&status["state"]))
-        .then(|| {
-            let kind = status["error_kind"].as_str().unwrap_or("internal");
-            let cause = match kind {
-                _ if status["starvation"].is_string() => {
-                    "Another writer of the lake keeps committing first: give the mirror a catalog of its own, with METADATA_SCHEMA.".to_owned()
-                }
-                "input" => {
-                    "Correct the row, mapping, file or setting that the message names.".to_owned()
-                }
-                "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
-                kind => advice_for(kind),
-            };
-            let next = if status["retry_at"].is_null() {
-                "Then call maniac_resume."
-            } else {
-                "The mirror keeps retrying."
-            };
-            problem(
-                format!(
-                    "the mirror has failed with an error of the kind '{kind}': see maniac_status()"
-                ),
-                "last_error",
-                format!("{cause} {next}"),
-            )
-        });
+
+    let mut problems = Vec::new();
+    if status["state"] == "Error" || status["state"] == "Detached" {
+        let kind = status["error_kind"].as_str().unwrap_or("internal");
+        let summary = format!(
+            "the mirror has failed with an error of the kind '{kind}': see maniac_status()"
+        );
+        problems.push(problem(summary, "last_error", mirror_advice(status, kind)));
+    }
+
     let parts = [
         (
             "stopped_tables",
@@ -120,17 +112,32 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
             "Correct or drop them with maniac_view or maniac_view_drop.",
         ),
     ];
-    let stopped = parts
-        .into_iter()
-        .filter(|(column, ..)| !status[column].is_null())
-        .map(|(column, what, advice)| {
-            problem(
-                format!("some of the mirror's {what} are no longer updated: see maniac_status()"),
-                column,
-                advice.to_owned(),
-            )
-        });
-    failed.into_iter().chain(stopped).collect()
+    for (column, noun, advice) in parts {
+        if !status[column].is_null() {
+            let summary =
+                format!("some of the mirror's {noun} are no longer updated: see maniac_status()");
+            problems.push(problem(summary, column, advice.to_owned()));
+        }
+    }
+    problems
+}
+
+/// Returns the advice for a mirror that has failed with an error of this kind.
+fn mirror_advice(status: &Value, kind: &str) -> String {
+    let remedy = match kind {
+_ if status["starvation"].is_string() => {
+"Another writer of the lake keeps committing first: give the mirror a catalog of its own, with METADATA_SCHEMA.".to_owned()
+}
+"input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
+"stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
+kind => advice_for(kind),
+};
+    let next = if status["retry_at"].is_null() {
+        "Then call maniac_resume."
+    } else {
+        "The mirror keeps retrying."
+    };
+    format!("{remedy} {next}")
 }
 
 fn publisher_problem(row: &Value) -> Option<Problem> {
@@ -151,17 +158,25 @@ fn publisher_problem(row: &Value) -> Option<Problem> {
 pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |component, summary: &str, advice: &str| {
-        let subject = status.location.clone();
-        let summary = summary.to_owned();
-        let advice = advice.to_owned();
         problems.push(Problem {
-            subject,
+            subject: status.location.clone(),
             component,
-            summary,
+            summary: summary.to_owned(),
             detail: None,
-            advice,
+            advice: advice.to_owned(),
         });
     };
+    check_store(status, &mut add);
+    check_bucket(status, &mut add);
+    check_capture(status, &mut add);
+    check_cluster(status, &mut add);
+    problems
+}
+
+/// Records a problem of a store, given its component, its summary and its advice.
+type AddProblem<'a> = &'a mut dyn FnMut(&'static str, &str, &str);
+
+fn check_store(status: &StoreStatus, add: AddProblem<'_>) {
     if let Some(failure) = &status.failure {
         add("store", &failure.message, &advice_for(&failure.kind));
     }
@@ -175,6 +190,9 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     if let Some(error) = status.store["thread_error"].as_str() {
         add("store", error, &advice_for("internal"));
     }
+}
+
+fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
     if let Some(count @ 1..) = status.remote["diverged_histories"].as_u64() {
         let url = text(&status.remote["url"]);
         let histories = if count == 1 {
@@ -192,6 +210,7 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
             ),
         );
     }
+
     if let Some(failure) = &status.backup_failure {
         add("backup", &failure.message, &advice_for(&failure.kind));
     } else if let Some(error) = status.remote["last_error"].as_str() {
@@ -208,6 +227,9 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
             advice,
         );
     }
+}
+
+fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
     let file = text(&status.capture["file"]);
     match text(&status.capture["state"]) {
         "error" => add(
@@ -252,6 +274,9 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
             "Restore or repair the file, and then remove the tag of its last sound version.",
         );
     }
+}
+
+fn check_cluster(status: &StoreStatus, add: AddProblem<'_>) {
     if status.has_leader() == Some(false) {
         let summary = if status.local_node().is_some() {
             "this node is not in contact with a leader that has a quorum"
@@ -276,15 +301,18 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
             "Send requests to the other nodes meanwhile.",
         );
     }
-    problems
 }
 
 /// An upload that is suspended midway reports no error, so only its lag shows that it has stopped.
 /// The interval is unknown until the first upload has ended, which may take hours.
 fn is_stalled(remote: &Value) -> bool {
-    let [lag, interval] = ["lag_ms", "upload_interval_ms"].map(|column| remote[column].as_u64());
-    lag.zip(interval)
-        .is_some_and(|(lag, interval)| lag.saturating_sub(interval) > MAX_OVERDUE_MS)
+    let Some(lag) = remote["lag_ms"].as_u64() else {
+        return false;
+    };
+    let Some(interval) = remote["upload_interval_ms"].as_u64() else {
+        return false;
+    };
+    lag.saturating_sub(interval) > MAX_OVERDUE_MS
 }
 
 /// Returns the advice of `docs/reference/errors.md` as a sentence.

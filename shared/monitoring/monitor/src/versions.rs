@@ -22,10 +22,11 @@ fn local_start(store: &dyn StoreReader) -> Result<i64, Failure> {
         .rows(&Query::Store)?
         .first()
         .and_then(|row| row["oldest_version"].as_i64());
-    // A range of the log also checks the entry before it.
-    Ok(oldest
-        .filter(|oldest| *oldest > 0)
-        .map_or(0, |oldest| oldest + 1))
+    // Reading a range of the log also checks the entry before it, so start one version later.
+    Ok(match oldest {
+        Some(oldest) if oldest > 0 => oldest + 1,
+        _ => 0,
+    })
 }
 
 /// Returns the last rows of `maniac_log`, newest first.
@@ -37,6 +38,7 @@ pub(crate) fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Fai
         .and_then(|row| row["head_version"].as_i64());
     let head = head
         .ok_or_else(|| Failure::new(Kind::NotFound, format!("the store has no branch {branch}")))?;
+
     // Other branches have versions in between, so ever longer ranges are read backwards.
     let mut versions = Vec::new();
     let mut up_to = head;
@@ -44,18 +46,14 @@ pub(crate) fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Fai
     let start = (head - MAX_SPAN).max(local_start(store)?);
     while versions.len() < MAX_VERSIONS && up_to > start {
         let after = (up_to - span).max(start);
-        versions.extend(
-            store
-                .rows(&Query::Log {
-                    branch,
-                    after,
-                    up_to,
-                })?
-                .into_iter()
-                .rev(),
-        );
+        let rows = store.rows(&Query::Log {
+            branch,
+            after,
+            up_to,
+        })?;
+        versions.extend(rows.into_iter().rev());
         up_to = after;
-        span = span * 2;
+        span *= 2;
     }
     versions.truncate(MAX_VERSIONS);
     Ok(versions.into())
@@ -87,13 +85,12 @@ pub(crate) fn changes(
     branch: &str,
     version: i64,
 ) -> Result<Value, Failure> {
-    store
-        .rows(&Query::Changes {
-            branch,
-            version,
-            limit: MAX_CHANGES + 1,
-        })
-        .map(excerpt)
+    let rows = store.rows(&Query::Changes {
+        branch,
+        version,
+        limit: MAX_CHANGES + 1,
+    })?;
+    Ok(excerpt(rows))
 }
 
 /// Returns the first rows of `maniac_row_history`, and whether it has more.
@@ -103,17 +100,19 @@ pub(crate) fn row_history(
     table: &str,
     key: &str,
 ) -> Result<Value, Failure> {
-    store
-        .rows(&Query::RowHistory {
-            branch,
-            table,
-            key,
-            after: local_start(store)?,
-            limit: MAX_CHANGES + 1,
-        })
-        .map(excerpt)
+    let after = local_start(store)?;
+    let rows = store.rows(&Query::RowHistory {
+        branch,
+        table,
+        key,
+        after,
+        limit: MAX_CHANGES + 1,
+    })?;
+    Ok(excerpt(rows))
 }
 
+/// Limits the rows and the length of their values. The callers ask for one row more than the limit,
+/// which shows whether there are more.
 fn excerpt(mut rows: Vec<Value>) -> Value {
     let has_more = rows.len() > MAX_CHANGES as usize;
     rows.truncate(MAX_CHANGES as usize);
