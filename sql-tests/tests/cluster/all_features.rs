@@ -19,6 +19,7 @@ const DIGEST: &str = "SELECT hex(sha3_query('SELECT name, sql FROM sqlite_schema
 /// The digest of each branch and tag, by the URI parameters that open it.
 type Expected = BTreeMap<String, String>;
 
+/// Returns a transaction that records its step, and makes a random change to the schema or rows.
 fn change(dice: &mut Dice, step: u64) -> String {
     let first = dice.below(2000);
     let count = dice.below(300);
@@ -77,6 +78,8 @@ fn every_copy_has_every_branch_and_tag() {
     let mut expected = Expected::from([("&branch=main".into(), model(home, "main", SCHEMA))]);
     let mut branches = vec!["main".to_string()];
     let mut copies = Vec::new();
+
+    // Take random steps on random nodes and branches, and keep the plain files in step.
     for step in 0..number("MANIAC_STEPS", 20) {
         let index = dice.below(3) as usize;
         let branch = dice.pick(&branches).clone();
@@ -135,6 +138,8 @@ fn every_copy_has_every_branch_and_tag() {
             }
         }
     }
+
+    // Add each node's store, and a store restored from the bucket, to the backups.
     for node in &nodes {
         retry(
             &bucket,
@@ -146,6 +151,8 @@ fn every_copy_has_every_branch_and_tag() {
     }
     bucket.restore("restored", KEY);
     copies.push(("restored".into(), expected));
+
+    // Each copy is intact, and has the branches and tags that existed when it was made.
     for (store, expected) in copies {
         assert_eq!(
             bucket.open(&store, KEY).text("SELECT * FROM maniac_fsck"),

@@ -21,7 +21,8 @@ from example_cluster import NAMES, Cluster, query, reserve_port, store
 from following import ROOT, connect, maniac, run_case
 from polling import eventually
 
-DEPLOYS, WORKERS = 10, 2
+DEPLOYS = 10
+WORKERS = 2
 SCHEMA = """
     CREATE TABLE prices(price); INSERT INTO prices VALUES (0);
     CREATE TABLE orders(id INTEGER PRIMARY KEY, price, shipments DEFAULT 0);
@@ -43,13 +44,18 @@ class Migration(migrations.Migration):
 
 
 class Site:
+    """A Django site on three machines, which share a cluster or, without one, a plain file."""
+
     def __init__(self, cluster):
         self.cluster = cluster
         self.ports = {name: [reserve_port() for _ in range(WORKERS)] for name in NAMES}
         self.applications = {}
         #: The machines to which the load balancer sends requests. A request holds the lock.
-        self.serving, self.balancer = set(), threading.Lock()
-        self.orders, self.errors, self.levels = [], collections.Counter(), set()
+        self.serving = set()
+        self.balancer = threading.Lock()
+        self.orders = []
+        self.errors = collections.Counter()
+        self.levels = set()
         os.makedirs("shop/migrations")
         pathlib.Path("shop/migrations/__init__.py").touch()
         pathlib.Path("events.log").touch()
@@ -59,6 +65,7 @@ class Site:
             return json.load(response)
 
     def start(self, names):
+        """Starts these machines, and gives each to the load balancer once its workers answer."""
         for name in names:
             database = store(name) if self.cluster else "plain.db"
             program = ROOT / "sql-tests/support/deployed_site.py"
@@ -95,7 +102,7 @@ class Site:
                 try:
                     self.orders.append(self.request(first, "order")["order"])
                     shown = self.request(second, f"order/{self.orders[-1]}")
-                    self.errors["an order is missing"] += not shown["exists"]
+                    self.errors["an order is missing"] += 0 if shown["exists"] else 1
                     self.levels.add(shown["level"])
                 except urllib.error.HTTPError as error:
                     self.errors[f"status {error.code}"] += 1
@@ -105,16 +112,19 @@ class Site:
         dependencies = [("shop", f"m{number - 1}")] if number else []
         text = MIGRATION.format(is_atomic=number % 3 != 1, dependencies=dependencies)
         pathlib.Path(f"shop/migrations/m{number}.py").write_text(text)
-        for names in [NAMES] if number % 2 == 0 else NAMES:
+        groups = [NAMES] if number % 2 == 0 else NAMES
+        for names in groups:
             if number:
                 self.stop_applications(names)
             if self.cluster:
                 self.cluster.stop(names)
             self.start(names)
+
         placed = len(self.orders)
         eventually(lambda: len(self.orders) > placed + 5)
 
     def run(self, read):
+        """Deploys while a customer shops, checks the orders, and returns the migration count."""
         is_done = threading.Event()
         customer = threading.Thread(target=self.shop, args=[is_done], daemon=True)
         customer.start()
@@ -139,19 +149,27 @@ class Site:
 
 
 def three_nodes():
+    """On a cluster, each migration runs once, even if several machines start it together."""
     cluster = Cluster()
     maniac("sql", store("a"), "--create", SCHEMA)
     site = Site(cluster.start().await_health())
-    assert site.run(lambda sql: query("a", sql, "&maniac_read=linearizable")) == DEPLOYS
+
+    migrations = site.run(lambda sql: query("a", sql, "&maniac_read=linearizable"))
+
+    assert migrations == DEPLOYS
     assert any("Another command" in error for error in site.errors), "no migrations have overlapped"
     assert site.levels == {"bounded"}, "a request catches up only once"
     assert query("a", "SELECT name FROM maniac_branches") == [("main",)]
 
 
 def one_plain_file():
+    """On a plain SQLite file, each migration runs at least once."""
     with contextlib.closing(connect("plain.db")) as db:
         db.executescript(f"PRAGMA journal_mode = WAL; {SCHEMA}")
-        assert Site(None).run(lambda sql: db.execute(sql).fetchall()) >= DEPLOYS
+
+        migrations = Site(None).run(lambda sql: db.execute(sql).fetchall())
+
+        assert migrations >= DEPLOYS
 
 
 run_case(globals())

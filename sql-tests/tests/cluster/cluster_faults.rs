@@ -10,7 +10,7 @@ use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, under_load, uni
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Expect, Tools};
 
-/// What a node can be asked.
+/// The methods of a node's gRPC service, and one that does not exist.
 const PATHS: [&str; 19] = [
     "Append",
     "Vote",
@@ -33,7 +33,7 @@ const PATHS: [&str; 19] = [
     "Other",
 ];
 
-/// A request as gRPC makes it, without a message so far.
+/// Returns a curl command for a gRPC request, to which the caller may add a message.
 fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Command {
     let mut curl = Command::new("curl");
     curl.args(["-s", "--http2-prior-knowledge", "-X", "POST"]);
@@ -51,7 +51,7 @@ fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Comm
     curl
 }
 
-/// Sends any message, and gives what is answered within so many seconds.
+/// Sends any bytes as a request, and returns the response that arrives within `seconds`.
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &str) -> Vec<u8> {
     let mut curl = request(address, path, 6, headers);
     let mut curl = curl
@@ -63,6 +63,7 @@ fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &
     curl.wait_with_output().expect("curl").stdout
 }
 
+/// Prefixes a message with gRPC's compression flag and length.
 fn framed(message: &[u8]) -> Vec<u8> {
     [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
@@ -84,13 +85,17 @@ fn invalid_requests_do_no_harm() {
             .map(|_| dice.below(256) as u8)
             .collect::<Vec<u8>>()
     };
+
+    // Send bytes that are not HTTP.
     for _ in 0..20 {
         let mut stream = TcpStream::connect(&node.address).unwrap();
         // It may hang up at any time.
         let _ = stream.write_all(&random(5_000));
     }
-    let known = ask(&node.address, "Identify", &[], &framed(&[]), "60");
-    let store: String = known[7..23]
+
+    // Learn the store's id, so that the following requests pass the first check.
+    let identity = ask(&node.address, "Identify", &[], &framed(&[]), "60");
+    let store: String = identity[7..23]
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
@@ -98,6 +103,8 @@ fn invalid_requests_do_no_harm() {
         format!("maniac-store: {store}"),
         "maniac-node: 1".to_owned(),
     ];
+
+    // A request of an unknown protocol version is refused.
     // The reason is in the answer's headers. curl drops an answer that comes while it still sends,
     // so it sends no message.
     let refusal = request(&node.address, "Nodes", 999, &headers)
@@ -106,16 +113,16 @@ fn invalid_requests_do_no_harm() {
         .expect("curl")
         .stdout;
     let refusal = String::from_utf8_lossy(&refusal);
-    assert!(
-        refusal.contains("grpc-message") && refusal.contains("protocol"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("grpc-message"), "{refusal}");
+    assert!(refusal.contains("protocol"), "{refusal}");
+
+    // Send malformed messages to each method.
     for path in PATHS {
         for _ in 0..5 {
             ask(&node.address, path, &headers, &framed(&random(200)), "1");
         }
         ask(&node.address, path, &headers, &random(200), "1");
-        // It says that it has 4 GB.
+        // This frame claims a length of 4 GB.
         ask(
             &node.address,
             path,
@@ -131,18 +138,23 @@ fn invalid_requests_do_no_harm() {
             "1",
         );
     }
+
     // A leader with the maximum term would prevent all later elections.
     let last_term = [&[10, 15, 8][..], &[255; 9], &[1, 16, 2, 24, 1]].concat();
     let fragment = [&[10, last_term.len() as u8][..], &last_term].concat();
     for (path, message) in [("Append", &fragment), ("Vote", &last_term)] {
         ask(&node.address, path, &headers, &framed(message), "1");
     }
+
+    // A node with another store, or with another id, cannot be added.
     let add = format!("SELECT maniac_cluster_add(2, '{}')", other.address);
     let error = node.session.run(&add).unwrap_err().to_string();
     assert!(error.contains("this node has another store"), "{error}");
     let add = format!("SELECT maniac_cluster_add(3, '{}')", node.address);
     let error = node.session.run(&add).unwrap_err().to_string();
     assert!(error.contains("this is node 1, not 3"), "{error}");
+
+    // Both nodes still lead and commit.
     for node in [node, other] {
         let mut node = [node];
         assert!(node[0].leads());
@@ -155,9 +167,11 @@ fn invalid_requests_do_no_harm() {
 fn a_spare_follower_replaces_a_frozen_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
-    let (mut keys, [leader, followers @ ..]) = (BTreeSet::new(), &mut nodes[..]) else {
+    let mut keys = BTreeSet::new();
+    let [leader, followers @ ..] = &mut nodes[..] else {
         unreachable!()
     };
+
     under_load(leader, &mut keys, || {
         for (stopped, other) in [(0, 1), (1, 0), (0, 1)] {
             followers[stopped].signal("STOP");
@@ -167,6 +181,7 @@ fn a_spare_follower_replaces_a_frozen_one() {
             followers[stopped].comes_to(&format!("SELECT count(*) > {count} + 400 FROM t"));
         }
     });
+
     agree(&mut nodes, &keys);
 }
 
@@ -175,9 +190,11 @@ fn a_large_transaction_commits_from_any_node() {
     let directory = tempfile::tempdir().unwrap();
     let megabytes = maniac_sql_tests::dice::number("MANIAC_MEGABYTES", 80);
     let mut nodes = cluster_of(3, directory.path(), "CREATE TABLE large(x)", "");
+
     for node in &mut nodes[..2] {
         node.text(&format!("PRAGMA busy_timeout = 200000; INSERT INTO large SELECT randomblob(1000000) FROM generate_series(1, {megabytes})"));
     }
+
     for node in &mut nodes {
         node.comes_to(&format!(
             "SELECT sum(length(x)) / 2000000 = {megabytes} FROM large"
@@ -212,6 +229,8 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
         .unwrap();
     unite(&mut nodes, "");
     nodes[2].insert(0);
+
+    // The third node falls behind while its disk is full.
     nodes[2]
         .session
         .run(".shell head -c 30000000 /dev/zero 2>/dev/null >filler || true")
@@ -230,6 +249,8 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
             .unwrap()
     });
     assert!(heads[2] < heads[0], "the disk was not full: {heads:?}");
+
+    // With room again, it catches up and commits.
     nodes[2].session.run(".shell rm filler").unwrap();
     let mut keys: BTreeSet<usize> = (0..=30).collect();
     agree(&mut nodes, &keys);
@@ -246,6 +267,7 @@ fn a_store_without_a_cluster_has_no_runtime_and_no_socket() {
         .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (1, 1)")
         .unwrap();
     let process = node.session.process_id().unwrap();
+    // Returns the numbers of the process's threads and sockets.
     let counts = || {
         let list = |folder: &str| {
             std::fs::read_dir(format!("/proc/{process}/{folder}"))
@@ -260,8 +282,11 @@ fn a_store_without_a_cluster_has_no_runtime_and_no_socket() {
                 .count(),
         )
     };
+
     // The second thread sleeps, and closes the files that other processes delete.
     assert_eq!(counts(), (2, 0));
+
     node.start(None);
-    assert!(counts().0 > 2 && counts().1 > 0, "a node has both");
+    assert!(counts().0 > 2, "a node has both");
+    assert!(counts().1 > 0, "a node has both");
 }

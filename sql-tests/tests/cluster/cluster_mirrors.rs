@@ -10,7 +10,8 @@ use maniac_sql_tests::cluster::{
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, compare};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Three nodes, and a table whose rows a trigger counts in a table without a key.
+/// Starts three nodes, and returns them with the cluster's location. A trigger records each row
+/// of the table `t` in a table without a key.
 fn nodes(tools: &Tools, directory: &std::path::Path) -> (Vec<Node>, String) {
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(tools, directory, id)).collect();
     let tables = "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(n INTEGER); \
@@ -22,7 +23,7 @@ fn nodes(tools: &Tools, directory: &std::path::Path) -> (Vec<Node>, String) {
     (nodes, location)
 }
 
-/// A `duckdb` with a mirror of the cluster in a file.
+/// Starts a `duckdb` process that keeps a streaming mirror of `location` in `file`.
 fn mirror(tools: &Tools, directory: &std::path::Path, file: &str, location: &str) -> Session {
     let mut duckdb = Session::new(Kind::Duckdb, tools, directory);
     duckdb.open(file).unwrap();
@@ -34,7 +35,7 @@ fn mirror(tools: &Tools, directory: &std::path::Path, file: &str, location: &str
     duckdb
 }
 
-/// Compares a mirror with a node, and looks whether it came to this by the stream alone.
+/// Asserts that a mirror equals a node, and that it needed no repair and met no error.
 fn equal(node: &mut Node, duckdb: &mut Session) {
     node.session
         .run("PRAGMA maniac_read = 'linearizable'")
@@ -59,6 +60,7 @@ fn a_mirror_has_every_commit_once_whichever_process_is_killed() {
     let (mut nodes, location) = nodes(&tools, directory);
     nodes[0].insert(0);
     let mut duckdb = mirror(&tools, directory, "one.db", &location);
+
     // What was committed anywhere before the call, the next query sees.
     for key in 1..=60 {
         nodes[key % 3].insert(key);
@@ -103,23 +105,25 @@ fn a_mirror_leaves_a_node_that_was_taken_out() {
     let directory = directory.path();
     let tools = Tools::find();
     let (mut nodes, _) = nodes(&tools, directory);
-    let gone = (leader(&mut nodes) + 1) % 3;
-    let stays = (gone + 1) % 3;
+    let removed = (leader(&mut nodes) + 1) % 3;
+    let remaining = (removed + 1) % 3;
     let location = format!(
         "maniac://{},{}/main?cache_dir=copies",
-        nodes[gone].address, nodes[stays].address
+        nodes[removed].address, nodes[remaining].address
     );
     let mut duckdb = mirror(&tools, directory, "one.db", &location);
-    nodes[(gone + 2) % 3].text(&format!("SELECT maniac_cluster_remove({})", gone + 1));
+
+    nodes[(removed + 2) % 3].text(&format!("SELECT maniac_cluster_remove({})", removed + 1));
     for key in 0..2 {
         std::thread::sleep(PAUSE * 25);
-        nodes[stays].insert(key);
+        nodes[remaining].insert(key);
     }
+
     duckdb.comes_to("SELECT (count(*) = 2)::INTEGER FROM shop.t");
-    equal(&mut nodes[stays], &mut duckdb);
+    equal(&mut nodes[remaining], &mut duckdb);
 }
 
-/// Memory of a node's process that is in no file, in bytes.
+/// Returns the resident memory of a node's process that no file backs, in bytes.
 fn memory(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!(
         "/proc/{}/status",
@@ -153,6 +157,7 @@ fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() 
     let write =
         |node: &mut Node, times| node.text(&"UPDATE t SET x = randomblob(300000);".repeat(times));
 
+    // The node does not buffer the log for a frozen mirror.
     write(&mut node, 10);
     kill_process(process, Signal::STOP).unwrap();
     let before = memory(&node);
@@ -162,11 +167,12 @@ fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() 
     assert!(grown < 60 << 20, "{grown} bytes for 130 MB of log");
     equal(&mut node, &mut duckdb);
 
+    // The mirror also continues after the node has removed the log that it lacks.
     duckdb.exit().unwrap();
-    let had: u64 = node.text("SELECT maniac_head()").parse().unwrap();
+    let mirrored_version: u64 = node.text("SELECT maniac_head()").parse().unwrap();
     node.text("SELECT maniac_retain(0); INSERT INTO notes VALUES (1)");
     let mut pause = pauses("the end of the log");
-    while log_start(directory, &node) <= had + 1 {
+    while log_start(directory, &node) <= mirrored_version + 1 {
         node.text("SELECT maniac_gc()");
         pause();
     }
@@ -194,6 +200,7 @@ fn invalid_replica_requests_are_reported() {
         assert!(error.contains(reason), "{error}");
     };
     let schema = ", schema := 'shop'";
+
     refused(
         "maniac://127.0.0.1:1/main?cache_dir=copies",
         schema,
@@ -208,6 +215,7 @@ fn invalid_replica_requests_are_reported() {
     node.start(None);
     node.insert(1);
     let location = format!("maniac://{}/main?cache_dir=copies", node.address);
+
     refused(&location, "", "gives no name for the mirror");
     refused(&location.replace("main", "dev"), schema, "no branch");
     let mut reader = mirror(&tools, directory, "one.db", &location);
@@ -220,6 +228,7 @@ fn invalid_replica_requests_are_reported() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("run it on a node's machine"), "{error}");
+
     // A read replica rejects writes.
     let copy = std::fs::read_dir(directory.join("copies"))
         .unwrap()
@@ -271,6 +280,7 @@ fn smoke_an_encrypted_cluster_is_followed_with_its_key() {
             ))
             .map_err(|error| error.to_string())
     };
+
     // Before there is a copy, and when there is one.
     for round in 2..4 {
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
@@ -296,6 +306,8 @@ fn smoke_an_encrypted_cluster_is_followed_with_its_key() {
         equal(&mut nodes[2], &mut duckdb);
         duckdb.exit().unwrap();
     }
+
+    // The local copy contains no plain text.
     let grep = std::process::Command::new("grep")
         .args(["-rl", "secret", "copies"])
         .current_dir(directory)
@@ -336,10 +348,13 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
             settings.concat()
         )
     };
+
+    // A mirror with a certificate of the authority follows the node.
     let mut node = start(1, "by-ca");
     let mut duckdb = mirror(&tools, directory, "one.db", &location(&node, "by-ca", "ca"));
     equal(&mut node, &mut duckdb);
 
+    // If either side has a missing, foreign or expired certificate, the attach fails.
     let refused = |location: &str, reason: &str| {
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
         let error = duckdb
@@ -376,7 +391,7 @@ fn location_of(node: &Node) -> String {
     format!("maniac://{}/main?cache_dir=copies", node.address)
 }
 
-/// A cluster of one node, with rows.
+/// Starts a cluster of one node, whose table `t` has five rows.
 fn alone(tools: &Tools, directory: &std::path::Path) -> Node {
     let mut node = Node::new(tools, directory, 1);
     node.text(TABLES);
@@ -401,6 +416,7 @@ fn a_cluster_from_a_backup_is_not_taken_for_its_original() {
         original.insert(key);
     }
     twin.insert(100);
+
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&original));
     duckdb
         .run(&format!(
@@ -408,6 +424,7 @@ fn a_cluster_from_a_backup_is_not_taken_for_its_original() {
             location_of(&twin)
         ))
         .unwrap();
+
     assert_eq!(
         compare::all(&mut twin.session, &mut duckdb, "twin").unwrap(),
         2
@@ -422,8 +439,10 @@ fn a_copy_gets_a_branch_of_a_version_from_before_its_beginning() {
     let tools = Tools::find();
     let mut node = alone(&tools, directory);
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&node));
+
     node.text("SELECT maniac_branch_create('old', 'main', maniac_head() - 2)");
     let old = location_of(&node).replace("/main", "/old");
+
     assert_eq!(
         number(
             &mut duckdb,
@@ -445,8 +464,10 @@ fn a_mirror_begins_before_the_first_table() {
     node.start(None);
     node.text("SELECT maniac_branch_create('dev')");
     let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&node));
+
     node.text(TABLES);
     node.insert(1);
+
     equal(&mut node, &mut duckdb);
     let branches = format!(
         "SELECT count(*) FROM maniac_branches('{}')",
@@ -464,11 +485,13 @@ fn a_wait_ends_while_the_writer_of_the_copy_is_frozen() {
     let first = mirror(&tools, directory, "one.db", &location_of(&node));
     let mut second = mirror(&tools, directory, "two.db", &location_of(&node));
     let process = Pid::from_raw(first.process_id().unwrap() as i32).unwrap();
+
     kill_process(process, Signal::STOP).unwrap();
     sleep(PAUSE * 10);
     node.insert(5);
     let waited = second.run("CALL maniac_wait('shop')");
     kill_process(process, Signal::CONT).unwrap();
+
     let error = waited.unwrap_err().to_string();
     assert!(
         error.contains("the process that updates it makes no progress"),
@@ -485,8 +508,10 @@ fn a_copy_continues_with_the_addresses_of_later_calls() {
     let (mut nodes, _) = nodes(&tools, directory);
     let mut first = mirror(&tools, directory, "one.db", &location_of(&nodes[2]));
     let mut second = mirror(&tools, directory, "two.db", &location_of(&nodes[1]));
+
     nodes[2].session.kill().unwrap();
     nodes[0].insert(1);
+
     equal(&mut nodes[0], &mut second);
     let count = format!(
         "SELECT count(*) FROM maniac_scan('{}', 't')",
@@ -505,11 +530,13 @@ fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
     let mut quiet = Node::new(&tools, directory, 2);
     quiet.text(TABLES);
     quiet.start(None);
-    let mut content = mirror(&tools, directory, "quiet.db", &location_of(&quiet));
+    let mut quiet_mirror = mirror(&tools, directory, "quiet.db", &location_of(&quiet));
     // One writes to the copy, and the other one only reads it.
     let mut mirrors =
         ["one.db", "two.db"].map(|file| mirror(&tools, directory, file, &location_of(&node)));
     let process = Pid::from_raw(node.session.process_id().unwrap() as i32).unwrap();
+
+    // While their node is frozen, both mirrors report an error and keep their rows.
     kill_process(process, Signal::STOP).unwrap();
     for duckdb in &mut mirrors {
         duckdb.comes_to(
@@ -519,7 +546,9 @@ fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
     }
     let streams =
         "SELECT (state = 'Streaming' AND last_error IS NULL)::INTEGER FROM maniac_status()";
-    assert_eq!(number(&mut content, streams).unwrap(), 1);
+    assert_eq!(number(&mut quiet_mirror, streams).unwrap(), 1);
+
+    // They recover when it continues.
     kill_process(process, Signal::CONT).unwrap();
     for duckdb in mirrors.iter_mut() {
         duckdb.comes_to(streams);

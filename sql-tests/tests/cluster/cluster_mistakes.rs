@@ -10,9 +10,11 @@ fn a_store_keeps_its_id() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(2, directory.path(), "SELECT 1", STEADY);
     nodes[1].text("SELECT maniac_cluster_stop()");
+
     nodes[1].id = 1;
     let error = nodes[1].try_start(None, "").unwrap_err();
     assert!(error.contains("this store is node 2, not 1"), "{error}");
+
     nodes[1].id = 2;
     nodes[1].try_start(None, STEADY).unwrap();
     nodes[1].insert(1);
@@ -24,6 +26,7 @@ fn only_a_member_is_joined() {
     let nodes = cluster_of(1, directory.path(), "SELECT 1", "");
     let [mut waiting, mut new] = [2, 3].map(|id| Node::new(&Tools::find(), directory.path(), id));
     waiting.start(Some(&nodes[0].address));
+
     let error = new
         .try_start(Some(&waiting.address), IMPATIENT)
         .unwrap_err();
@@ -35,12 +38,14 @@ fn membership_changes_preserve_a_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     nodes[2].session.kill().unwrap();
+
     nodes[0].comes_to("SELECT last_contact_ms > 300 FROM maniac_cluster WHERE node = 3");
     nodes[0].refuses(
         "SELECT maniac_cluster_remove(2)",
         "no majority would be left, since node 3 does not answer",
     );
     nodes[0].text("SELECT maniac_cluster_remove(3), maniac_cluster_remove(2)");
+
     let mut learner = Node::new(&Tools::find(), directory.path(), 4);
     learner.try_start(Some(&nodes[0].address), STEADY).unwrap();
     nodes[0].text(&format!(
@@ -58,10 +63,12 @@ fn the_lead_is_not_handed_to_a_dead_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", IMPATIENT);
     nodes[2].session.kill().unwrap();
+
     nodes[0].refuses(
         "SELECT maniac_cluster_transfer_leader(3)",
         "node 3 does not answer",
     );
+
     nodes[0].insert(1);
     assert!(nodes[0].leads());
 }
@@ -71,7 +78,9 @@ fn a_node_that_has_moved_while_it_was_alone_is_found() {
     let directory = tempfile::tempdir().unwrap();
     drop(cluster_of(1, directory.path(), "SELECT 1", ""));
     let mut nodes = [1, 2].map(|id| Node::new(&Tools::find(), directory.path(), id));
+
     unite(&mut nodes, "");
+
     nodes[1].comes_to("SELECT count(*) = 2 FROM maniac_cluster");
     let address = nodes[1].text("SELECT address FROM maniac_cluster WHERE node = 1");
     assert_eq!(address, nodes[0].address);
@@ -86,6 +95,7 @@ fn a_leader_keeps_the_address_that_it_was_added_with() {
     second.try_start(Some(&first.address), STEADY).unwrap();
     let name = second.address.replace("127.0.0.1", "localhost");
     assert_ne!(name, second.address);
+
     first.text(&format!(
         "SELECT maniac_cluster_add(2, '{name}'), maniac_cluster_transfer_leader(2)"
     ));
@@ -95,6 +105,7 @@ fn a_leader_keeps_the_address_that_it_was_added_with() {
         "SELECT maniac_cluster_add(3, '{}')",
         third.address
     ));
+
     assert_eq!(
         second.text("SELECT address FROM maniac_cluster WHERE node = 2"),
         name
@@ -105,8 +116,10 @@ fn a_leader_keeps_the_address_that_it_was_added_with() {
 fn a_leader_that_has_removed_itself_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(2, directory.path(), "SELECT 1", IMPATIENT);
+
     nodes[0].text("SELECT maniac_cluster_remove(1)");
     nodes[0].comes_to("SELECT count(*) = 0 FROM maniac_cluster WHERE is_local");
+
     for sql in [
         "INSERT INTO t VALUES (1, 1)",
         "PRAGMA maniac_read = 'linearizable'; SELECT * FROM t",
@@ -133,15 +146,18 @@ fn two_processes_join_with_one_store() {
         for twin in twins.iter_mut() {
             drop(twin.text("SELECT count(*) FROM sqlite_schema"));
         }
+
+        // Two processes start the same node with the same store.
         std::thread::scope(|scope| {
             for twin in &mut twins {
                 let start = scope.spawn(|| twin.try_start(Some(&first.address), STEADY).unwrap());
-                // Once, one after the other.
+                // In the first round they start one after the other, and later at once.
                 if id == 2 {
                     start.join().unwrap();
                 }
             }
         });
+
         first.text(&format!(
             "SELECT maniac_cluster_add({id}, '{}', 'learner')",
             twins[0].address
@@ -157,14 +173,15 @@ fn no_branch_is_made_of_what_a_silent_node_may_have_removed() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_retain(2)", STEADY);
     nodes[0].insert(0);
-    let old = nodes[0].text("SELECT maniac_head()");
+    let old_version = nodes[0].text("SELECT maniac_head()");
     for key in 1..5 {
         nodes[0].insert(key);
     }
     nodes[0].comes_to("SELECT lag_versions = 0 FROM maniac_cluster WHERE node = 3");
     nodes[2].session.kill().unwrap();
+
     nodes[0].refuses(
-        &format!("SELECT maniac_branch_create('old', 'main', {old})"),
+        &format!("SELECT maniac_branch_create('old', 'main', {old_version})"),
         "did not confirm that it has",
     );
     nodes[0].text("SELECT maniac_branch_create('recent', 'main', maniac_head() - 1)");
@@ -184,6 +201,7 @@ fn functions_are_as_fresh_as_reads() {
         "SELECT maniac_cluster_add(2, '{}', 'learner')",
         learner.address
     ));
+
     nodes[0].session.kill().unwrap();
     assert!(learner.session.run("SELECT maniac_head()").is_err());
 }
@@ -204,7 +222,9 @@ fn a_change_of_the_key_is_finished_first() {
         r#"maniac_cluster_create('{{"id": 1, "listen": "{}"}}')"#,
         node.address
     );
+
     node.text(&format!("SELECT maniac_rekey('{new}'), {start}"));
+
     assert_eq!(node.text("SELECT older_key_bytes FROM maniac_store"), "0");
 }
 
@@ -220,6 +240,7 @@ fn a_merge_or_import_reports_an_unknown_outcome() {
         let directory = tempfile::tempdir().unwrap();
         let mut nodes = cluster_of(2, directory.path(), tables, IMPATIENT);
         nodes[1].session.kill().unwrap();
+
         let error = nodes[0].session.run(call).unwrap_err().to_string();
         assert!(error.contains("maniac_committed("), "{call}: {error}");
     }

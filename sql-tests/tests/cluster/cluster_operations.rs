@@ -16,6 +16,7 @@ fn nodes_are_restarted_in_turn() {
         "SELECT maniac_cluster_transfer_leader(99)",
         "node 99 is not a voter",
     );
+
     for _ in 0..3 {
         let [node, next, writer] = &mut nodes[..] else {
             unreachable!()
@@ -44,6 +45,8 @@ fn a_dead_node_is_replaced() {
     let settings = r#", "election_timeout": "3 seconds""#;
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", settings);
     let mut keys = BTreeSet::new();
+
+    // Node 3 loses its disk, and cannot come back under its old id.
     nodes[2].session.kill().unwrap();
     std::fs::remove_dir_all(directory.path().join("3.maniac")).unwrap();
     let error = Node::new(&Tools::find(), directory.path(), 3)
@@ -53,6 +56,8 @@ fn a_dead_node_is_replaced() {
         error.contains("the cluster has a node 3 already"),
         "{error}"
     );
+
+    // Node 4 takes its place while another node writes.
     nodes[2] = Node::new(&Tools::find(), directory.path(), 4);
     let roles = "SELECT group_concat(node || ' ' || role, ', ') FROM maniac_cluster";
     let [first, writer, new] = &mut nodes[..] else {
@@ -81,6 +86,7 @@ fn a_dead_node_is_replaced() {
             .unwrap();
         first.refuses("SELECT maniac_cluster_remove(3)", "has no node 3");
     });
+
     // Another process on the new machine, since the first one serves.
     let mut server = std::mem::replace(
         &mut nodes[2],
@@ -89,6 +95,8 @@ fn a_dead_node_is_replaced() {
     nodes[2].comes_to(&format!(
         "SELECT ({roles}) = '1 leader, 2 follower, 4 follower'"
     ));
+
+    // The new node is a voter, so the cluster survives the loss of its leader.
     nodes[0].session.kill().unwrap();
     nodes[1].insert(keys.len());
     keys.insert(keys.len());
@@ -96,7 +104,7 @@ fn a_dead_node_is_replaced() {
     server.session.kill().unwrap();
 }
 
-/// Bytes that a node's process has written, to files and to sockets.
+/// Returns how many bytes a node's process has written to files and sockets.
 fn bytes_written(node: &Node) -> u64 {
     let counts =
         std::fs::read_to_string(format!("/proc/{}/io", node.session.process_id().unwrap()))
@@ -117,8 +125,10 @@ fn a_cluster_starts_from_a_store_without_copying_it() {
     node.text("INSERT INTO t SELECT value, randomblob(1000) FROM generate_series(1, 5000); SELECT maniac_checkpoint()");
     let before = bytes_written(&node);
     assert!(before > 5_000_000, "{before}");
+
     node.start(None);
     node.insert(0);
+
     let written = bytes_written(&node) - before;
     assert!(written < 2_000_000, "{written}");
 }
@@ -127,11 +137,11 @@ fn a_cluster_starts_from_a_store_without_copying_it() {
 fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    let before = "CREATE TABLE large AS SELECT randomblob(30000000); CREATE TABLE more(x); SELECT maniac_retain(0)";
+    let setup = "CREATE TABLE large AS SELECT randomblob(30000000); CREATE TABLE more(x); SELECT maniac_retain(0)";
     let mut nodes = cluster_of(
         3,
         directory,
-        before,
+        setup,
         &format!(r#"{STEADY}, "catch_up_size": "2 MB""#),
     );
     assert!(
@@ -140,9 +150,10 @@ fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
     );
     nodes[0].insert(0);
     nodes[0].comes_to("SELECT max(lag_versions) = 0 FROM maniac_cluster");
-    let had: u64 = nodes[0].text("SELECT maniac_head()").parse().unwrap();
+    let follower_version: u64 = nodes[0].text("SELECT maniac_head()").parse().unwrap();
     nodes[2].session.kill().unwrap();
-    // Some looks of the leader's at what may go.
+
+    // While the dead node lags by less than the limit, the leader keeps the log for it.
     for _ in 0..20 {
         nodes[0]
             .session
@@ -150,16 +161,20 @@ fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
             .unwrap();
         std::thread::sleep(PAUSE * 5);
     }
-    assert!(log_start(directory, &nodes[0]) <= had + 1);
+    assert!(log_start(directory, &nodes[0]) <= follower_version + 1);
+
+    // Beyond the limit, the leader removes that log.
     nodes[0]
         .session
         .run("INSERT INTO more VALUES (randomblob(3000000))")
         .unwrap();
-    while log_start(directory, &nodes[0]) <= had + 21 {
+    while log_start(directory, &nodes[0]) <= follower_version + 21 {
         nodes[0].session.run("SELECT maniac_gc()").unwrap();
         std::thread::sleep(PAUSE);
     }
     nodes[0].insert(1);
+
+    // The node then receives the data that it lacks, and not the whole store.
     let before = bytes_written(&nodes[0]);
     nodes[2].start(None);
     agree(&mut nodes, &BTreeSet::from([0, 1]));
@@ -171,9 +186,10 @@ fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
 #[test]
 fn no_branch_is_made_of_what_a_node_lacks() {
     let directory = tempfile::tempdir().unwrap();
-    let before = "INSERT INTO t VALUES (1, 'a'); SELECT maniac_tag('kept'); UPDATE t SET x = 'b'; UPDATE t SET x = 'c'";
-    let mut nodes = cluster_of(2, directory.path(), before, STEADY);
-    // Unless it is late with its answer.
+    let setup = "INSERT INTO t VALUES (1, 'a'); SELECT maniac_tag('kept'); UPDATE t SET x = 'b'; UPDATE t SET x = 'c'";
+    let mut nodes = cluster_of(2, directory.path(), setup, STEADY);
+
+    // Node 2 joined after version 4, so it lacks it. Ask again if its answer comes too late.
     let mut refusals = (0..30)
         .map(|_| nodes[0].refuses("SELECT maniac_branch_create('old', 'main', 4)", "node 2"));
     let refusal = refusals
@@ -183,6 +199,8 @@ fn no_branch_is_made_of_what_a_node_lacks() {
         refusal.contains("node 2 does not have version 4"),
         "{refusal}"
     );
+
+    // A tagged version and a recent one can be branched, and node 2 can read both.
     nodes[0].insert(2);
     let version = nodes[0].text("SELECT maniac_head()");
     nodes[0].insert(3);
@@ -207,6 +225,7 @@ fn no_branch_is_made_of_what_a_node_lacks() {
             rows.to_string()
         );
     }
+
     // A node that joins later has them too, though they are older than what it begins with.
     let mut late = Node::new(&Tools::find(), directory.path(), 3);
     late.start(Some(&nodes[0].address));
@@ -228,14 +247,17 @@ fn a_backup_of_a_node_is_a_store_of_its_own() {
         .run("SELECT maniac_backup('3.maniac')")
         .unwrap();
     let [mut backup, mut new] = [3, 4].map(|id| Node::new(&Tools::find(), directory.path(), id));
-    // It stays one where it can't become a node.
-    let own = std::mem::replace(&mut backup.address, nodes[0].address.clone());
+
+    // The backup remains a plain store if its start as a node fails.
+    let free_address = std::mem::replace(&mut backup.address, nodes[0].address.clone());
     assert!(backup.try_start(None, "").unwrap_err().contains("in use"));
-    backup.address = own;
+    backup.address = free_address;
     backup
         .session
         .run("INSERT INTO t VALUES (2, 'alone')")
         .unwrap();
+
+    // It cannot join the original cluster, but it can found another one.
     assert!(
         backup
             .try_start(Some(&nodes[0].address), "")
@@ -264,9 +286,11 @@ fn a_backup_in_the_place_of_a_node_is_another_cluster() {
         directory.path().join("1.maniac"),
     )
     .unwrap();
+
     nodes[0].start(None);
     let first = leader(&mut nodes[1..]) + 1;
     let add = format!("SELECT maniac_cluster_add(1, '{}')", nodes[0].address);
+
     nodes[first].refuses(&add, "belongs to another cluster");
     nodes[0].insert(1);
     nodes[1].insert(2);
@@ -282,11 +306,14 @@ fn a_node_that_was_removed_writes_no_more() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     nodes[2].text("BEGIN; INSERT INTO t VALUES (3, 'late')");
+
     nodes[0].text("SELECT maniac_cluster_remove(3)");
+
     nodes[2].refuses("COMMIT", "disk I/O error");
     nodes[2].refuses("BEGIN IMMEDIATE", "disk I/O error");
     let error = nodes[2].last_error();
     assert!(error.contains("nothing was committed"), "{error}");
+
     nodes[0].insert(1);
     agree(&mut nodes[..2], &BTreeSet::from([1]));
 }
@@ -297,11 +324,14 @@ fn a_node_moves_to_another_address() {
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     nodes[2].session.kill().unwrap();
     nodes[0].insert(1);
+
     let mut moved = Node::new(&Tools::find(), directory.path(), 3);
     moved.try_start(None, STEADY).unwrap();
+
     let add = format!("SELECT maniac_cluster_add(3, '{}')", moved.address);
     nodes[0].refuses(&add, "remove it and add it again");
     nodes[0].text(&format!("SELECT maniac_cluster_remove(3); {add}"));
+
     assert_eq!(
         nodes[0].text("SELECT address FROM maniac_cluster WHERE node = 3"),
         moved.address
@@ -328,22 +358,21 @@ fn nodes_of_an_encrypted_store_join_with_its_key() {
         .session
         .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (1, 'from before')")
         .unwrap();
+
     unite(&mut nodes, "");
     nodes[1].insert(2);
     agree(&mut nodes, &BTreeSet::from([1, 2]));
+
+    // The joined node's files contain no plain text.
     let grep = std::process::Command::new("grep")
         .args(["-rl", "from ", "safe2.maniac"])
         .current_dir(directory)
         .output()
         .unwrap();
-    assert_eq!(
-        (
-            grep.status.code(),
-            String::from_utf8_lossy(&grep.stdout).as_ref()
-        ),
-        (Some(1), "")
-    );
+    assert_eq!(grep.status.code(), Some(1));
+    assert_eq!(String::from_utf8_lossy(&grep.stdout), "");
 
+    // A node with another key, no key or a withdrawn key cannot join.
     let mut withdrawn = Node::new(&Tools::find(), directory, 5);
     withdrawn.text("SELECT maniac_key(readfile('1.key'))");
     withdrawn
@@ -376,12 +405,14 @@ fn a_wrong_clock_does_no_harm() {
         node.try_start(None, STEADY).unwrap();
         node.insert(node.id);
     }
+
     let now = nodes[0].text("SELECT datetime()");
     assert_eq!(
         nodes[1].text(&format!("SELECT julianday() - julianday('{now}') > 399")),
         "1"
     );
     agree(&mut nodes, &BTreeSet::from([2, 3]));
+
     // Times are the leader's. They step back once, after the leader whose clock is ahead.
     let newest = "SELECT CAST((julianday(max(time)) - julianday()) / 99 AS INT) FROM maniac_log";
     for (key, (id, hundreds_of_days)) in (6..).zip([(3, "0"), (2, "4"), (1, "4")]) {
@@ -399,6 +430,7 @@ fn a_wrong_clock_does_no_harm() {
         nodes[0].text(&format!("SELECT sum(goes_back) FROM ({steps})")),
         "1"
     );
+
     // They elect each other, too.
     for node in nodes.iter_mut() {
         node.session.kill().unwrap();

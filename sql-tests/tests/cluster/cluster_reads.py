@@ -25,6 +25,7 @@ COUNTER = "SELECT n FROM counter"
 
 
 def found(**options):
+    """Founds a cluster with a counter at zero, and returns it once it is healthy."""
     cluster = Cluster(**options)
     maniac("sql", store("a"), "--create", "CREATE TABLE counter(n); INSERT INTO counter VALUES (0)")
     return cluster.start().await_health()
@@ -40,11 +41,13 @@ def restarted_node():
     pooled = open_node("c")
     for n in range(1, 4):
         assert value(pooled, COUNTER) == n - 1
+
         cluster.stop("c")
         commit("a", f"UPDATE counter SET n = {n}")
         commit("a", f"CREATE TABLE IF NOT EXISTS t{n}(x)")
         query("a", f"SELECT maniac_branch_create('b{n}')")
         cluster.start("c")
+
         # The first use differs: a read, a statement on a new table, and the open of a new branch.
         first_uses = [
             (COUNTER, ""),
@@ -55,6 +58,7 @@ def restarted_node():
 
 
 def without_a_quorum():
+    """A node without a quorum serves only local reads, old versions and repairs."""
     cluster = found()
     [(version,)] = query("c", "SELECT maniac_head()")
     db = open_node("c")
@@ -63,14 +67,17 @@ def without_a_quorum():
     cluster.kill("b")
     await_problem("c", "has not caught up")
 
+    # Default reads and writes fail, and the mirror reports why.
     fails(lambda: db.execute(COUNTER), "disk I/O error")
-    assert "may be behind" in last_error(db) and "maniac_read = 'local'" in last_error(db)
+    assert "may be behind" in last_error(db)
+    assert "maniac_read = 'local'" in last_error(db)
     db.execute("PRAGMA busy_timeout = 300")
     fails(lambda: db.execute("UPDATE counter SET n = 1"), "locked")
     assert mirror("SELECT state, last_error LIKE '%may be behind%' FROM maniac_status()") == [
         "Error,true"
     ]
 
+    # Local reads and the operator's commands work, or say what to do instead.
     db.execute("PRAGMA maniac_read = 'local'")
     assert value(db, COUNTER) == 0
     assert query("c", COUNTER, f"&at={version}") == [(0,)]
@@ -79,7 +86,8 @@ def without_a_quorum():
     exported = subprocess.run(
         [MANIAC, "export", store("c"), "copy.db"], capture_output=True, text=True, check=True
     )
-    assert "may lack commits" in exported.stderr and value(connect("copy.db"), COUNTER) == 0
+    assert "may lack commits" in exported.stderr
+    assert value(connect("copy.db"), COUNTER) == 0
     assert "may be behind" in maniac("sql", store("c"), COUNTER, code=1)
     cluster.stop("c")
     assert "maniac cluster recover" in maniac("backup", store("c"), "backup.maniac", code=1)
@@ -95,8 +103,11 @@ def without_a_quorum():
 def reads_are_bounded():
     """Under restarts, wipes and pauses, no default read lacks a commit that is older than the bound."""
     seed = int(os.environ.get("MANIAC_SEED", 1))
-    cluster, dice = found(), random.Random(seed)
-    commits, reads, is_done = [], [], threading.Event()
+    cluster = found()
+    dice = random.Random(seed)
+    commits = []
+    reads = []
+    is_done = threading.Event()
 
     def write():
         while not is_done.wait(0.05):
@@ -109,7 +120,8 @@ def reads_are_bounded():
         while not is_done.wait(0.02):
             began = time.monotonic()
             try:
-                db = db or open_node(name)
+                if db is None:
+                    db = open_node(name)
                 reads.append((name, began, value(db, COUNTER)))
             except sqlite3.Error:
                 db = None
@@ -119,6 +131,8 @@ def reads_are_bounded():
     threads += [threading.Thread(target=read, args=[name], daemon=True) for name in NAMES]
     for thread in threads:
         thread.start()
+
+    # Apply each fault to a random node, for longer than the bound.
     for fault in dice.sample(["stop", "kill", "wipe", "pause"], 4):
         name = dice.choice(NAMES)
         healthy = NAMES.replace(name, "")
@@ -134,7 +148,8 @@ def reads_are_bounded():
         cluster.await_health()
     is_done.set()
 
-    assert len(commits) > 50 and {name for name, _, _ in reads} == set(NAMES)
+    assert len(commits) > 50
+    assert {name for name, _, _ in reads} == set(NAMES)
     for name, began, n in reads:
         required = max((n for at, n in commits if at < began - BOUND), default=0)
         assert n >= required, (
@@ -179,6 +194,7 @@ def linearizable_writers():
 
 
 def holder_on_another_node():
+    """A blocked writer learns which process on which node holds the write lock."""
     cluster = found(election_timeout="3 seconds")
     for holder, blocked in "bc", "ab", "ca":
         console, db = open_node(holder), open_node(blocked)
@@ -195,15 +211,19 @@ def holder_on_another_node():
             lambda blocked=blocked, expected=expected: expected in maniac("status", store(blocked))
         )
         assert "maniac_write_lock_held_seconds{" in cluster.get(holder, "/metrics")[1]
+
         console.execute("ROLLBACK")
         eventually(lambda blocked=blocked: query(blocked, "SELECT * FROM maniac_write_locks") == [])
 
 
 def members_by_name():
+    """The commands that change a cluster accept the names of its members."""
     cluster = found(election_timeout="3 seconds")
     follower = NAMES.replace(cluster.leader(), "")[0]
+
     maniac("cluster", "transfer-leader", store("a"), follower)
     assert cluster.leader() == follower
+
     assert "its members are: " in maniac("cluster", "remove", store("a"), "d", code=1)
     removed = NAMES.replace(follower, "")[0]
     maniac("cluster", "remove", store(follower), removed)
@@ -212,11 +232,14 @@ def members_by_name():
 
 
 def replaced_store():
+    """A connection to a store that has been replaced fails, and says to open it again."""
     cluster = found()
     pooled = open_node("c")
     assert value(pooled, COUNTER) == 0
+
     cluster.wipe("c")
     cluster.start("c").await_health()
+
     for level in "bounded", "local":
         pooled.execute(f"PRAGMA maniac_read = '{level}'")
         fails(lambda: pooled.execute(COUNTER), "unable to open")
@@ -229,6 +252,7 @@ def store_from_outside():
     cluster.wipe("c")
     app = connect(f"{store('c')}?vfs=maniac")
     app.executescript("CREATE TABLE counter(n); INSERT INTO counter VALUES (7)")
+
     cluster.start("c")
     await_problem("c", "data from outside")
     assert "maniac cluster recover" in problem("c")
@@ -238,6 +262,7 @@ def store_from_outside():
         fails(lambda: db.execute("INSERT INTO counter VALUES (8)"))
         assert "data from outside" in last_error(db)
 
+    # The store refuses writes whether or not its service runs.
     assert_refused(app)
     cluster.stop("c")
     assert_refused(app)
@@ -247,6 +272,7 @@ def store_from_outside():
     with contextlib.closing(open_node("c")) as db:
         assert_refused(db)
 
+    # Once the store is moved away, the node joins, and the stray data can be recovered.
     os.rename(store("c"), "outside.maniac")
     cluster.start("c").await_health()
     assert query("c", COUNTER) == [(0,)]
@@ -257,6 +283,7 @@ def store_from_outside():
 
 
 def advice_to_erase():
+    """The procedure that `erase` recommends removes a deleted row from every member's disk."""
     cluster = found()
     secret = "forget-me@example.com"
     commit("a", f"INSERT INTO counter VALUES ('{secret}')")
@@ -265,11 +292,14 @@ def advice_to_erase():
     commit("a", f"DELETE FROM counter WHERE n = '{secret}'")
 
     def holders():
+        """Returns the top-level directories in which a file contains the secret."""
         files = [path for path in pathlib.Path().rglob("*") if path.is_file()]
         return {path.parts[0] for path in files if secret.encode() in path.read_bytes()}
 
     assert holders() == set(NAMES)
     assert "Change the key, or erase history" in maniac("erase", store("a"), "--yes", code=1)
+
+    # Erase the history of a backup, and found the cluster again from it.
     maniac("sql", store("a"), "SELECT maniac_backup('next')")
     cluster.stop()
     maniac("sql", "next", "VACUUM")
@@ -278,7 +308,9 @@ def advice_to_erase():
         shutil.rmtree(store(name))
     os.rename("next", store("a"))
     cluster.start().await_health()
-    assert query("c", COUNTER) == [(0,)] and holders() == set()
+
+    assert query("c", COUNTER) == [(0,)]
+    assert holders() == set()
 
 
 run_case(globals())

@@ -25,23 +25,24 @@ from following import fails, maniac, run_case, value
 from polling import eventually
 from wide_network import Network
 
-CREATE, ROWS = (
-    "CREATE TABLE IF NOT EXISTS t(k INTEGER PRIMARY KEY, v)",
-    "SELECT k FROM t ORDER BY k",
-)
+CREATE = "CREATE TABLE IF NOT EXISTS t(k INTEGER PRIMARY KEY, v)"
+ROWS = "SELECT k FROM t ORDER BY k"
 OWN_ID = "SELECT node FROM maniac_cluster WHERE is_local"
 
 
 def write(name, key, data="NULL"):
+    """Commits a row with this key on the named member."""
     commit(name, f"INSERT OR IGNORE INTO t VALUES ({key}, {data})")
 
 
 def have(*keys, names=NAMES):
+    """Waits until each of the named members has exactly these keys."""
     for name in names:
         eventually(lambda: query(name, ROWS) == [(key,) for key in keys], retried=Exception)
 
 
 def seeded(data="NULL", **options):
+    """Returns a cluster that has not started yet, whose founder's store has one row."""
     cluster = Cluster(**options)
     maniac("sql", store("a"), "--create", f"{CREATE}; INSERT INTO t VALUES (1, {data})")
     return cluster
@@ -54,21 +55,31 @@ def example():
     assert cluster.get("c", "/healthz")[0] == 503
     early = open_node("c")
     fails(lambda: query("c", CREATE), "waits for its cluster")
+
     # A process that is killed while it takes the cluster's identity leaves no log.
-    (
-        await_problem("b", "waits"),
-        cluster.kill("b"),
-        os.remove(f"{store('b')}/HEAD"),
-        shutil.rmtree(f"{store('b')}/log"),
-    )
+    await_problem("b", "waits")
+    cluster.kill("b")
+    os.remove(f"{store('b')}/HEAD")
+    shutil.rmtree(f"{store('b')}/log")
+
+    # Once the founder runs, the cluster forms, and the early connection can read.
     cluster.start("ba").await_health()
-    commit("b", CREATE), write("a", 1), have(1)
+    commit("b", CREATE)
+    write("a", 1)
+    have(1)
     assert value(early, ROWS) == 1
-    old = query("a", OWN_ID)
-    cluster.wipe("a"), write("b", 2)
+
+    # The wiped founder returns as a new node.
+    old_id = query("a", OWN_ID)
+    cluster.wipe("a")
+    write("b", 2)
     cluster.start("a").await_health()
-    assert query("a", OWN_ID) != old
-    cluster.kill("b"), write("a", 3), have(1, 2, 3, names="ac")
+    assert query("a", OWN_ID) != old_id
+
+    # The new node votes, so commits continue without another member, and reach the lake.
+    cluster.kill("b")
+    write("a", 3)
+    have(1, 2, 3, names="ac")
     cluster.start("b").compare_lake(ROWS)
     cluster.stop(["lake", *NAMES])
 
@@ -79,23 +90,33 @@ def first_moment():
     for _ in range(3):
         cluster.start("c")
         db = eventually(lambda: open_node("c"), interval=0, retried=sqlite3.Error)
+
         db.execute("PRAGMA busy_timeout = 0")
         fails(lambda: db.execute(CREATE))
         db.execute("PRAGMA maniac_read = 'local'")
         fails(lambda: db.execute(CREATE))
-        assert problem("c") and value(db, "SELECT maniac_head()") == 0
-        db.close(), cluster.wipe("c")
+        assert problem("c")
+        assert value(db, "SELECT maniac_head()") == 0
+
+        db.close()
+        cluster.wipe("c")
 
 
 def lost_quorum():
     """Two wiped members neither found a second cluster nor outvote the survivor."""
     cluster = seeded().start().await_health()
-    write("c", 2), cluster.kill("c"), cluster.wipe("a"), cluster.wipe("b")
+    write("c", 2)
+    cluster.kill("c")
+    cluster.wipe("a")
+    cluster.wipe("b")
+
     cluster.start("ab")
     await_problem("a", "member c does not answer")
     cluster.start("c")
     eventually(lambda: "waits" not in problem("a"), interval=0.3)
     fails(lambda: query("a", CREATE), "is not in the cluster")
+
+    # The operator recovers the cluster from the survivor.
     cluster.stop()
     maniac("cluster", "recover", store("c"), "recovered")
     refound(cluster, "recovered")
@@ -103,6 +124,7 @@ def lost_quorum():
 
 
 def refound(cluster, seed):
+    """Wipes every member, and founds the cluster again from the store `seed`."""
     for name in NAMES:
         cluster.wipe(name)
     os.rename(seed, store("a"))
@@ -114,16 +136,22 @@ def bucket():
     os.mkdir("bucket")
     cluster = seeded(settings=f'remote = "file://{os.getcwd()}/bucket"').start().await_health()
     write("b", 2)
+
+    # The application waits for the upload, but has no thread that uploads.
     application = open_node("b")
     eventually(lambda: value(application, "SELECT maniac_wait_remote()"), retried=Exception)
     assert "upload" not in "".join(
         path.read_text() for path in pathlib.Path("/proc/self/task").glob("*/comm")
     )
     application.close()
+
+    # With every disk lost, the founder refuses to start over the backup.
     for name in NAMES:
         cluster.wipe(name)
     cluster.start()
     await_problem("a", "is not empty")
+
+    # The operator founds the cluster from the restored store instead.
     maniac("restore", f"file://{os.getcwd()}/bucket", "restored.maniac")
     cluster.settings = ""
     refound(cluster, "restored.maniac")
@@ -131,62 +159,82 @@ def bucket():
 
 
 def rolling_restart():
+    """A stopping leader transfers its leadership, and no application takes over its node."""
     os.environ["MANIAC_LOG"] = "maniac_raft=info"
     cluster = seeded().start().await_health()
     leader = cluster.leader()
     application = open_node(leader)
-    write(leader, 2), cluster.stop(leader)
+
+    write(leader, 2)
+    cluster.stop(leader)
+
     assert "transferring leadership" in cluster.log(leader)
     application.execute("PRAGMA busy_timeout = 0")
     fails(lambda: application.execute("DELETE FROM t"), "locked")
     assert "does not run" in problem(leader)
+
     cluster.start(leader).await_health()
-    write(leader, 3), have(1, 2, 3)
+    write(leader, 3)
+    have(1, 2, 3)
+
     # A follower removes another one, which does not ask to return.
     asked, removed = NAMES.replace(cluster.leader(), "")
     maniac("cluster", "remove", store(asked), query(removed, OWN_ID)[0][0])
-    cluster.stop(removed), cluster.start(removed)
+    cluster.stop(removed)
+    cluster.start(removed)
     fails(lambda: query(removed, "DELETE FROM t"))
-    assert problem(removed) and query(cluster.leader(), "SELECT count(*) FROM maniac_cluster") == [
-        (2,)
-    ]
+    assert problem(removed)
+    assert query(cluster.leader(), "SELECT count(*) FROM maniac_cluster") == [(2,)]
 
 
 def moved_directory():
     """The node stops with an entry whose outcome it does not know."""
     cluster = seeded().start().await_health()
-    db = open_node(leader := cluster.leader())
+    leader = cluster.leader()
+    db = open_node(leader)
     db.executescript("INSERT INTO t VALUES (2, 0); BEGIN IMMEDIATE; UPDATE t SET v = 1")
     for name in NAMES.replace(leader, ""):
         cluster.processes[name].kill()
     fails(lambda: db.execute("COMMIT"))
-    db.close(), cluster.stop(leader)
+    db.close()
+    cluster.stop(leader)
+
     subprocess.run(f"mv {store(leader)} old && cp -a old {store(leader)}", shell=True, check=True)
+
     maniac("cluster", "recover", store(leader), "recovered")
     cluster.start().await_health()
     have(1, 2)
 
 
 def corrupt_leader():
+    """A leader with a corrupt pack resigns, and a joining node gets an intact copy."""
     mark = os.urandom(16)
-    cluster = (
-        seeded(f"x'{(os.urandom(9000) + mark + os.urandom(9000)).hex()}'").start().await_health()
-    )
+    blob = os.urandom(9000) + mark + os.urandom(9000)
+    cluster = seeded(f"x'{blob.hex()}'").start().await_health()
     corrupt = cluster.leader()
     wiped = NAMES.replace(corrupt, "")[0]
+
+    # Flip a bit in the leader's pack, and make another member ask for a copy.
     for path in pathlib.Path(store(corrupt)).glob("chunks/*.pack"):
-        if (offset := path.read_bytes().find(mark)) >= 0:
+        offset = path.read_bytes().find(mark)
+        if offset >= 0:
             with path.open("r+b") as pack:
                 os.pwrite(pack.fileno(), bytes([mark[0] ^ 1]), offset)
-    cluster.wipe(wiped), cluster.start(wiped)
+    cluster.wipe(wiped)
+    cluster.start(wiped)
+
     await_problem(corrupt, "copy is corrupt")
     assert cluster.get(corrupt, "/healthz")[0] == 503
     assert re.search(
         r"^maniac_cluster_is_healthy\S* 0", cluster.get(corrupt, "/metrics")[1], re.MULTILINE
     )
     eventually(lambda: not problem(wiped), interval=0.3)
-    assert cluster.leader() != corrupt and mark in query(wiped, "SELECT v FROM t")[0][0]
-    cluster.wipe(corrupt), cluster.start(corrupt).await_health()
+    assert cluster.leader() != corrupt
+    assert mark in query(wiped, "SELECT v FROM t")[0][0]
+
+    # Wiping the corrupt member repairs it.
+    cluster.wipe(corrupt)
+    cluster.start(corrupt).await_health()
     maniac("fsck", store(corrupt))
 
 
@@ -199,7 +247,12 @@ def renewed_certificates():
         re.MULTILINE,
     )
     assert round(float(seconds[1]) / 86400) == 90
-    shutil.rmtree("tls"), os.remove("ca.key"), cluster.renew()
+
+    shutil.rmtree("tls")
+    os.remove("ca.key")
+    cluster.renew()
+
+    # Each running member presents a certificate of the new authority.
     context = ssl.create_default_context(cafile="tls/ca.pem")
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     for address in cluster.addresses.values():
@@ -209,23 +262,34 @@ def renewed_certificates():
             ),
             retried=OSError,
         )
-    cluster.kill(leader := cluster.leader())
+
+    # A restarted member, which knows only the new authority, is accepted.
+    leader = cluster.leader()
+    cluster.kill(leader)
     cluster.start(leader).await_health()
-    write(leader, 2), have(1, 2)
+    write(leader, 2)
+    have(1, 2)
 
 
 def mistakes():
     """Neither a certificate for another host nor a misspelled setting stops a running node."""
     os.environ["MANIAC_LOG"] = "error"
-    cluster, config = seeded().start().await_health(), pathlib.Path("a.toml")
+    cluster = seeded().start().await_health()
+    config = pathlib.Path("a.toml")
+
     subprocess.run(
         [EXAMPLE / "certificates.sh", "DNS:other.example"], check=True, capture_output=True
     )
     eventually(lambda: "cannot reload the TLS files" in cluster.log("a"))
+
     config.write_text(config.read_text().replace("seed =", "sed ="))
     cluster.processes["a"].send_signal(signal.SIGHUP)
     eventually(lambda: "the previous configuration stays in effect" in cluster.log("a"))
-    cluster.kill("c"), write("a", 2), write("b", 3)
+
+    # The node still commits, and reports its peers.
+    cluster.kill("c")
+    write("a", 2)
+    write("b", 3)
     eventually(
         lambda: f"cannot be reached at {cluster.addresses['c']}" in maniac("status", store("a")),
         retried=AssertionError,
@@ -233,44 +297,57 @@ def mistakes():
 
 
 def new_key_and_erased_history():
-    """The procedure of docs/guides/cluster.md."""
-    old, new = os.urandom(32).hex(), os.urandom(32).hex()
-    os.environ["MANIAC_KEY"] = old
+    """The procedure of docs/guides/cluster.md changes the key and erases the history."""
+    old_key = os.urandom(32).hex()
+    new_key = os.urandom(32).hex()
+    os.environ["MANIAC_KEY"] = old_key
     cluster = seeded().start().await_health()
     write("b", 2, "'secret'")
     [(version,)] = query("b", "SELECT maniac_head()")
     commit("b", "DELETE FROM t WHERE k = 2")
+
+    # Erase and rekey a backup, and found the cluster again from it.
     maniac("sql", store("a"), "SELECT maniac_backup('next.maniac')")
     cluster.stop()
     assert "secret" in maniac("sql", "next.maniac", "--at", version, "SELECT v FROM t")
     maniac("sql", "next.maniac", "VACUUM")
     maniac("erase", "next.maniac", "--yes")
-    maniac("sql", "next.maniac", stdin=f"SELECT maniac_rekey('{new}') AS id")
-    os.environ["MANIAC_KEY"] = new
+    maniac("sql", "next.maniac", stdin=f"SELECT maniac_rekey('{new_key}') AS id")
+    os.environ["MANIAC_KEY"] = new_key
     refound(cluster, "next.maniac")
-    write("c", 3), have(1, 3)
+
+    # The cluster commits, but neither the old version nor the old key can be used.
+    write("c", 3)
+    have(1, 3)
     for name in NAMES:
         maniac("sql", store(name), "--at", version, "SELECT v FROM t", code=4)
-    os.environ["MANIAC_KEY"] = old
+    os.environ["MANIAC_KEY"] = old_key
     assert all("key" in problem(name) for name in NAMES)
 
 
 def slow_links():
     """At 200 ms and 4 Mbit/s: a checkpoint, a failover, a large commit and a backlog."""
     network = Network()
-    network.round_trip.value, network.rate.value = 0.2, 4e6
+    network.round_trip.value = 0.2
+    network.rate.value = 4e6
     cluster = seeded("randomblob(4e6)", network=network).start().await_health()
-    cluster.kill(lagging := cluster.leader())
+
+    # The leader dies, and both survivors make a large commit.
+    lagging = cluster.leader()
+    cluster.kill(lagging)
     leader = cluster.leader()
     follower = NAMES.replace(leader, "").replace(lagging, "")
     for key, name in (2, leader), (3, follower):
         query(name, f"INSERT INTO t VALUES ({key}, randomblob(5e6))")
+
+    # It catches up while commits continue, and causes no election.
     cluster.start(lagging)
     await_problem(lagging, "has not caught up")
-    last = 3
+    last_key = 3
     while problem(lagging):
-        query(leader, f"INSERT INTO t VALUES ({(last := last + 1)}, 0)")
-    have(*range(1, last + 1))
+        last_key += 1
+        query(leader, f"INSERT INTO t VALUES ({last_key}, 0)")
+    have(*range(1, last_key + 1))
     assert cluster.leader() == leader
 
 

@@ -18,13 +18,12 @@ settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], DATABASES={"defau
 
 
 def order(request, key):
+    """Counts the orders with this key for a GET, and otherwise places one."""
     with connection.cursor() as cursor:
         if request.method == "GET":
-            return HttpResponse(
-                str(
-                    cursor.execute("SELECT count(*) FROM orders WHERE id = %s", [key]).fetchone()[0]
-                )
-            )
+            counts = cursor.execute("SELECT count(*) FROM orders WHERE id = %s", [key])
+            return HttpResponse(str(counts.fetchone()[0]))
+
         with transaction.atomic():
             [sold] = cursor.execute("SELECT sold FROM stock").fetchone()
             cursor.execute("INSERT INTO orders VALUES (%s, %s)", [key, sold])

@@ -28,16 +28,16 @@ class Shop:
     """Two workers on each member, and customers who look for each order on another member."""
 
     def __init__(self, network):
-        self.network, self.servers, self.keys, self.closed = (
-            network,
-            {},
-            itertools.count(),
-            threading.Event(),
-        )
-        self.acknowledged, self.reads = set(), collections.Counter()
+        self.network = network
+        self.servers = {}
+        self.keys = itertools.count()
+        self.closed = threading.Event()
+        self.acknowledged = set()
+        self.reads = collections.Counter()
+
         shutil.copytree(ROOT / "clients/python/sqlite_maniac", "sqlite_maniac")
         os.symlink(DIST, "sqlite_maniac/lib")
-        atexit.register(lambda: [self.kill(name) for name in list(self.servers)])
+        atexit.register(self.kill_all)
 
     def start(self, name):
         command = [
@@ -62,7 +62,12 @@ class Shop:
         os.killpg(self.servers[name].pid, signal.SIGKILL)
         self.servers.pop(name).wait()
 
+    def kill_all(self):
+        for name in list(self.servers):
+            self.kill(name)
+
     def request(self, name, method, key):
+        """Returns the body of a member's response, or None if the request fails."""
         with contextlib.suppress(OSError, http.client.HTTPException):
             request = urllib.request.Request(
                 f"http://{self.network.host(name)}:8000/{key}", method=method
@@ -74,10 +79,16 @@ class Shop:
             )
 
     def place(self, name):
-        if self.request(name, "PUT", key := next(self.keys)) == b"placed":
-            self.acknowledged.add(key)
-            self.reads[self.request(random.choice(NAMES.replace(name, "")), "GET", key)] += 1
-            return True
+        """Places an order, looks for it on another member, and returns whether it was placed."""
+        key = next(self.keys)
+        if self.request(name, "PUT", key) != b"placed":
+            return False
+
+        self.acknowledged.add(key)
+        other_member = random.choice(NAMES.replace(name, ""))
+        response = self.request(other_member, "GET", key)
+        self.reads[response] += 1
+        return True
 
     def customer(self, name):
         while not self.closed.wait(0.5):
@@ -85,13 +96,13 @@ class Shop:
 
 
 def soak():
-    rng, network, faults = (
-        random.Random(os.environ.get("MANIAC_SEED", "1")),
-        Network(),
-        collections.Counter(),
-    )
+    """Under random faults, every acknowledged order is on every member and in the lake."""
+    rng = random.Random(os.environ.get("MANIAC_SEED", "1"))
+    network = Network()
+    faults = collections.Counter()
     network.round_trip.value = 0.08
-    cluster, shop = Cluster(network).start(["lake", *NAMES]).await_health(), Shop(network)
+    cluster = Cluster(network).start(["lake", *NAMES]).await_health()
+    shop = Shop(network)
     commit("a", "CREATE TABLE IF NOT EXISTS orders(id INTEGER PRIMARY KEY, serial INTEGER)")
     commit("a", "CREATE TABLE IF NOT EXISTS stock AS SELECT CAST(0 AS INTEGER) AS sold")
     for name in NAMES:
@@ -103,13 +114,19 @@ def soak():
         customer.start()
 
     def restart(name):
-        cluster.stop(name), cluster.start(name)
+        cluster.stop(name)
+        cluster.start(name)
 
     def kill(name):
-        cluster.kill(name), time.sleep(rng.uniform(0, 8)), cluster.start(name)
+        cluster.kill(name)
+        time.sleep(rng.uniform(0, 8))
+        cluster.start(name)
 
     def wipe(name):
-        shop.kill(name), cluster.wipe(name), shop.start(name), cluster.start(name)
+        shop.kill(name)
+        cluster.wipe(name)
+        shop.start(name)
+        cluster.start(name)
 
     def partition(name):
         network.isolated.value = MEMBERS[name]
@@ -119,12 +136,14 @@ def soak():
     def renew(_):
         cluster.renew()
 
+    # After each fault, the cluster heals by itself, and every member takes orders.
     deadline = time.monotonic() + 60 * float(os.environ.get("MANIAC_MINUTES", 60))
     while time.monotonic() < deadline:
         for fault in rng.sample([restart, kill, wipe, partition, renew], 5):
             victim = rng.choice([cluster.leader(), *NAMES])
             print(f"{fault.__name__} {victim} after {len(shop.acknowledged)} orders", flush=True)
-            fault(victim), cluster.await_health()
+            fault(victim)
+            cluster.await_health()
             faults[fault.__name__] += 1
             for name in NAMES:
                 eventually(lambda: shop.place(name), interval=0.5)
@@ -132,11 +151,15 @@ def soak():
     shop.closed.set()
     for customer in customers:
         customer.join()
+
+    # The members agree, no order is lost, and no customer has missed an order.
     everything = "SELECT id, serial, sold FROM orders, stock ORDER BY serial"
     rows, *others = [query(name, everything, "&maniac_read=linearizable") for name in NAMES]
-    assert others == [rows, rows] and shop.acknowledged <= {row[0] for row in rows}
+    assert others == [rows, rows]
+    assert shop.acknowledged <= {row[0] for row in rows}
     assert [row[1:] for row in rows] == [(serial, len(rows)) for serial in range(len(rows))]
-    assert shop.reads[b"1"] and not shop.reads[b"0"], shop.reads
+    assert shop.reads[b"1"], shop.reads
+    assert not shop.reads[b"0"], shop.reads
     cluster.compare_lake(everything)
     for name in NAMES:
         maniac("fsck", store(name))

@@ -16,6 +16,7 @@ fn a_read_after_a_commit_sees_it() {
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     nodes[2].text("PRAGMA maniac_read = linearizable");
     let mut keys = BTreeSet::new();
+
     for (level, n) in [("NORMAL", 0), ("NORMAL", 1), ("OFF", 0), ("OFF", 1)] {
         let [host, far] = nodes.get_disjoint_mut([n, 2]).unwrap();
         let mut guest = Node::new(&tools, directory.path(), host.id);
@@ -32,10 +33,13 @@ fn a_read_after_a_commit_sees_it() {
             let key = keys.len();
             let count = (keys.len() + 2).to_string();
             keys.extend([key, key + 1]);
+
             writer.text(&format!(
                 "PRAGMA busy_timeout = 60000; PRAGMA synchronous = {level}; \
                  INSERT INTO t VALUES ({key}, 0); INSERT INTO t VALUES ({key} + 1, 0)"
             ));
+
+            // Read by the writer, its neighbour, another node, DuckDB, or a new branch.
             let seen = match round / 2 % 5 {
                 0 => writer.text("SELECT count(*) FROM t"),
                 1 => reader.text("SELECT count(*) FROM t"),
@@ -70,23 +74,29 @@ fn only_off_commits_without_a_quorum_and_only_briefly() {
     for node in nodes[1..].iter() {
         node.signal("STOP");
     }
+
+    // Without a quorum, a NORMAL commit fails.
     side.refuses(
         "PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0)",
         "I/O error",
     );
+
+    // OFF commits return until too many of them are unconfirmed.
     nodes[0].text("PRAGMA synchronous = OFF");
-    let refused = (1..100).find(|key| {
+    let first_refused_key = (1..100).find(|key| {
         nodes[0]
             .session
             .run(&format!("INSERT INTO t VALUES ({key}, 0)"))
             .is_err()
     });
-    assert_eq!(refused, Some(64));
+    assert_eq!(first_refused_key, Some(64));
     assert!(
         nodes[0].last_error().contains("may be committed"),
         "{}",
         nodes[0].last_error()
     );
+
+    // They are committed once the quorum is back.
     for node in nodes[1..].iter() {
         node.signal("CONT");
     }
@@ -107,6 +117,8 @@ fn what_is_lost_with_the_leader_leaves_no_trace() {
     for node in nodes.iter_mut() {
         node.comes_to("SELECT count(*) FROM t WHERE x = 'older'");
     }
+
+    // The writer sees a commit that only the leader has.
     for node in nodes[1..].iter_mut() {
         node.session.kill().unwrap();
     }
@@ -114,6 +126,8 @@ fn what_is_lost_with_the_leader_leaves_no_trace() {
         writer.text("UPDATE t SET x = 'ghost' WHERE k = 1; SELECT group_concat(x) FROM t"),
         "ghost,old"
     );
+
+    // The others elect a leader, which replaces that commit.
     nodes[0].signal("STOP");
     for node in nodes[1..].iter_mut() {
         node.start(None);
@@ -121,6 +135,7 @@ fn what_is_lost_with_the_leader_leaves_no_trace() {
     nodes[1].text("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'new' WHERE k = 2");
     nodes[0].signal("CONT");
     nodes[0].comes_to("SELECT count(*) FROM t WHERE x = 'new'");
+
     assert_eq!(
         writer.text("INSERT INTO t VALUES (3, 'last'); SELECT group_concat(x) FROM t"),
         "older,new,last"
@@ -136,6 +151,7 @@ fn a_change_of_the_schema_waits_for_its_majority() {
     for node in nodes[1..].iter_mut() {
         node.session.kill().unwrap();
     }
+
     nodes[0].refuses("PRAGMA synchronous = OFF; CREATE TABLE u(x)", "I/O error");
 }
 
@@ -146,6 +162,7 @@ fn nothing_is_lost_when_the_lead_is_handed_over_or_the_leader_leaves() {
     let mut writer = Node::new(&Tools::find(), directory.path(), 2);
     let mut keys = BTreeSet::new();
     writer.text("PRAGMA busy_timeout = 60000; PRAGMA synchronous = NORMAL");
+
     under_load(&mut writer, &mut keys, || {
         for change in ["transfer_leader(2)", "transfer_leader(3)", "remove(3)"] {
             let mut pause = pauses("a change");
@@ -160,5 +177,6 @@ fn nothing_is_lost_when_the_lead_is_handed_over_or_the_leader_leaves() {
             nodes[1].comes_to(&format!("SELECT count(*) > {count} + 50 FROM t"));
         }
     });
+
     agree(&mut nodes[..2], &keys);
 }

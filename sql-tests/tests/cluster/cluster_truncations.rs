@@ -7,15 +7,14 @@ use std::time::Duration;
 use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, unite};
 use maniac_sql_tests::{Expect, Tools};
 
-/// Gives another process the time to come to where it waits. Nothing is asserted that depends on
-/// it.
+/// Gives another process time to reach the point where it waits. No assertion depends on that.
 fn let_it_wait() {
     std::thread::sleep(Duration::from_millis(300));
 }
 
-/// Three nodes, of which the first is stopped with a change that only it has, and a process beside
-/// that one, which has been next in line to write and has tried to `read` it. The two others have a
-/// leader of their own.
+/// Returns three nodes and another process on the first one's machine. The first node is frozen
+/// with a `change` that only it has. The other process was next in line to write, and has tried to
+/// `read` that change. The other two nodes have restarted, and elect their own leader.
 fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node) {
     let mut nodes = cluster_of(
         3,
@@ -28,6 +27,7 @@ fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node)
     for node in nodes.iter_mut() {
         node.comes_to("SELECT count(*) FROM t WHERE x = 'older'");
     }
+
     writer.text(&format!("BEGIN IMMEDIATE; {change}"));
     next.session
         .send(&format!("BEGIN IMMEDIATE; {read}"))
@@ -37,8 +37,10 @@ fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node)
         node.session.kill().unwrap();
     }
     writer.session.send("COMMIT").unwrap();
-    // It may have been refused its turn.
-    drop((next.session.receive(), next.session.run("ROLLBACK")));
+    // Ignore both results, since the process may have been refused the write lock.
+    let _ = next.session.receive();
+    let _ = next.session.run("ROLLBACK");
+
     nodes[0].signal("STOP");
     writer.session.kill().unwrap();
     for node in nodes[1..].iter_mut() {
@@ -56,9 +58,11 @@ fn a_lost_schema_is_not_taken_for_the_next_one() {
         "CREATE TABLE ghost(x)",
         "SELECT count(*) FROM ghost",
     );
+
     nodes[1].text("BEGIN IMMEDIATE; CREATE TABLE orders(x); INSERT INTO orders VALUES (1); COMMIT");
     nodes[0].signal("CONT");
     nodes[0].comes_to("SELECT count(*) FROM sqlite_schema WHERE name = 'orders'");
+
     let error = next
         .session
         .run("DELETE FROM ghost")
@@ -75,12 +79,14 @@ fn truncated_pages_are_not_served_from_the_cache() {
         "UPDATE t SET x = 'ghost' WHERE k = 1",
         "SELECT * FROM t",
     );
+
     nodes[1].text("UPDATE t SET x = 'new' WHERE k = 2");
     next.session
         .send("PRAGMA maniac_read = linearizable; SELECT group_concat(x) FROM t")
         .unwrap();
     let_it_wait();
     nodes[0].signal("CONT");
+
     assert_eq!(
         next.session.receive().unwrap().pop().unwrap()[0].to_string(),
         "old,new,older"
@@ -107,17 +113,24 @@ fn of_two_first_commits_with_different_page_sizes_one_counts() {
             "PRAGMA page_size = {size}; BEGIN IMMEDIATE; CREATE TABLE t(x)"
         ));
     }
+
     nodes[0].signal("STOP");
     for writer in writers.iter_mut() {
         writer.session.send("COMMIT").unwrap();
     }
     let_it_wait();
     nodes[0].signal("CONT");
-    let refused = writers
-        .iter_mut()
-        .filter_map(|writer| writer.session.receive().err().map(|_| writer.last_error()));
+
+    let mut refusals = Vec::new();
+    for writer in &mut writers {
+        if writer.session.receive().is_err() {
+            refusals.push(writer.last_error());
+        }
+    }
+    assert_eq!(refusals.len(), 1, "{refusals:?}");
     assert!(
-        matches!(&refused.collect::<Vec<_>>()[..], [why] if why.contains("pages of this store have"))
+        refusals[0].contains("pages of this store have"),
+        "{refusals:?}"
     );
     for node in nodes.iter_mut() {
         assert_eq!(node.text("SELECT count(*) FROM maniac_fsck"), "0");
@@ -129,11 +142,13 @@ fn branches_that_no_checkpoint_could_bring_to_others_start_no_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.text("SELECT maniac_branch_create('side')");
+
     assert!(
         node.try_start(None, "")
             .unwrap_err()
             .contains("but no table: create a table before you create the cluster")
     );
+
     node.text("CREATE TABLE t(x)");
     node.start(None);
 }
@@ -145,8 +160,10 @@ fn a_transaction_that_has_lost_its_lease_is_in_no_other_store() {
     let mut both = Node::new(&Tools::find(), directory.path(), 9);
     both.text("CREATE TABLE own(x); ATTACH 'file:3.maniac?vfs=maniac' AS cluster; PRAGMA busy_timeout = 60000");
     both.text("BEGIN IMMEDIATE; INSERT INTO own VALUES (1); INSERT INTO t VALUES (1, 'late')");
+
     nodes[0].text("SELECT maniac_cluster_transfer_leader(2)");
     nodes[1].insert(2);
+
     both.refuses("COMMIT", "locked");
     assert_eq!(
         Node::new(&Tools::find(), directory.path(), 9).text("SELECT count(*) FROM own"),

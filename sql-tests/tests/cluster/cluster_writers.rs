@@ -32,22 +32,23 @@ fn writers_of_all_nodes_take_turns() {
     nodes.extend([1, 2].map(|id| Node::new(&Tools::find(), directory.path(), id)));
     let term = "SELECT max(term) FROM maniac_cluster";
     let before = nodes[0].text(term);
+
     let refused = all(&mut nodes, |node| {
         node.session.run("PRAGMA busy_timeout = 60000").unwrap();
         let forms = [
             "UPDATE t SET x = x + 1",
             "BEGIN IMMEDIATE; UPDATE t SET x = x + 1; COMMIT",
         ];
-        (0..60)
-            .filter_map(|n| {
-                node.session
-                    .run(forms[n % 2])
-                    .err()
-                    .map(|_| node.last_error())
-            })
-            .collect::<Vec<_>>()
+        let mut errors = Vec::new();
+        for n in 0..60 {
+            if node.session.run(forms[n % 2]).is_err() {
+                errors.push(node.last_error());
+            }
+        }
+        errors
     });
     let refused = refused.concat();
+
     nodes[2].session.run(LINEARIZABLE).unwrap();
     assert_eq!(
         nodes[2].text("SELECT x FROM t"),
@@ -69,6 +70,8 @@ fn a_write_lease_ends_with_its_transaction_or_process() {
         "SELECT maniac_branch_create('dev')",
         STEADY,
     );
+
+    // A lease blocks the writers of its branch on other nodes, but not those of another branch.
     nodes[1].session.run("BEGIN IMMEDIATE").unwrap();
     nodes[0].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
     nodes[2].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
@@ -76,11 +79,15 @@ fn a_write_lease_ends_with_its_transaction_or_process() {
         .session
         .run("ATTACH 'file:3.maniac?branch=dev' AS dev; INSERT INTO dev.t VALUES (1, 'free'); DETACH dev")
         .unwrap();
+
+    // A rollback ends it.
     nodes[1].session.run("ROLLBACK").unwrap();
     nodes[2]
         .session
         .run("PRAGMA busy_timeout = 60000; BEGIN IMMEDIATE")
         .unwrap();
+
+    // So does the death of its process.
     nodes[2].session.kill().unwrap();
     nodes[0]
         .session
@@ -93,21 +100,24 @@ fn a_write_lease_ends_with_its_transaction_or_process() {
 fn branches_are_made_on_all_nodes_at_once() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+
     for round in 0..10 {
         let won = all(&mut nodes, |node| {
-            let own = format!("b{round}-{}", node.id);
+            let branch = format!("b{round}-{}", node.id);
             node.session
-                .run(&format!("SELECT maniac_branch_create('{own}')"))
+                .run(&format!("SELECT maniac_branch_create('{branch}')"))
                 .unwrap();
             let renamed = node.session.run(&format!(
-                "SELECT maniac_branch_rename('{own}', 'won{round}')"
+                "SELECT maniac_branch_rename('{branch}', 'won{round}')"
             ));
-            renamed
-                .inspect_err(|error| assert!(error.to_string().contains("already"), "{error}"))
-                .is_ok()
+            if let Err(error) = &renamed {
+                assert!(error.to_string().contains("already"), "{error}");
+            }
+            renamed.is_ok()
         });
         assert_eq!(won.iter().filter(|won| **won).count(), 1, "round {round}");
     }
+
     for node in &mut nodes {
         node.comes_to(
             "SELECT count(*) = 31 AND count(DISTINCT name) = 31 AND sum(name LIKE 'won%') = 10 FROM maniac_branches",
@@ -139,6 +149,7 @@ fn the_outcome_of_a_commit_can_be_queried() {
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", short);
     let mut keys = (1..).step_by(3);
     for survives in [true, false] {
+        // Leave a commit in doubt on a leader whose followers are dead.
         let (call, key) = loop {
             let key = keys.next().unwrap();
             let first = leader(&mut nodes);
@@ -147,14 +158,17 @@ fn the_outcome_of_a_commit_can_be_queried() {
             for node in nodes[1..].iter_mut() {
                 node.session.kill().unwrap();
             }
-            match commit_alone(&mut nodes[0], key + 1) {
-                Some(call) => break (call, key + 1),
-                None => nodes[1..].iter_mut().for_each(|node| node.start(None)),
+            if let Some(call) = commit_alone(&mut nodes[0], key + 1) {
+                break (call, key + 1);
+            }
+            for node in &mut nodes[1..] {
+                node.start(None);
             }
         };
         nodes[0].comes_to(
             "SELECT written_version > committed_version AND durable_version = written_version FROM maniac_durability",
         );
+
         // With one other node it has the longer log. Without it, the other two continue.
         if !survives {
             nodes[0].session.kill().unwrap();
@@ -162,7 +176,10 @@ fn the_outcome_of_a_commit_can_be_queried() {
         }
         nodes[1].start(None);
         nodes[1].insert(key + 1);
-        nodes[if survives { 2 } else { 0 }].start(None);
+        let last_to_start = if survives { 2 } else { 0 };
+        nodes[last_to_start].start(None);
+
+        // Every node reports the outcome that its rows show.
         for node in &mut nodes {
             node.comes_to(&format!("SELECT ({call} IS NOT NULL) = {survives}"));
             assert_eq!(
@@ -174,6 +191,7 @@ fn the_outcome_of_a_commit_can_be_queried() {
             node.comes_to("SELECT written_version = committed_version FROM maniac_durability");
         }
     }
+
     nodes[0].refuses("SELECT maniac_committed('7')", "is not a commit id");
 }
 
@@ -188,20 +206,21 @@ fn commits_are_acknowledged_during_garbage_collection() {
         r#", "timeout": "60 seconds""#,
     );
     let mut guest = Node::new(&Tools::find(), directory.path(), 1);
-    let ends = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !ends.load(Ordering::Acquire) {
+            while !is_done.load(Ordering::Acquire) {
                 nodes[0].text("SELECT maniac_gc()");
             }
         });
-        let _ends = SetOnDrop(&ends);
+        let _stop_collector = SetOnDrop(&is_done);
         guest.text("PRAGMA busy_timeout = 60000");
         for key in 0..500 {
-            let done = guest
+            let inserted = guest
                 .session
                 .run(&format!("INSERT INTO t VALUES ({key}, 0)"));
-            assert!(done.is_ok(), "{key}: {}", guest.last_error());
+            assert!(inserted.is_ok(), "{key}: {}", guest.last_error());
         }
     });
 }
@@ -213,6 +232,7 @@ fn a_node_reports_its_address_and_checkpoint() {
     let [first, second] = &mut nodes;
     let by_name = first.address.replace("127.0.0.1", "localhost");
     first.text("CREATE TABLE t(k INTEGER PRIMARY KEY, x); SELECT maniac_branch_create('dev')");
+
     first
         .try_start(None, &format!(r#"{STEADY}, "advertise": "{by_name}""#))
         .unwrap();
@@ -223,15 +243,18 @@ fn a_node_reports_its_address_and_checkpoint() {
         second.address
     ));
     second.insert(1);
+
     assert_eq!(
         second.text("SELECT address FROM maniac_cluster WHERE node = 1"),
         by_name
     );
+
     let at_rest = "SELECT checkpoint_version IS committed_version FROM maniac_durability WHERE branch = 'main'";
     assert_eq!(second.text(at_rest), "0");
     second.text("SELECT maniac_checkpoint()");
     assert_eq!(second.text(at_rest), "1");
 
+    // A transaction over two branches is refused, and changes neither.
     first.text("ATTACH 'file:1.maniac?branch=dev' AS dev");
     first.refuses(
         "BEGIN; INSERT INTO t VALUES (2, 0); INSERT INTO dev.t VALUES (2, 0); COMMIT",
@@ -254,10 +277,12 @@ fn writers_take_turns_across_an_election() {
     let settings = r#", "election_timeout": "1500 ms", "timeout": "60 seconds""#;
     let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 0)", settings);
     let first = leader(&mut nodes);
+
     nodes.remove(first).session.kill().unwrap();
     all(&mut nodes, |node| {
         node.text("PRAGMA busy_timeout = 60000; UPDATE t SET x = x + 1")
     });
+
     nodes[0].comes_to("SELECT x = 2 FROM t");
 }
 
@@ -270,6 +295,7 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         nodes.swap(0, if is_leader { first } else { (first + 1) % 3 });
         let mut guest = Node::new(&Tools::find(), directory.path(), nodes[0].id);
         let (alone, others) = nodes.split_first_mut().unwrap();
+
         for node in others.iter() {
             node.signal("STOP");
         }
@@ -282,6 +308,8 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
             alone.text("ROLLBACK");
             pause();
         }
+
+        // A short busy timeout expires, in the node's process and in another one.
         for node in [&mut *alone, &mut guest] {
             node.refuses(
                 "PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)",
@@ -294,6 +322,8 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
                 node.last_error()
             );
         }
+
+        // A long one lasts until the majority is back.
         std::thread::scope(|scope| {
             scope.spawn(|| alone.text("PRAGMA busy_timeout = 120000; BEGIN IMMEDIATE; ROLLBACK"));
             // Longer than `timeout`.
@@ -318,16 +348,18 @@ fn a_change_of_branches_that_takes_long_is_proposed_once() {
     );
     nodes[3].session.kill().unwrap();
     nodes[2].session.kill().unwrap();
+
     nodes[1]
         .session
         .send("SELECT maniac_branch_create('slow')")
         .unwrap();
     std::thread::sleep(std::time::Duration::from_secs(3));
     nodes[2].try_start(None, STEADY).unwrap();
+
     nodes[1].session.receive().unwrap();
 }
 
-/// That takes a version of its own, which must not be one that undoes another node's change of the
+/// The compaction takes a version of its own, which must not undo another node's change of the
 /// retention.
 #[test]
 fn a_follower_compacts_its_newest_checkpoint() {
@@ -339,7 +371,9 @@ fn a_follower_compacts_its_newest_checkpoint() {
     nodes[1].text("UPDATE t SET x = randomblob(80000) WHERE k = 1; SELECT maniac_checkpoint()");
     let committed = "SELECT version FROM maniac_cluster WHERE is_local";
     let before: u64 = nodes[1].text(committed).parse().unwrap();
+
     nodes[1].text("SELECT maniac_gc()");
+
     nodes[0].comes_to(&format!("SELECT ({committed}) = {before} + 1"));
     nodes[0].insert(3);
 }
@@ -361,6 +395,8 @@ fn a_writer_that_has_lost_its_lease_gets_an_error() {
         .session
         .run("BEGIN; UPDATE t SET x = 'one' WHERE rowid = 1")
         .unwrap();
+
+    // A new leader grants the lease to another writer.
     nodes[0].text("SELECT maniac_cluster_transfer_leader(2)");
     nodes[1]
         .session
@@ -369,6 +405,7 @@ fn a_writer_that_has_lost_its_lease_gets_an_error() {
     beside.comes_to("SELECT count(*) FROM t WHERE x = 'two'");
     // A reader in the writer's own process brings its index up to date.
     nodes[2].text("SELECT count(*) FROM maniac_branches");
+
     nodes[2].refuses("COMMIT", "locked");
     assert!(
         nodes[2].last_error().contains("has moved on"),

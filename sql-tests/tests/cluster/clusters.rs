@@ -26,12 +26,15 @@ fn smoke_three_processes_agree_whichever_process_is_killed() {
     unite(&mut nodes, "");
     let mut keys = BTreeSet::from([0]);
     agree(&mut nodes, &keys);
+
+    // Every node writes.
     for key in 1..=30 {
         nodes[key % 3].insert(key);
         keys.insert(key);
     }
     agree(&mut nodes, &keys);
 
+    // The other two continue without the leader.
     let leader = cluster::leader(&mut nodes);
     nodes[leader].session.kill().unwrap();
     for key in 31..=60 {
@@ -44,16 +47,17 @@ fn smoke_three_processes_agree_whichever_process_is_killed() {
     keys.insert(61);
     agree(&mut nodes, &keys);
 
+    // The leadership is transferred, unless an election comes first.
     let heir = (leader + 1) % 3;
-    let leads = cluster::leader(&mut nodes);
+    let current_leader = cluster::leader(&mut nodes);
     let id = nodes[heir].id;
-    if leads != heir
-        && let Err(error) = nodes[leads]
+    if current_leader != heir
+        && let Err(error) = nodes[current_leader]
             .session
             .run(&format!("SELECT maniac_cluster_transfer_leader({id})"))
     {
         assert!(
-            !nodes[leads].leads(),
+            !nodes[current_leader].leads(),
             "no election has come in between: {error}"
         );
     }
@@ -80,24 +84,23 @@ fn a_writer_begins_with_what_others_have_committed() {
         node.insert(1000 + node.address.len() * 10 + node.id);
     }
     let before = number(&mut nodes[0].session, "SELECT count(*) FROM t").unwrap();
+
     // One after the other, no write fails.
     for n in 0..60 {
         let session = &mut nodes[n * 3 % 5].session;
-        match n % 2 {
-            0 => session
+        if n % 2 == 0 {
+            session
                 .run(&format!("INSERT INTO t VALUES ({n}, 'alone')"))
-                .map(drop)
-                .unwrap(),
-            _ => {
-                session.run("BEGIN IMMEDIATE").unwrap();
-                assert_eq!(
-                    number(session, "SELECT count(*) FROM t").unwrap(),
-                    before + n as i64
-                );
-                session
-                    .run(&format!("INSERT INTO t VALUES ({n}, 'at once'); COMMIT"))
-                    .unwrap();
-            }
+                .unwrap();
+        } else {
+            session.run("BEGIN IMMEDIATE").unwrap();
+            assert_eq!(
+                number(session, "SELECT count(*) FROM t").unwrap(),
+                before + n as i64
+            );
+            session
+                .run(&format!("INSERT INTO t VALUES ({n}, 'at once'); COMMIT"))
+                .unwrap();
         }
     }
 }
@@ -125,6 +128,7 @@ fn reads_are_as_fresh_as_a_connection_asks() {
         .run("PRAGMA maniac_read = 'linearizable'")
         .unwrap();
     nodes[2].session.run("PRAGMA maniac_read = 1").unwrap();
+
     // On a machine that stalls, a read may report a timeout. It may never give an old answer.
     let mut pause = pauses("an answer");
     let mut answer = |node: &mut Node| loop {
@@ -145,10 +149,16 @@ fn reads_are_as_fresh_as_a_connection_asks() {
         sleep(Duration::from_millis(1));
         assert_eq!(answer(&mut nodes[2]), key as i64);
     }
-    let says = |node: &mut Node| node.session.run("PRAGMA maniac_read").unwrap()[0][0].clone();
-    assert_eq!(says(&mut nodes[0]), Value::Text("bounded".into()));
-    assert_eq!(says(&mut nodes[1]), Value::Text("linearizable".into()));
-    assert_eq!(says(&mut nodes[2]), Value::Text("1".into()));
+
+    // The pragma reports each connection's level, and rejects an unknown one.
+    let read_level =
+        |node: &mut Node| node.session.run("PRAGMA maniac_read").unwrap()[0][0].clone();
+    assert_eq!(read_level(&mut nodes[0]), Value::Text("bounded".into()));
+    assert_eq!(
+        read_level(&mut nodes[1]),
+        Value::Text("linearizable".into())
+    );
+    assert_eq!(read_level(&mut nodes[2]), Value::Text("1".into()));
     let error = guest
         .session
         .run("PRAGMA maniac_read = 'fresh'")
@@ -192,9 +202,11 @@ fn a_read_within_its_staleness_bound_is_local() {
         nodes[2].text("PRAGMA maniac_read = '1 hour'; SELECT count(*) FROM t"),
         "3600000|1"
     );
+
     for node in nodes[..2].iter_mut() {
         node.session.kill().unwrap();
     }
+
     assert_eq!(nodes[2].text("SELECT count(*) FROM t"), "1");
     std::thread::sleep(cluster::PAUSE);
     nodes[2].refuses(
@@ -210,6 +222,7 @@ fn the_process_that_takes_a_leader_over_waits_for_no_election() {
     let settings = r#", "election_timeout": "60 seconds", "timeout": "30 seconds""#;
     let mut nodes = cluster::cluster_of(3, directory.path(), "SELECT 1", settings);
     let mut guest = Node::new(&Tools::find(), directory.path(), 1);
+
     for round in 0..3 {
         guest.address.clone_from(&nodes[0].address);
         guest.try_start(None, settings).unwrap();
@@ -218,6 +231,7 @@ fn the_process_that_takes_a_leader_over_waits_for_no_election() {
         guest.text(&format!("INSERT INTO t VALUES ({}, 0)", 2 * round + 1));
         std::mem::swap(&mut nodes[0].session, &mut guest.session);
     }
+
     assert!(nodes[0].leads());
     nodes[2].comes_to("SELECT count(*) = 6 FROM t");
 }
@@ -240,6 +254,7 @@ fn an_idle_branch_accepts_writes() {
             .unwrap();
     }
     node.start(None);
+
     for n in 0..4 {
         for branch in ["main", "a", "b"] {
             // The others' newest versions are older than the checkpoint.
@@ -267,6 +282,7 @@ fn a_branch_is_written_to_whose_past_is_gone() {
     let sql = "CREATE TABLE t(k INTEGER PRIMARY KEY, x); SELECT maniac_retain(0); SELECT maniac_gc() IS NOT NULL";
     node.session.run(sql).unwrap();
     node.start(None);
+
     for n in 0..3 {
         node.session
             .run(&format!(
@@ -274,6 +290,7 @@ fn a_branch_is_written_to_whose_past_is_gone() {
             ))
             .unwrap();
     }
+
     assert_eq!(number(&mut node.session, "SELECT count(*) FROM t"), Ok(3));
 }
 
@@ -316,17 +333,18 @@ fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
         .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
         .unwrap();
     unite(&mut owners, "");
-    let first = owners[0].address.clone();
+    let first_address = owners[0].address.clone();
     let mut guests = vec![early];
     guests.extend([1, 2, 2].map(|id| Node::new(&tools, directory.path(), id)));
+
     // Each writes, and sees at once what it has written.
     for (key, guest) in guests.iter_mut().enumerate() {
         guest.insert(key);
-        let found = number(
+        let count = number(
             &mut guest.session,
             &format!("SELECT count(*) FROM t WHERE k = {key}"),
         );
-        assert_eq!(found.unwrap(), 1);
+        assert_eq!(count.unwrap(), 1);
         guest.address.clone_from(&owners[guest.id - 1].address);
         guest.start(None);
         assert!(!runs_here(guest));
@@ -355,25 +373,27 @@ fn every_process_on_a_nodes_machine_writes_and_one_standby_takes_over() {
         .map(|writer| writer.join().unwrap())
         .collect();
     keys.extend((1..=4).flat_map(|n| (100 * n..).take(60)));
-    for two in guests.chunks_mut(2) {
+
+    // On each of the two machines, exactly one standby has taken over.
+    for standbys in guests.chunks_mut(2) {
         // The writers may have been done before.
         let mut pause = pauses("a takeover");
-        while !two.iter_mut().any(runs_here) {
+        while !standbys.iter_mut().any(runs_here) {
             pause();
         }
-        assert_eq!(
-            two.iter_mut()
-                .filter_map(|guest| runs_here(guest).then_some(()))
-                .count(),
-            1
-        );
+        let running = standbys
+            .iter_mut()
+            .map(runs_here)
+            .filter(|&runs| runs)
+            .count();
+        assert_eq!(running, 1);
     }
     guests.push(owners.pop().unwrap());
     agree(&mut guests, &keys);
 
     // A process that starts a running node stands by, and takes over later.
     let mut back = Node::new(&tools, directory.path(), 1);
-    back.address = first;
+    back.address = first_address;
     back.start(None);
     assert!(!runs_here(&mut back));
     for guest in &mut guests[..2] {
@@ -404,6 +424,8 @@ fn no_process_takes_over_a_stopped_node_or_a_copy() {
         .current_dir(directory.path())
         .status();
     assert!(copied.unwrap().success());
+
+    // A copy of the node's directory accepts no write.
     let refused = |node: &mut Node| {
         let error = node
             .session
@@ -437,7 +459,7 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     let mut nodes: Vec<Node> = (1..=5)
         .map(|id| Node::new(&tools, directory.path(), id))
         .collect();
-    let with = |name: &str, authority: &str| {
+    let tls_options = |name: &str, authority: &str| {
         format!(
             r#", "tls_cert": "{name}.pem", "tls_key": "{name}.key", "tls_ca": "{authority}.pem""#
         )
@@ -446,70 +468,82 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
         .session
         .run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)")
         .unwrap();
-    nodes[0].try_start(None, &with("by-ca", "ca")).unwrap();
+    nodes[0]
+        .try_start(None, &tls_options("by-ca", "ca"))
+        .unwrap();
     let first = nodes[0].address.clone();
-    for (n, more, why) in [
+
+    // A node with a missing, foreign or expired certificate cannot join.
+    for (n, options, reason) in [
         (2, String::new(), "requires a client certificate"),
         (
             3,
-            with("by-other", "ca"),
+            tls_options("by-other", "ca"),
             "/ca.pem (invalid peer certificate: UnknownIssuer)",
         ),
         (
             3,
-            with("old", "ca"),
+            tls_options("old", "ca"),
             "old.pem, which fails verification against",
         ),
         (
             4,
-            with("by-other", "other"),
+            tls_options("by-other", "other"),
             "invalid peer certificate: UnknownIssuer",
         ),
     ] {
-        let error = nodes[n].try_start(Some(&first), &more).unwrap_err();
-        assert!(error.contains(why), "{error}");
+        let error = nodes[n].try_start(Some(&first), &options).unwrap_err();
+        assert!(error.contains(reason), "{error}");
         assert_eq!(
-            more.contains("old"),
+            options.contains("old"),
             error.to_lowercase().contains("expired"),
             "{error}"
         );
     }
+
+    // Nor can it join a node whose certificate names another host.
     let mut far = Node::new(&tools, directory.path(), 6);
-    far.try_start(None, &with("far", "ca")).unwrap();
+    far.try_start(None, &tls_options("far", "ca")).unwrap();
     let error = nodes[3]
-        .try_start(Some(&far.address), &with("by-ca", "ca"))
+        .try_start(Some(&far.address), &tls_options("by-ca", "ca"))
         .unwrap_err();
     assert!(error.contains("certificate not valid for name"), "{error}");
+
     // A client that presents no certificate is disconnected.
     let mut silent = std::net::TcpStream::connect(&first).unwrap();
     silent
         .set_read_timeout(Some(std::time::Duration::from_secs(80)))
         .unwrap();
     std::io::Read::read_to_end(&mut silent, &mut Vec::new()).unwrap();
+
     // What another process wrote to the empty store afterwards would be lost.
     let mut other = Session::new(Kind::Sqlite, &tools, directory.path());
     other.open("file:2.maniac?vfs=maniac").unwrap();
     nodes[1]
-        .try_start(Some(&first), &with("by-ca", "ca"))
+        .try_start(Some(&first), &tls_options("by-ca", "ca"))
         .unwrap();
     other.run("CREATE TABLE lost(x)").unwrap_err();
+
     // Before it is taken in, it doesn't become a cluster of its own by mistake.
     nodes[1]
         .session
         .run("SELECT maniac_cluster_stop()")
         .unwrap();
-    let error = nodes[1].try_start(None, &with("by-ca", "ca")).unwrap_err();
+    let error = nodes[1]
+        .try_start(None, &tls_options("by-ca", "ca"))
+        .unwrap_err();
     assert!(
         error.contains("has not been added to its cluster yet"),
         "{error}"
     );
     nodes[1]
-        .try_start(Some(&first), &with("by-ca", "ca"))
+        .try_start(Some(&first), &tls_options("by-ca", "ca"))
         .unwrap();
     let add = format!("SELECT maniac_cluster_add(2, '{}')", nodes[1].address);
     nodes[0].session.run(&add).unwrap();
     nodes[0].insert(1);
     agree(&mut nodes[..2], &BTreeSet::from([1]));
+
     // A node that has stopped writes nothing, and continues when it starts again.
     nodes[1]
         .session
@@ -521,16 +555,20 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("disk I/O error"), "{error}");
-    nodes[1].try_start(None, &with("by-ca", "ca")).unwrap();
+    nodes[1]
+        .try_start(None, &tls_options("by-ca", "ca"))
+        .unwrap();
     nodes[1].insert(2);
     agree(&mut nodes[..2], &BTreeSet::from([1, 2]));
-    // Nothing leaves the machine without.
+
+    // Without a certificate, a node cannot advertise an address beyond its machine.
     nodes[2].address = "0.0.0.0:0".into();
     let error = nodes[2]
         .try_start(None, r#", "advertise": "node-3.example:5001""#)
         .unwrap_err();
     assert!(error.contains("nodes need a certificate"), "{error}");
-    // Nor does anything come in.
+
+    // Nor can it listen on one.
     let error = nodes[2]
         .try_start(None, r#", "advertise": "localhost:5001""#)
         .unwrap_err();

@@ -20,6 +20,7 @@ NODES = (1, 2, 3)
 
 
 def spawn(function, *arguments):
+    """Calls a function in a daemon thread."""
     threading.Thread(target=function, args=arguments, daemon=True).start()
 
 
@@ -30,11 +31,16 @@ class Cluster:
     """
 
     def __init__(self, stack, election_timeout):
-        self.blocked, self.processes, self.keys, addresses = set(), {}, 0, {}
+        self.blocked = set()
+        self.processes = {}
+        self.keys = 0
         self.handshake_seconds = 0
+
         maniac("sql", "1.maniac", "--create", "CREATE TABLE t(k INTEGER PRIMARY KEY)")
+        addresses = {}
         for node in NODES:
-            proxy, port = socket.create_server(("127.0.0.1", 0)), free_port()
+            proxy = socket.create_server(("127.0.0.1", 0))
+            port = free_port()
             addresses[node] = f"127.0.0.1:{proxy.getsockname()[1]}"
             spawn(self.accept, proxy, node, port)
             options = {
@@ -59,6 +65,7 @@ class Cluster:
                     lambda: maniac("cluster", "add", "1.maniac", node, addresses[node]) is not None,
                     retried=AssertionError,
                 )
+
         self.db = {node: connect(f"{node}.maniac?vfs=maniac", timeout=1) for node in NODES}
         self.write(*NODES)
 
@@ -75,16 +82,14 @@ class Cluster:
                 return node
 
     def accept(self, proxy, node, port):
+        """Accepts the connections to a node's proxy, and forwards them to the node's port."""
         while True:
             client, (_, client_port) = proxy.accept()
             with contextlib.suppress(OSError):
                 sender = self.owner(client_port, proxy.getsockname()[1])
                 # The sender is unknown while it joins, and if it has closed the socket.
-                if (
-                    sender is None
-                    and len(self.processes) == len(NODES)
-                    or (sender, node, "connections") in self.blocked
-                ):
+                is_unknown = sender is None and len(self.processes) == len(NODES)
+                if is_unknown or (sender, node, "connections") in self.blocked:
                     client.close()
                     continue
                 server = socket.create_connection(("127.0.0.1", port))
@@ -92,6 +97,7 @@ class Cluster:
                 spawn(self.forward, server, client, (sender, node, "responses"))
 
     def forward(self, source, target, link):
+        """Copies bytes in one direction, and stalls while the link is blocked."""
         time.sleep(self.handshake_seconds)
         with contextlib.suppress(OSError):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -103,9 +109,11 @@ class Cluster:
             target.shutdown(socket.SHUT_WR)
 
     def block(self, *links, direction="requests"):
+        """Blocks exactly these (client, server) links, and opens all others."""
         self.blocked = {(*link, direction) for link in links}
 
     def write(self, *nodes):
+        """Commits one new row on each of these nodes."""
         for node in nodes:
             self.keys += 1
             eventually(
@@ -117,16 +125,22 @@ class Cluster:
         return value(self.db[node], "SELECT max(node) FROM maniac_cluster WHERE role = 'leader'")
 
     def refuses(self, node, reason=""):
+        """Asserts that a write on this node gets no write lock, for the given reason."""
         fails(lambda: self.db[node].execute("INSERT INTO t VALUES (-1)"), "locked")
         error = value(self.db[node], "SELECT maniac_last_error()")
-        assert "the cluster granted no write lock" in error and reason in error, error
+        assert "the cluster granted no write lock" in error, error
+        assert reason in error, error
 
     def only_healthy(self, *nodes):
+        """Waits until exactly these nodes report that they are healthy, and writes on each."""
+
+        def is_healthy(node):
+            status = subprocess.run([MANIAC, "status", f"{node}.maniac"], capture_output=True)
+            return status.returncode == 0
+
+        # Wait for the unhealthy nodes first.
         for node in sorted(NODES, key=nodes.__contains__):
-            status = lambda: (
-                subprocess.run([MANIAC, "status", f"{node}.maniac"], capture_output=True).returncode
-            )
-            eventually(lambda: (status() == 0) == (node in nodes), interval=0.5)
+            eventually(lambda: is_healthy(node) == (node in nodes), interval=0.5)
         self.write(*nodes)
 
 
@@ -148,14 +162,18 @@ def cluster(election_timeout="1500 ms"):
 
 
 def follower_cannot_connect():
+    """A follower that cannot reach its leader refuses writes, but still receives commits."""
     with cluster("20 seconds") as nodes:
         nodes.db[2].execute("BEGIN IMMEDIATE")
+
         nodes.block((2, 1))
         nodes.write(1)
         nodes.db[2].execute("ROLLBACK")
+
         nodes.refuses(2)
         nodes.only_healthy(1, 3)
         nodes.refuses(2, "node 1 is not responding at 127.0.0.1")
+
         # A request can also fail with its connection, before it times out. The stalled connection
         # fails within three of these attempts, and the proxy closes its successors.
         nodes.blocked.add((2, 1, "connections"))
@@ -165,41 +183,54 @@ def follower_cannot_connect():
 
 
 def unreachable_follower():
+    """A follower that no node can reach loses its write lease."""
     with cluster() as nodes:
         eventually(lambda: nodes.db[2].execute("BEGIN IMMEDIATE"), retried=sqlite3.OperationalError)
+
         nodes.block((1, 2), (3, 2))
         nodes.write(1, 3)
         nodes.db[2].execute("ROLLBACK")
+
         nodes.only_healthy(1, 3)
         nodes.refuses(2)
 
 
 def unreachable_leader():
+    """A leader that no node can reach transfers its leadership."""
     with cluster() as nodes:
         nodes.block((2, 1), (3, 1))
+
         nodes.only_healthy(2, 3)
         nodes.refuses(1)
 
 
 def no_successor():
+    """An unreachable leader stays if the other nodes cannot reach each other either."""
     with cluster() as nodes:
         nodes.block((2, 1), (3, 1), (2, 3), (3, 2))
+
         nodes.only_healthy(1)
         assert nodes.leader(1) == 1
         nodes.refuses(3)
 
 
 def slow_handshakes():
+    """A leader is elected although a new connection takes longer than the election timeout."""
     with contextlib.ExitStack() as stack:
         nodes = Cluster(stack, "400 ms")
-        nodes.handshake_seconds, leader = 1, eventually(lambda: nodes.leader(1))
+        leader = eventually(lambda: nodes.leader(1))
+        nodes.handshake_seconds = 1
+
         os.kill(nodes.processes[leader], signal.SIGKILL)
+
         nodes.write(*set(NODES) - {leader})
 
 
 def lost_responses():
+    """A leader that receives no responses is replaced."""
     with cluster() as nodes:
         nodes.block((1, 2), (1, 3), direction="responses")
+
         nodes.only_healthy(2, 3)
         nodes.refuses(1)
 
