@@ -10,7 +10,7 @@ fn smoke_a_backup_directly_after_gc_has_all_branches_and_tags() {
     for key in [None, Some("ab".repeat(32))] {
         let directory = tempfile::tempdir().unwrap();
         let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory.path());
-        for key in key.iter() {
+        if let Some(key) = &key {
             session.set_variable("MANIAC_KEY", key);
         }
         session.open("file:store?vfs=maniac").unwrap();
@@ -18,11 +18,13 @@ fn smoke_a_backup_directly_after_gc_has_all_branches_and_tags() {
             "{} SELECT maniac_checkpoint(); SELECT maniac_gc();",
             INSERT.repeat(10)
         );
+
         session.text(&format!(
             "CREATE TABLE t(x); SELECT maniac_retain(5); {day} \
              SELECT maniac_branch_create('dev', 'main', 10), maniac_tag('release', 9); {day} \
              SELECT maniac_backup('backup')"
         ));
+
         for (parameter, rows) in [("&at=release", "350"), ("&branch=dev", "400"), ("", "1000")] {
             session
                 .open(&format!("file:backup?vfs=maniac{parameter}"))
@@ -44,15 +46,18 @@ fn the_log_is_kept_while_the_checkpoint_that_replaces_it_is_incomplete() {
         INSERT.repeat(10)
     ));
     session.exit().unwrap();
+
     // The checkpoint is now older than the retention, which takes two readings of the clock.
     session.set_clock("+8d");
     session.text("SELECT maniac_checkpoint()");
     session.exit().unwrap();
     session.set_clock("+9d");
     session.text("SELECT count(*) FROM t");
+
     std::fs::remove_file(directory.path().join("store/chunks/00000001.pack")).unwrap();
     session.refuses("SELECT maniac_checkpoint()", "00000001.pack");
     session.exit().unwrap();
+
     assert_eq!(
         session.text("SELECT count(*), sum(length(x)) FROM t"),
         "500|1500000"

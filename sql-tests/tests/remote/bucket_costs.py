@@ -40,6 +40,7 @@ def fill(db, megabytes):
 
 
 def size(directory):
+    """Returns the total size of the files below a directory, in bytes."""
     return sum(file.stat().st_size for file in pathlib.Path(directory).rglob("*") if file.is_file())
 
 
@@ -48,6 +49,7 @@ def is_equal(one, other):
 
 
 def restored(db, name, at=None, fetch="now"):
+    """Restores the bucket into a new store, and returns a connection to it."""
     value(db, "SELECT maniac_restore(?, ?, ?, ?)", URL, name, at, json.dumps({"fetch": fetch}))
     return open_store(name)
 
@@ -57,47 +59,54 @@ def replica():
 
 
 def repaired(db):
+    """Verifies the bucket, and returns the names of the objects that were repaired."""
     return json.loads(value(db, "SELECT maniac_remote_verify()"))["repaired"]
 
 
 def flip(file, offset):
+    """Flips one bit of a file."""
     data = bytearray(file.read_bytes())
     data[offset] ^= 1
     file.write_bytes(data)
 
 
 def small_commits(megabytes_per_hour=23, requests_per_commit=1.12):
-    db, commits = open_store(), 1000
+    """An hour of one small commit a second stays within these costs, and can be restored."""
+    db = open_store()
+    commits = 1000
     value(db, "SELECT maniac_remote(?)", URL)
+
     for n in range(commits):
         db.execute("INSERT INTO t(v) VALUES (randomblob(200))")
         value(db, "SELECT maniac_wait_remote()")
         if n == 400:
             # This replica will continue in the middle of a merged piece.
             replica().close()
+
     sent, requests = db.execute("SELECT sent_bytes, requests FROM maniac_remote").fetchone()
     print(f"{sent} bytes in {requests} requests")
-    assert (
-        sent / commits * 3600 < megabytes_per_hour * 1e6
-        and requests < commits * requests_per_commit
-    )
+    assert sent / commits * 3600 < megabytes_per_hour * 1e6
+    assert requests < commits * requests_per_commit
+
+    # The merged pieces serve replicas, verification and restores, even without an index.
     reader = replica()
     eventually(lambda: is_equal(reader, db))
     checked = json.loads(value(db, "SELECT maniac_remote_verify()"))
-    assert (
-        checked["repaired"] == [] and checked["checked"] <= len(list(BUCKET.glob("log/*/*"))) - 64
-    ), checked
+    assert checked["repaired"] == [], checked
+    assert checked["checked"] <= len(list(BUCKET.glob("log/*/*"))) - 64, checked
     assert value(restored(db, "middle", 500), "SELECT count(*) FROM t") == 499
     shutil.rmtree(BUCKET / "index")
     assert is_equal(restored(db, "salvaged"), db)
 
 
 def encrypted_small_commits():
+    """Encryption adds little to the costs of small commits."""
     os.environ["MANIAC_KEY"] = "ab" * 32
-    small_commits(30, 1.2)
+    small_commits(megabytes_per_hour=30, requests_per_commit=1.2)
 
 
 def compressed_objects():
+    """Packs and log pieces are compressed in the bucket, read in ranges, and repaired."""
     db = open_store()
     fill(db, 18)
     db.executescript(
@@ -106,19 +115,21 @@ def compressed_objects():
     reader = replica()
     fill(db, 1)
     value(db, "SELECT maniac_wait_remote()")
-    assert (
-        size(BUCKET / "chunks") < 0.6 * size("shop.maniac/chunks")
-        and size(BUCKET / "log") < 1_200_000
-    )
+
+    assert size(BUCKET / "chunks") < 0.6 * size("shop.maniac/chunks")
+    assert size(BUCKET / "log") < 1_200_000
     eventually(lambda: is_equal(reader, db))
 
-    lazy, row = restored(db, "lazy", fetch="on_demand"), "SELECT v FROM t WHERE id = 9000"
+    # A lazy restore reads one row without fetching the rest.
+    lazy = restored(db, "lazy", fetch="on_demand")
+    row = "SELECT v FROM t WHERE id = 9000"
     assert value(lazy, row) == value(db, row)
-    assert value(lazy, "SELECT maniac_fetch()") > 12_000_000 and is_equal(lazy, db)
+    assert value(lazy, "SELECT maniac_fetch()") > 12_000_000
+    assert is_equal(lazy, db)
 
-    pack, piece = (
-        max(BUCKET.glob(pattern), key=os.path.getsize) for pattern in ("chunks/*", "log/*/*")
-    )
+    # A restore refuses a damaged object, and verification repairs it.
+    pack = max(BUCKET.glob("chunks/*"), key=os.path.getsize)
+    piece = max(BUCKET.glob("log/*/*"), key=os.path.getsize)
     for file in pack, piece:
         intact = file.read_bytes()
         # These are the first frame's magic number and content, a size in the seek table, and its loss.
@@ -130,7 +141,10 @@ def compressed_objects():
             if (file, offset) != (piece, -17):
                 shutil.rmtree(".refused.restore", ignore_errors=True)
                 fails(lambda: restored(db, "refused"), file.name)
-            assert repaired(db) == [str(file.relative_to(BUCKET))] and file.read_bytes() == intact
+            assert repaired(db) == [str(file.relative_to(BUCKET))]
+            assert file.read_bytes() == intact
+
+    # The repair also works without an index.
     flip(pack, 5000)
     shutil.rmtree(BUCKET / "index")
     assert str(pack.relative_to(BUCKET)) in repaired(db)
@@ -138,11 +152,13 @@ def compressed_objects():
 
 
 def resumed_upload():
+    """An upload that is killed does not send its packs again when it resumes."""
     fill(create(), 20)
     db = open_store()
     fill(db, 3)
     value(db, "SELECT maniac_retain(0), maniac_gc()")
     db.close()
+
     # The first store has compressed pages, and the second one's packs are compressed for the bucket.
     for source, directory in ("app.db", "app.db.maniac"), ("shop.maniac", "shop.maniac"):
         shutil.rmtree(BUCKET, ignore_errors=True)
@@ -156,25 +172,33 @@ def resumed_upload():
             finally:
                 backup.kill()
         pack = max(BUCKET.glob("chunks/*"), key=os.path.getsize)
-        os.link(pack, arrived := f"{source}.pack")
+        arrived = f"{source}.pack"
+        os.link(pack, arrived)
         pack_bytes = size(BUCKET / "chunks")
+
         (BUCKET / "catalog").unlink()
         maniac("backup", source, URL)
+
         db = connect(f"{directory}?vfs=maniac")
-        assert pack.samefile(arrived) and size(BUCKET / "chunks") == pack_bytes > 1_000_000
+        assert pack.samefile(arrived)
+        assert size(BUCKET / "chunks") == pack_bytes > 1_000_000
         assert is_equal(restored(db, f"{source}.restored"), db)
         db.close()
 
 
 def restored_file():
+    """A restored file has a store that follows it without comparing it first."""
     fill(create(name="lost.db"), 1)
     maniac("backup", "lost.db", URL)
+
     maniac("restore", URL, "app.db")
+
     capture = store().execute("SELECT file, state, journal_mode FROM maniac_capture").fetchall()
     assert capture == [(os.path.realpath("app.db"), "stopped", "wal")], capture
     assert pathlib.Path("app.db.maniac/FOLLOWER").read_bytes()[16:32] == bytes(16), (
         "the file was compared"
     )
+
     fill(connect(), 1)
     assert_equal_to_file()
 

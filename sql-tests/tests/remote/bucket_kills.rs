@@ -9,7 +9,7 @@ use maniac_sql_tests::dice::strided;
 use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Kind, Session, Tools, lakes};
 
-/// The last row's number, or nothing where the process was killed.
+/// Returns the number in the last row, or `None` if the process was killed.
 fn number(session: &mut Session, sql: &str) -> Option<i64> {
     let rows = match session.run(sql) {
         Ok(rows) => rows,
@@ -23,13 +23,14 @@ fn number(session: &mut Session, sql: &str) -> Option<i64> {
     )
 }
 
+/// Returns a checksum of the table.
 const SHOWN: &str = "SELECT count(*) * 1000000 + sum(length(x)) + sum(unicode(hex(x))) FROM t";
 
 struct Fixture {
     tools: Tools,
     directory: tempfile::TempDir,
     proxy: Proxy,
-    /// By way of the proxy.
+    /// The options that reach the bucket through the proxy.
     options: String,
 }
 
@@ -54,8 +55,8 @@ impl Fixture {
         session
     }
 
-    /// A store whose log has lost its beginning, so that a bucket needs the checkpoint that it
-    /// begins with: in several parts.
+    /// Creates a store whose log has lost its beginning. A bucket therefore needs its checkpoint,
+    /// which is large enough to be sent in several parts.
     fn store(&self, name: &str) -> Session {
         let mut writer = self.session(name);
         let sql = "CREATE TABLE t(n INTEGER PRIMARY KEY, x); INSERT INTO t(x) VALUES (randomblob(9000000)); \
@@ -68,7 +69,8 @@ impl Fixture {
         std::fs::remove_dir_all(self.directory.path().join(store)).unwrap();
     }
 
-    /// Restores a store, killed at a piece, and then as a whole. Says whether there was that piece.
+    /// Restores a store, kills the restore at `piece`, and finishes it. Returns whether the
+    /// traffic reached that piece.
     fn restore(&self, url: &str, name: &str, piece: Option<u64>, shown: i64) -> bool {
         let restore = format!(
             "SELECT maniac_restore('{url}', '{name}', NULL, '{}')",
@@ -78,16 +80,18 @@ impl Fixture {
         if let Some(piece) = piece {
             self.proxy.kill_at(piece, host.process_id().unwrap());
         }
-        let whole = number(&mut host, &restore).is_some();
+
+        let is_complete = number(&mut host, &restore).is_some();
         let spared = self.proxy.spare();
-        assert!(whole || !spared, "{restore} failed by itself");
-        if !whole {
+        assert!(is_complete || !spared, "{restore} failed by itself");
+        if !is_complete {
             assert!(
                 !Path::new(&self.directory.path().join(name)).exists(),
                 "half a store at piece {piece:?}"
             );
             number(&mut host, &restore).unwrap();
         }
+
         assert_eq!(
             number(&mut self.session(name), SHOWN),
             Some(shown),
@@ -116,34 +120,36 @@ fn uploads_continue_after_a_kill() {
         let connect = format!("SELECT maniac_remote('{url}', '{}')", fixture.options);
         let mut writer = fixture.store("shop.maniac");
         fixture.proxy.kill_at(piece, writer.process_id().unwrap());
-        let mut safe = 0;
+
+        let mut uploaded_version = 0;
         let mut killed = number(&mut writer, &connect).is_none();
         for step in steps {
             if killed {
                 number(&mut writer, &connect).unwrap();
             }
             match number(&mut writer, step) {
-                Some(version) if step.contains("wait") => safe = version,
+                Some(version) if step.contains("wait") => uploaded_version = version,
                 Some(_) => (),
                 None => {
                     assert!(!killed, "piece {piece}: {step} failed by itself");
                     killed = true;
                     // Uploaded versions can be restored even before the upload is resumed.
-                    let there = format!(
+                    let restore = format!(
                         "SELECT maniac_restore('{url}', 'there.maniac', NULL, '{}')",
                         fixture.options
                     );
-                    if safe > 0 {
-                        let restored = number(&mut fixture.session(":memory:"), &there).unwrap();
+                    if uploaded_version > 0 {
+                        let restored = number(&mut fixture.session(":memory:"), &restore).unwrap();
                         assert!(
-                            restored >= safe,
-                            "piece {piece}: {safe} was safe, and {restored} is there"
+                            restored >= uploaded_version,
+                            "piece {piece}: {uploaded_version} was safe, and {restored} is there"
                         );
                         fixture.remove("there.maniac");
                     }
                 }
             }
         }
+
         let spared = fixture.proxy.spare();
         assert_eq!(killed, !spared, "piece {piece}");
         number(&mut writer, &connect).unwrap();
@@ -173,8 +179,10 @@ fn restores_continue_after_a_kill() {
         ))
         .unwrap();
     let shown = number(&mut writer, SHOWN).unwrap();
+
     let last =
         strided(41, 0).find(|piece| !fixture.restore(&url, "restored.maniac", Some(*piece), shown));
+
     assert_ne!(last, strided(41, 0).next(), "no restore was killed");
     println!(
         "bucket_kills: a restore has {} pieces at most",

@@ -14,7 +14,7 @@ const WAIT: &str = "SELECT maniac_wait_remote()";
 const COLD: u64 = 12 << 20;
 const HOT: u64 = 1 << 20;
 
-/// Three nodes that are copied to a folder, where each checkpoint of the first leader has gone.
+/// Three nodes that upload to a folder, which has each checkpoint of the first leader.
 struct Cluster {
     machine: Bucket,
     key: &'static str,
@@ -40,9 +40,10 @@ impl Cluster {
         nodes[0].text("CREATE TABLE cold(k INTEGER PRIMARY KEY, x); CREATE TABLE hot(x); INSERT INTO hot VALUES (0)");
         unite(&mut nodes, STEADY);
         for node in nodes.iter_mut() {
-            drop(node.text(&machine.connect()));
+            node.text(&machine.connect());
         }
         nodes[0].text(settings);
+
         // Each node checkpoints these pages in its own way.
         for n in 0..3 {
             let rows = COLD / 3 / 2000;
@@ -51,6 +52,7 @@ impl Cluster {
             ));
             nodes[n].text("PRAGMA maniac_read = linearizable; SELECT count(*) FROM hot; SELECT maniac_checkpoint()");
         }
+
         let mut cluster = Cluster {
             machine,
             key,
@@ -67,6 +69,7 @@ impl Cluster {
         &mut self.nodes[self.leader]
     }
 
+    /// Transfers the leadership to the next node, and waits until that node leads.
     fn hand_over(&mut self) {
         let next = (self.leader + 1) % 3;
         self.leader().text(&format!(
@@ -78,7 +81,7 @@ impl Cluster {
             .comes_to("SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'");
     }
 
-    /// The objects in a folder of the bucket, and their bytes.
+    /// Returns the objects in a folder of the bucket, with their sizes.
     fn objects(&self, folder: &str) -> BTreeMap<PathBuf, u64> {
         let files = std::fs::read_dir(self.machine.home().join("bucket").join(folder))
             .into_iter()
@@ -118,6 +121,7 @@ impl Cluster {
         self.machine.open(store, &format!("{}{more}", self.key))
     }
 
+    /// Changes ten random rows on the leader, in the branch that the URI parameters `more` open.
     fn change_rows(&mut self, more: &str) {
         let mut session = self.open(&format!("node{}.maniac", self.leader + 1), more);
         for _ in 0..10 {
@@ -128,7 +132,8 @@ impl Cluster {
         }
     }
 
-    /// A restored store is sound, and shows what the leader does with each of these parameters.
+    /// Asserts that a restored store is intact, and equals the leader with each of these URI
+    /// parameters.
     fn check(&mut self, views: &[String]) {
         self.leader().text(WAIT);
         self.restores += 1;
@@ -187,6 +192,7 @@ fn leaders_send_only_what_has_changed(key: &'static str, settings: &str) {
         views.retain(|view| round < 4 || view != "&branch=twig");
         views.push(view.to_owned());
         cluster.change_rows("&branch=side");
+
         // What is hot is sent once for `main`, and once for a version of it that is kept.
         // Compaction may copy one of these.
         let bytes = cluster.next_checkpoint();
@@ -231,6 +237,7 @@ fn a_leader_that_has_forgotten_the_buckets_checkpoint_compares_all_pages() {
     cluster.nodes[1].text(&format!(
         "SELECT count(*) FROM hot; {WAIT}; SELECT maniac_gc()"
     ));
+
     let (newest, _) = cluster.objects("catalog").pop_last().unwrap();
     let version =
         u64::from_str_radix(&newest.file_name().unwrap().to_string_lossy()[..16], 16).unwrap();
@@ -239,6 +246,7 @@ fn a_leader_that_has_forgotten_the_buckets_checkpoint_compares_all_pages() {
         cluster.nodes[1].session.run(&past).is_err(),
         "it still has version {version}"
     );
+
     cluster.hand_over();
     let bytes = cluster.next_checkpoint();
     assert!(bytes < 2 * HOT, "packs of {bytes} bytes were sent");
@@ -248,12 +256,14 @@ fn a_leader_that_has_forgotten_the_buckets_checkpoint_compares_all_pages() {
 #[test]
 fn what_a_new_leader_has_deleted_is_not_restored() {
     let mut cluster = Cluster::new("", "SELECT maniac_retain('1 day')");
+
     cluster.hand_over();
     cluster.next_checkpoint();
     cluster.leader().text(
         "PRAGMA secure_delete = OFF; DELETE FROM cold WHERE k > 500; VACUUM; SELECT maniac_gc()",
     );
     cluster.next_checkpoint();
+
     cluster.check(&[String::new()]);
     let packs = std::fs::read_dir(cluster.machine.home().join("restored1.maniac/chunks")).unwrap();
     let bytes: u64 = packs
@@ -262,6 +272,7 @@ fn what_a_new_leader_has_deleted_is_not_restored() {
     assert!(bytes < COLD / 2, "{bytes} bytes were restored");
 }
 
+/// Truncates a file to half its length.
 fn halve(path: &Path) {
     let file = std::fs::File::options().write(true).open(path).unwrap();
     file.set_len(file.metadata().unwrap().len() / 2).unwrap();
@@ -273,10 +284,12 @@ fn a_leader_sends_its_own_packs_where_those_in_the_bucket_are_corrupted() {
     for pack in cluster.objects("chunks").keys() {
         halve(pack);
     }
+
     cluster.hand_over();
     assert!(cluster.next_checkpoint() > COLD);
     cluster.check(&[String::new()]);
-    assert!(cluster.next_checkpoint() < COLD && !cluster.cache(cluster.leader).exists());
+    assert!(cluster.next_checkpoint() < COLD);
+    assert!(!cluster.cache(cluster.leader).exists());
 }
 
 #[test]
@@ -290,20 +303,24 @@ fn a_log_without_its_checkpoint_is_not_reported_as_uploaded() {
     let forget = "SELECT maniac_retain(0); SELECT maniac_gc(); INSERT INTO t VALUES (1, 1); SELECT maniac_gc()";
     let mut nodes = cluster_of(2, machine.home(), forget, STEADY);
     for node in nodes.iter_mut() {
-        drop(node.text(&machine.connect()));
+        node.text(&machine.connect());
     }
+
+    // The follower reports no uploaded version, however often it looks at the bucket.
     nodes[0].comes_to("SELECT failures > 0 FROM maniac_remote");
-    let asked: u64 = nodes[1]
+    let requests_before: u64 = nodes[1]
         .text("SELECT requests FROM maniac_remote")
         .parse()
         .unwrap();
     nodes[1].comes_to(&format!(
-        "SELECT requests > {asked} + 3 OR lag_versions = 0 FROM maniac_remote"
+        "SELECT requests > {requests_before} + 3 OR lag_versions = 0 FROM maniac_remote"
     ));
     assert_eq!(
         nodes[1].text("SELECT ifnull(version, 0) FROM maniac_remote"),
         "0"
     );
+
+    // Once packs can be sent, the bucket becomes complete.
     std::fs::remove_file(folder.join("chunks")).unwrap();
     nodes[1].text(WAIT);
     assert_eq!(

@@ -11,6 +11,7 @@ use maniac_sql_tests::{Expect, Kind, Session, Tools};
 const COMMIT: &str = "INSERT INTO t VALUES (1); SELECT maniac_wait_remote()";
 const ROWS: &str = "SELECT count(*), sum(length(x)) FROM t";
 
+/// Creates a store, runs `sql` in it, and uploads one more commit to the bucket.
 fn writer(bucket: &Bucket, sql: &str) -> Session {
     let mut writer = bucket.open("shop.maniac", "");
     writer.text(&format!(
@@ -20,6 +21,7 @@ fn writer(bucket: &Bucket, sql: &str) -> Session {
     writer
 }
 
+/// Counts the requests that contain `word`, which must be in lower case.
 fn count(requests: &[String], word: &str) -> usize {
     requests
         .iter()
@@ -36,6 +38,7 @@ fn a_commit_takes_one_request_and_an_idle_store_none() {
         3,
         "the probe, the search for a history without a root, and the count of diverged histories"
     );
+
     for _ in 0..10 {
         writer.text(COMMIT);
     }
@@ -43,6 +46,7 @@ fn a_commit_takes_one_request_and_an_idle_store_none() {
     writer.exit().unwrap();
     writer.text(ROWS);
     std::thread::sleep(Duration::from_secs(1));
+
     assert_eq!(
         bucket.proxy.requests(),
         vec![format!("PUT {}/root", &bucket.url["s3:/".len()..]); 10]
@@ -53,6 +57,7 @@ fn a_commit_takes_one_request_and_an_idle_store_none() {
 fn the_backlog_shows_while_the_bucket_refuses() {
     let bucket = Bucket::new("away");
     let mut writer = writer(&bucket, "SELECT maniac_retain(0)");
+
     bucket.proxy.forbid(Some("/"));
     writer.text(
         "INSERT INTO t VALUES (randomblob(100000)); INSERT INTO t VALUES (2); SELECT maniac_gc()",
@@ -61,10 +66,12 @@ fn the_backlog_shows_while_the_bucket_refuses() {
         "SELECT lag_versions >= 2 AND lag_bytes > 100000 AND lag_ms > 0 AND failures > 1 \
          AND last_error LIKE '%AccessDenied%' FROM maniac_remote",
     );
+
     bucket.proxy.forbid(None);
     writer.comes_to(
         "SELECT lag_versions + lag_bytes + lag_ms = 0 AND last_error IS NULL FROM maniac_remote",
     );
+
     // The intermediate versions were retained until they were uploaded.
     assert_eq!(
         writer.text(&format!(
@@ -75,7 +82,7 @@ fn the_backlog_shows_while_the_bucket_refuses() {
     );
 }
 
-/// Continues in a process for which so many hours have passed.
+/// Continues in a new process whose clock is `hours` ahead.
 fn later(writer: &mut Session, hours: u32) {
     if writer.process_id().is_some() {
         writer.kill().unwrap();
@@ -83,7 +90,7 @@ fn later(writer: &mut Session, hours: u32) {
     writer.set_clock(&format!("+{hours}h"));
 }
 
-/// A writer whose bucket has had garbage for more than an hour, though it has never had much log.
+/// Returns a writer whose bucket has had garbage for more than an hour, but never much log.
 fn with_garbage(bucket: &Bucket) -> Session {
     let mut writer = writer(
         bucket,
@@ -94,15 +101,12 @@ fn with_garbage(bucket: &Bucket) -> Session {
         "{COMMIT}; SELECT maniac_gc(); {COMMIT}; SELECT maniac_gc(); {COMMIT}"
     ));
     later(&mut writer, 4);
-    assert!(
-        writer
-            .text("SELECT maniac_gc_remote('dry run')")
-            .contains("log/0000000000000001/")
-    );
+    assert!(has_first_log(&mut writer));
     bucket.proxy.requests();
     writer
 }
 
+/// Returns whether the bucket's first log is among the objects that are due for removal.
 fn has_first_log(writer: &mut Session) -> bool {
     writer
         .text("SELECT maniac_gc_remote('dry run')")
@@ -113,6 +117,8 @@ fn has_first_log(writer: &mut Session) -> bool {
 fn expired_objects_are_deleted_if_permitted() {
     let bucket = Bucket::new("expired");
     let mut writer = with_garbage(&bucket);
+
+    // If deletions are forbidden, that is a warning, and uploads continue.
     bucket.proxy.forbid(Some("delete"));
     for _ in 0..3 {
         writer.text(COMMIT);
@@ -128,6 +134,8 @@ fn expired_objects_are_deleted_if_permitted() {
         "it is tried once an hour"
     );
     assert!(has_first_log(&mut writer));
+
+    // Once they are permitted, the garbage is removed.
     bucket.proxy.forbid(None);
     later(&mut writer, 6);
     writer.text(COMMIT);
@@ -147,10 +155,12 @@ fn a_replaced_history_expires_with_the_retention() {
     );
     let mut second = bucket.restore("second.maniac", "");
     first.text(COMMIT);
+
     second.text(&format!(
         "SELECT maniac_remote('{}', NULL, 'replace')",
         bucket.url
     ));
+
     for (hours, histories) in [(2, "2"), (5, "1")] {
         later(&mut second, hours);
         second.text(COMMIT);
@@ -174,7 +184,9 @@ fn nothing_of_another_prefix_is_removed() {
             .unwrap();
     }
     let bucket = Bucket::new("shop");
+
     with_garbage(&bucket).text("SELECT maniac_gc_remote()");
+
     assert!(count(&bucket.proxy.requests(), "delete") > 0);
     for other in &others {
         assert_eq!(
@@ -186,17 +198,19 @@ fn nothing_of_another_prefix_is_removed() {
     }
 }
 
-/// To remove an index takes none, which would have to be removed an hour later.
+/// Removing an index writes no new one, which would have to be removed an hour later.
 #[test]
 fn garbage_collection_terminates() {
     let bucket = Bucket::new("settled");
     let mut writer = with_garbage(&bucket);
     writer.text(&format!("SELECT maniac_retain('365 days'); {COMMIT}"));
+
     for hours in [6, 8, 10] {
         later(&mut writer, hours);
         bucket.proxy.requests();
         writer.text(COMMIT);
     }
+
     let requests = bucket.proxy.requests();
     assert_eq!(
         (count(&requests, "put "), count(&requests, "delete")),
@@ -210,9 +224,11 @@ fn retries_back_off() {
     let bucket = Bucket::new("backoff");
     let mut writer = writer(&bucket, "SELECT 1");
     bucket.proxy.forbid(Some("/"));
+
     let start = Instant::now();
     writer.text("INSERT INTO t VALUES (2)");
     writer.comes_to("SELECT failures >= 6 FROM maniac_remote");
+
     // At least half of 0.1, 0.2, 0.4, 0.8 and 1.6 s, however fast the machine is.
     assert!(
         start.elapsed() >= Duration::from_millis(1550),
@@ -238,10 +254,12 @@ fn credentials_come_from_variables_too() {
         writer.set_variable(&format!("AWS_{name}"), value);
     }
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
+
     writer.text(&format!(
         "CREATE TABLE t(x); {}; {COMMIT}",
         bucket.connect()
     ));
+
     assert_eq!(bucket.restore("again.maniac", "").text(ROWS), "1|1");
 }
 
@@ -250,9 +268,13 @@ fn removing_continues_after_a_kill() {
     for piece in strided(4, 0) {
         let bucket = Bucket::new(&format!("removing-{piece}"));
         let mut writer = with_garbage(&bucket);
+
         bucket.proxy.kill_at(piece, writer.process_id().unwrap());
-        let was_killed = writer.run(COMMIT).is_err() | !bucket.proxy.spare();
+        let has_failed = writer.run(COMMIT).is_err();
+        let was_spared = bucket.proxy.spare();
+        let was_killed = has_failed || !was_spared;
         bucket.restore("meanwhile.maniac", "").text(ROWS);
+
         later(&mut writer, 4);
         writer.text(COMMIT);
         assert!(!has_first_log(&mut writer), "piece {piece}");
@@ -278,7 +300,9 @@ fn buckets_that_keep_versions_and_lock_them_work() {
         "for v in s3.list_object_versions(Bucket='locked')['Versions']: s3.put_object_retention(Bucket='locked', Key=v['Key'], \
          VersionId=v['VersionId'], Retention={'Mode': 'COMPLIANCE', 'RetainUntilDate': '2100-01-01'})",
     );
+
     writer.text(COMMIT);
+
     assert!(!has_first_log(&mut writer));
     assert_eq!(
         bucket.restore("again.maniac", "").text(ROWS),
@@ -294,10 +318,13 @@ fn buckets_that_keep_versions_and_lock_them_work() {
 fn a_large_object_is_sent_once_and_leaves_no_parts() {
     let bucket = Bucket::new("large");
     let mut writer = writer(&bucket, "SELECT 1");
+
+    // First, a part of the object is refused.
     bucket.proxy.forbid(Some("partnumber=2"));
     writer.text("INSERT INTO t VALUES (randomblob(10000000))");
     writer.comes_to("SELECT failures > 0 FROM maniac_remote");
-    // Then it gets there, and the root does not.
+
+    // Then the object arrives, and the root does not. Each failed upload has been aborted.
     bucket.proxy.forbid(Some("put /lake/large/root"));
     writer.comes_to("SELECT last_error LIKE '%writing root%' FROM maniac_remote");
     let requests = bucket.proxy.requests();
@@ -306,6 +333,8 @@ fn a_large_object_is_sent_once_and_leaves_no_parts() {
         count(&requests, "delete ") + 1,
         "{requests:#?}"
     );
+
+    // Finally the root is written, and the object is not sent again.
     bucket.proxy.forbid(None);
     writer.text("SELECT maniac_wait_remote()");
     assert_eq!(count(&bucket.proxy.requests(), "upload"), 0);
@@ -324,6 +353,8 @@ fn secrets_are_never_exposed() {
     let url = &bucket.url;
     let mut writer = bucket.open("shop.maniac", "");
     let connect = format!("SELECT maniac_remote('{url}', '{options}')");
+
+    // Collect results, status rows and error messages.
     let mut reported = writer.text(&format!(
         "CREATE TABLE t(x); SELECT maniac_retain(0), maniac_gc(); {connect}; {COMMIT}"
     ));
@@ -352,6 +383,8 @@ fn secrets_are_never_exposed() {
             "must not contain a user, a password or a query string",
         );
     }
+
+    // Neither those nor any file contain the secret.
     assert!(!reported.contains(SECRET), "{reported}");
     let grep = Command::new("grep")
         .args(["-rl", SECRET])

@@ -9,7 +9,8 @@ use maniac_sql_tests::{Expect, Session, SetOnDrop};
 const WAIT: &str = "SELECT maniac_wait_remote()";
 const SHOWN: &str = "SELECT group_concat(x) FROM t";
 
-/// A store with a row for each of its versions 2 to 4, and a bucket with a checkpoint after those.
+/// Returns a bucket and its writer. The store has a row for each of its versions 2 to 4, and the
+/// bucket has a checkpoint after those.
 fn with_a_checkpoint() -> (Bucket, Session) {
     let mut bucket = Bucket::new("past");
     bucket.url = format!("file://{}/bucket", bucket.home().display());
@@ -32,6 +33,7 @@ fn checkpoints(bucket: &Bucket) -> usize {
         .count()
 }
 
+/// Asserts that a store has the branch `old` and the tag `first`, with their rows.
 fn check(bucket: &Bucket, store: &str) {
     assert_eq!(
         bucket.open(store, "&mode=ro&branch=old").text(SHOWN),
@@ -49,14 +51,17 @@ fn check(bucket: &Bucket, store: &str) {
 fn refs_to_old_versions_are_restored_and_outlast_the_retention() {
     let (bucket, mut writer) = with_a_checkpoint();
     let mut reader = bucket.open(&bucket.url, "&mode=ro");
+
     writer.text("SELECT maniac_branch_create('old', 'main', 3), maniac_tag('first', 2)");
     writer.text(&format!(
         "INSERT INTO t VALUES (10); INSERT INTO t VALUES (11); {WAIT}"
     ));
+
     bucket
         .restore("newest.maniac", "")
         .text("SELECT maniac_checkpoint()");
     check(&bucket, "newest.maniac");
+
     // Before the checkpoint that has them, most likely.
     writer.text(&format!(
         "SELECT maniac_restore('{}', 'then.maniac', 9)",
@@ -77,9 +82,11 @@ fn refs_to_old_versions_are_restored_and_outlast_the_retention() {
 fn a_checkpointed_version_needs_no_new_checkpoint() {
     let (bucket, mut writer) = with_a_checkpoint();
     let before = checkpoints(&bucket);
+
     writer.text(&format!(
         "SELECT maniac_branch_create('new'), maniac_tag('now'); {WAIT}"
     ));
+
     assert_eq!(checkpoints(&bucket), before);
 }
 
@@ -87,6 +94,7 @@ fn a_checkpointed_version_needs_no_new_checkpoint() {
 fn uploads_keep_up_with_successive_refs() {
     let (bucket, mut writer) = with_a_checkpoint();
     let stop = AtomicBool::new(false);
+
     std::thread::scope(|scope| {
         let mut tagger = bucket.open("shop.maniac", "");
         let stop = &stop;
@@ -97,9 +105,10 @@ fn uploads_keep_up_with_successive_refs() {
         });
         let _stop = SetOnDrop(stop);
         for n in 0..5 {
-            drop(writer.text(&format!("INSERT INTO t VALUES ({n}); {WAIT}")));
+            writer.text(&format!("INSERT INTO t VALUES ({n}); {WAIT}"));
         }
     });
+
     assert_eq!(
         bucket.restore("again.maniac", "").text(SHOWN),
         "2,3,4,7,0,1,2,3,4"

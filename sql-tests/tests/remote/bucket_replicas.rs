@@ -14,17 +14,17 @@ use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes, number};
 /// A watchdog: nothing here takes anywhere near as long.
 const TIMEOUT: Duration = Duration::from_secs(80);
 
-/// Asks until the answer is the one that is wanted.
-fn becomes(session: &mut Session, sql: &str, wanted: &str) {
+/// Repeats a query until it returns `expected`.
+fn becomes(session: &mut Session, sql: &str, expected: &str) {
     let start = Instant::now();
     loop {
-        let found = session.text(sql);
-        if found == wanted {
+        let actual = session.text(sql);
+        if actual == expected {
             return;
         }
         assert!(
             start.elapsed() < TIMEOUT,
-            "{sql}: {found}, and not {wanted}"
+            "{sql}: {actual}, and not {expected}"
         );
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -70,7 +70,9 @@ fn replicas_follow_the_writer() {
                 .open(&format!("file:{url}?vfs=maniac&mode=ro"))
                 .unwrap();
         }
-        let mut last = [0; 2];
+
+        // Whatever happens, each reader sees whole transactions and never goes back.
+        let mut last_version = [0; 2];
         proxy.fail(10);
         for step in 0..steps {
             let a = 1 + dice.below(1000);
@@ -80,33 +82,41 @@ fn replicas_follow_the_writer() {
                 // It starts again with its next statement, unless that was to be this one.
                 0 => drop(writer.kill()),
                 1 => drop(readers[dice.below(2) as usize].kill()),
-                2 => drop(writer.text("SELECT maniac_gc() IS NOT NULL")),
+                2 => {
+                    writer.text("SELECT maniac_gc() IS NOT NULL");
+                }
                 // Enough for a checkpoint to be copied, and for the log to go that a reader may be
                 // about to take.
-                3 => drop(writer.text(
-                    "UPDATE accounts SET note = randomblob(110000) WHERE id % 3 = 0; SELECT maniac_gc() IS NOT NULL",
-                )),
+                3 => {
+                    writer.text(
+"UPDATE accounts SET note = randomblob(110000) WHERE id % 3 = 0; SELECT maniac_gc() IS NOT NULL",
+);
+                }
                 4 => {
                     let now = writer.text("SELECT maniac_wait_remote(); SELECT maniac_head()");
                     let shown = writer.text(SHOWN);
                     println!("step {step}: version {now}");
-                    for reader in readers.iter_mut() { becomes(reader, SHOWN, &shown); }
+                    for reader in readers.iter_mut() {
+                        becomes(reader, SHOWN, &shown);
+                    }
                 }
                 _ => drop(writer.text(&format!(
                     "BEGIN; UPDATE accounts SET amount = amount - {moved} WHERE id = {a}; \
                          UPDATE accounts SET amount = amount + {moved} WHERE id = {b}; COMMIT"
                 ))),
             }
-            for (reader, last) in readers.iter_mut().zip(&mut last) {
+            for (reader, last_version) in readers.iter_mut().zip(&mut last_version) {
                 assert_eq!(reader.text(SUM), "100000");
                 let head: u64 = reader.text("SELECT maniac_head()").parse().unwrap();
                 assert!(
-                    head >= *last,
-                    "a reader has gone from version {last} back to {head}"
+                    head >= *last_version,
+                    "a reader has gone from version {last_version} back to {head}"
                 );
-                *last = head;
+                *last_version = head;
             }
         }
+
+        // Without faults, the readers catch up. They cannot write.
         proxy.end_faults();
         writer.text("SELECT maniac_wait_remote()");
         let shown = writer.text(SHOWN);
@@ -154,13 +164,14 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
     let mut mirrors =
         [Kind::Duckdb, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     for mirror in mirrors.iter_mut() {
-        drop(mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')")))
+        mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')"));
     }
+
     let status = "SELECT state, ifnull(last_error LIKE '%is currently not being replicated%', false) FROM maniac_status()";
-    for (is_closed, wanted) in [(true, "Error|true"), (false, "Streaming|false")] {
+    for (is_closed, expected) in [(true, "Error|true"), (false, "Streaming|false")] {
         proxy.close(is_closed);
         for mirror in mirrors.iter_mut() {
-            becomes(mirror, status, wanted);
+            becomes(mirror, status, expected);
         }
     }
     for (rows, mirror) in ["1", "2"].into_iter().zip(&mut mirrors) {
@@ -168,6 +179,7 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
         mirror.text("CALL maniac_wait('shop')");
         assert_eq!(mirror.text("SELECT count(*) FROM shop.t"), rows);
     }
+
     // One that begins after an outage knows nothing of it.
     proxy.close(true);
     for mirror in &mut mirrors {
@@ -196,6 +208,7 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
     writer.text(&format!(
         "CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
     ));
+
     let count = "SELECT count(*) FROM t";
     for (rows, reader) in ["1", "2"].into_iter().zip([&mut polling, &mut other]) {
         reader
@@ -206,6 +219,8 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
         writer.text("INSERT INTO t VALUES (1); SELECT maniac_wait_remote()");
         assert_eq!(reader.text(count), rows);
     }
+
+    // Without the bucket, a fresh read fails, and one that accepts the cache succeeds.
     proxy.close(true);
     for reader in [&mut polling, &mut other] {
         assert!(
@@ -216,16 +231,15 @@ fn a_stale_reader_fails_unless_it_accepts_the_cache() {
                 .contains("disk I/O error")
         );
         let reason = reader.text("SELECT maniac_last_error()");
-        assert!(
-            reason.contains(&url) && reason.contains("maniac_read=local"),
-            "{reason}"
-        );
+        assert!(reason.contains(&url), "{reason}");
+        assert!(reason.contains("maniac_read=local"), "{reason}");
         for accepted in ["1 day", "local"] {
             reader.text(&format!("PRAGMA maniac_read = '{accepted}'"));
             assert_eq!(reader.text(count), "2");
         }
     }
 
+    // The same holds for a level that is given in the URI.
     let attach =
         |parameters| format!("ATTACH 'file:{url}?vfs=maniac&mode=ro&{parameters}' AS cached");
     for parameters in [
@@ -260,6 +274,7 @@ fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
     session.text(&format!(
         "CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
     ));
+
     if cfg!(target_os = "linux") {
         // Not even root may create a directory there.
         session.refuses(
@@ -267,6 +282,7 @@ fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
             "maniac: unavailable:",
         );
     }
+
     std::fs::write(directory.path().join("file"), "").unwrap();
     let error = session
         .open(&format!(
@@ -274,10 +290,8 @@ fn an_unwritable_directory_is_not_blamed_on_the_bucket() {
         ))
         .unwrap_err()
         .to_string();
-    assert!(
-        error.contains("maniac: unavailable:") && error.contains("MANIAC_CACHE_DIR"),
-        "{error}"
-    );
+    assert!(error.contains("maniac: unavailable:"), "{error}");
+    assert!(error.contains("MANIAC_CACHE_DIR"), "{error}");
 }
 
 #[test]
@@ -286,6 +300,7 @@ fn smoke_a_bucket_is_only_read() {
     let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
     let url = format!("file://{}/bucket", directory.path().display());
+
     let error = session
         .open(&format!("file:{url}?vfs=maniac"))
         .unwrap_err()
@@ -294,6 +309,7 @@ fn smoke_a_bucket_is_only_read() {
         error.contains("a bucket can only be read: open it with mode=ro"),
         "{error}"
     );
+
     let error = session
         .open(&format!("file:{url}?vfs=maniac&mode=ro"))
         .unwrap_err()
@@ -312,8 +328,9 @@ fn buckets_of_one_name_on_two_servers_have_a_cache_each() {
         "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
         one.connect()
     ));
+
     let cache = one.home().join("cache");
-    let readers = [&one, &other].map(|machine| {
+    let cache_paths = [&one, &other].map(|machine| {
         let mut reader = Session::new(Kind::Sqlite, &Tools::find(), machine.home());
         reader.set_variable("MANIAC_CACHE_DIR", cache.to_str().unwrap());
         reader
@@ -321,5 +338,6 @@ fn buckets_of_one_name_on_two_servers_have_a_cache_each() {
             .unwrap();
         reader.text("SELECT path FROM maniac_store")
     });
-    assert_ne!(readers[0], readers[1]);
+
+    assert_ne!(cache_paths[0], cache_paths[1]);
 }

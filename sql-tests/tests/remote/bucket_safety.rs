@@ -29,6 +29,7 @@ fn connect(directory: &Path) -> String {
     )
 }
 
+/// Restores the folder's bucket into a new store, and opens that.
 fn restore(directory: &Path) -> Session {
     open(directory, ":memory:").text(&format!(
         "SELECT maniac_restore('file://{}/bucket', 'restored')",
@@ -41,12 +42,14 @@ fn restore(directory: &Path) -> Session {
 fn closing_beside_a_checkpoint_uploads_a_large_load() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = open(directory.path(), "store");
+
     writer.text(&format!(
         "CREATE TABLE t(x); {}; {}",
         connect(directory.path()),
         insert(18_000)
     ));
     writer.exit().unwrap();
+
     assert_eq!(restore(directory.path()).text(COUNT), "18000");
 }
 
@@ -58,12 +61,14 @@ fn after_a_rekey_and_a_close_the_bucket_needs_only_the_new_key() {
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
     session.set_variable("MANIAC_KEY", &"ab".repeat(32));
     session.open("file:store?vfs=maniac").unwrap();
+
     session.text(&format!(
         "CREATE TABLE t(x); {}; {}; SELECT maniac_rekey('{new_key}')",
         insert(1000),
         connect(directory)
     ));
     session.exit().unwrap();
+
     open(directory, ":memory:").text(&format!(
         "SELECT maniac_restore('file://{}/bucket', 'restored')",
         directory.display()
@@ -79,6 +84,7 @@ fn processes_that_close_at_once_leave_the_bucket_complete() {
     let directory = tempfile::tempdir().unwrap();
     let mut writers = [(); 4].map(|()| open(directory.path(), "store"));
     writers[0].text(&format!("CREATE TABLE t(x); {}", connect(directory.path())));
+
     std::thread::scope(|scope| {
         for writer in &mut writers {
             scope.spawn(|| {
@@ -87,6 +93,7 @@ fn processes_that_close_at_once_leave_the_bucket_complete() {
             });
         }
     });
+
     assert_eq!(restore(directory.path()).text(COUNT), "2000");
 }
 
@@ -102,6 +109,7 @@ fn a_leader_that_joined_later_uploads_even_if_it_closes_last() {
         "SELECT maniac_cluster_add(3, '{}'), maniac_cluster_transfer_leader(3)",
         late.address
     ));
+
     late.insert(1);
     late.comes_to("SELECT maniac_wait_remote() > 0");
     late.insert(2);
@@ -109,6 +117,7 @@ fn a_leader_that_joined_later_uploads_even_if_it_closes_last() {
         node.session.exit().unwrap();
     }
     late.session.exit().unwrap();
+
     assert_eq!(restore(directory).text(COUNT), "2");
 }
 
@@ -120,6 +129,7 @@ fn waiting_and_closing_report_a_silent_bucket() {
         "CREATE TABLE t(x); {}; SELECT maniac_wait_remote()",
         bucket.connect()
     ));
+
     bucket.proxy.stall("/", 0);
     writer.text(&insert(1));
     writer.refuses(
@@ -149,13 +159,16 @@ fn transfers_may_take_longer_than_the_timeouts() {
     writer.text(&format!(
         "CREATE TABLE t(x); SELECT maniac_remote('{url}', '{options}')"
     ));
+
     bucket.proxy.throttle(125_000);
     writer.text(&insert(130));
     writer.exit().unwrap();
     bucket.proxy.requests();
+
     writer.text(&format!(
         "SELECT maniac_restore('{url}', 'restored', NULL, '{options}')"
     ));
+
     assert_eq!(
         bucket
             .proxy
@@ -178,6 +191,7 @@ fn a_server_that_ignores_conditions_or_ranges_is_refused() {
         let bucket = Bucket::new(header);
         bucket.proxy.hide_header(header);
         let mut writer = bucket.open("store", "");
+
         writer.refuses(&bucket.connect(), message);
         assert_eq!(writer.text("SELECT count(*) FROM maniac_remote"), "0");
     }
@@ -193,6 +207,8 @@ fn a_single_writer_needs_no_conditions_and_notices_another_one() {
     let commit = |rows| format!("{}; SELECT maniac_wait_remote()", insert(rows));
     let is_last = format!("SELECT _maniac_remote_last_writer('{url}', 'first')");
     let mut first = bucket.open("first", "");
+
+    // Operations that need conditional writes are refused.
     first.refuses(
         &format!("SELECT maniac_remote_probe('{url}')"),
         "single_writer",
@@ -201,6 +217,8 @@ fn a_single_writer_needs_no_conditions_and_notices_another_one() {
         &format!("SELECT _maniac_remote_lease('{url}', 'first', 'request', {options})"),
         "a handover",
     );
+
+    // Uploads work, and the first writer notices when a second one has taken over.
     first.text(&format!("CREATE TABLE t(x); {connect}; {}", commit(1)));
     assert_eq!(first.text(&is_last), "1");
     bucket
@@ -228,6 +246,8 @@ fn a_corrupt_log_or_pack_is_not_uploaded() {
         writer.text(&format!(
             "CREATE TABLE t(x); CREATE TABLE cold AS SELECT 'a-' || 'marker' AS x; {later}"
         ));
+
+        // Damage the file that contains the marker.
         for file in std::fs::read_dir(directory.join("store").join(folder)).unwrap() {
             let path = file.unwrap().path();
             let bytes = std::fs::read(&path).unwrap_or_default();
@@ -243,6 +263,7 @@ fn a_corrupt_log_or_pack_is_not_uploaded() {
                     .unwrap();
             }
         }
+
         writer.refuses(&connect(directory), "the local store cannot be uploaded");
         let status = writer.text("SELECT store_corruption FROM maniac_remote WHERE version = 0");
         assert!(status.contains(&format!("store/{folder}/")), "{status}");
@@ -253,14 +274,17 @@ fn a_corrupt_log_or_pack_is_not_uploaded() {
 #[test]
 fn an_idle_writer_repairs_its_bucket_after_a_day() {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, mut writer) = (directory.path(), open(directory.path(), "store"));
+    let mut writer = open(directory.path(), "store");
+    let directory = directory.path();
     writer.text(&format!(
         "CREATE TABLE t(x); {}; {}",
         insert(100),
         connect(directory)
     ));
+
     std::fs::remove_dir_all(directory.join("bucket/log")).unwrap();
     writer.refuses("SELECT maniac_gc_remote('dry run')", "it is missing");
+
     writer.kill().unwrap();
     writer.set_clock("+25h");
     writer.comes_to("SELECT last_error IS NULL FROM maniac_remote");
@@ -298,6 +322,8 @@ fn verify_repairs_missing_and_corrupt_objects() {
             ));
             let repaired = "SELECT json_array_length(maniac_remote_verify(), '$.repaired') > 0";
             assert_eq!(writer.text(repaired), "0");
+
+            // Damage the bucket. A dry run of its garbage collection notices missing objects.
             let mut shell = Command::new("sh");
             assert!(
                 shell
@@ -315,6 +341,8 @@ fn verify_repairs_missing_and_corrupt_objects() {
                     "1"
                 );
             }
+
+            // One verification repairs the bucket, and uploads continue.
             assert_eq!(
                 writer.text(&format!("{repaired}; {repaired}")),
                 "1|0",
@@ -340,12 +368,15 @@ fn closing_a_moved_store_reports_what_was_not_uploaded() {
         "CREATE TABLE t(x); {connect}; SELECT maniac_wait_remote()"
     ));
     writer.text("INSERT INTO t VALUES (1)");
+
     std::fs::rename(bucket.home().join("shop"), bucket.home().join("moved")).unwrap();
     let error = writer.exit().unwrap_err().to_string();
+
     assert!(
         error.contains("was moved or deleted while it was open"),
         "{error}"
     );
+
     bucket.open("moved", "").text("SELECT maniac_wait_remote()");
     assert_eq!(
         bucket

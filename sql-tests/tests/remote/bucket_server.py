@@ -12,7 +12,8 @@ import time
 from pathlib import Path
 
 EXTENSION, SERVER = sys.argv[1:]
-KEY, SECRET = "GK" + os.urandom(12).hex(), os.urandom(32).hex()
+KEY = "GK" + os.urandom(12).hex()
+SECRET = os.urandom(32).hex()
 IGNORES_CONDITIONS = SERVER in ("garage", "rclone")
 OPTIONS = json.dumps({"single_writer": IGNORES_CONDITIONS})
 DIGEST = "SELECT hex(sha3_query('SELECT * FROM t'))"
@@ -43,12 +44,10 @@ def s3(command, port, prepare=None):
         if SERVER == "versioned_minio":
             bucket.Versioning().enable()
 
-    return (
-        command,
-        "s3://backups/shop",
-        create,
-        lambda: max(bucket.objects.all(), key=lambda o: o.size).delete(),
-    )
+    def delete_largest():
+        max(bucket.objects.all(), key=lambda stored: stored.size).delete()
+
+    return command, "s3://backups/shop", create, delete_largest
 
 
 def seaweedfs():
@@ -109,7 +108,8 @@ def garage():
 
 
 def azurite():
-    (port,), key = free_ports(1), base64.b64encode(os.urandom(32)).decode()
+    (port,) = free_ports(1)
+    key = base64.b64encode(os.urandom(32)).decode()
     endpoint = f"http://127.0.0.1:{port}/test"
     os.environ.update(AZURITE_ACCOUNTS=f"test:{key}", AZURE_STORAGE_ENDPOINT=endpoint)
     os.environ.update(AZURE_STORAGE_ACCOUNT_NAME="test", AZURE_STORAGE_ACCOUNT_KEY=key)
@@ -137,20 +137,25 @@ def sql(store, statements, error=""):
         timeout=600,
         env={"MANIAC_LOG": "off", **os.environ},
     )
-    assert (error in done.stderr) if error else not done.stderr, (statements, done.stderr)
+    if error:
+        assert error in done.stderr, (statements, done.stderr)
+    else:
+        assert not done.stderr, (statements, done.stderr)
     return (done.stdout.splitlines() or [""])[-1]
 
 
 def check(url, delete_largest):
+    """A store is uploaded, repaired, restored, and taken over by its restored copy."""
     sql(
         "a",
         f"SELECT maniac_remote_probe('{url}')",
         error="single_writer" if IGNORES_CONDITIONS else "",
     )
     warnings = json.loads(sql("a", f"SELECT maniac_remote_probe('{url}', '{OPTIONS}')"))["warnings"]
-    assert ["versioning" in warning for warning in warnings] == [True] * (
-        SERVER == "versioned_minio"
-    ), warnings
+    expected = [True] if SERVER == "versioned_minio" else []
+    assert ["versioning" in warning for warning in warnings] == expected, warnings
+
+    # Upload two versions, lose an object, and repair the bucket.
     sql(
         "a",
         "CREATE TABLE t AS SELECT randomblob(3000) AS x FROM generate_series(1, 10000); SELECT maniac_gc()",
@@ -159,11 +164,16 @@ def check(url, delete_largest):
     second = sql("a", f"UPDATE t SET x = randomblob(3000) WHERE rowid % 10 = 0; {DIGEST}")
     delete_largest()
     assert len(json.loads(sql("a", "SELECT maniac_remote_verify()"))["repaired"]) == 1
+
+    # Restore the newest version at once, and the first one on demand.
     sql(
         "a",
         f"""SELECT maniac_restore('{url}', 'b'), maniac_restore('{url}', 'c', 1, '{{"fetch": "on_demand"}}')""",
     )
-    assert (sql("b", DIGEST), sql("c", DIGEST)) == (second, first)
+    assert sql("b", DIGEST) == second
+    assert sql("c", DIGEST) == first
+
+    # The restored store takes over, and the original can no longer upload.
     third = sql(
         "b",
         f"SELECT maniac_remote('{url}', '{OPTIONS}'); DELETE FROM t WHERE rowid > 9; SELECT maniac_gc_remote(); {DIGEST}",
@@ -192,7 +202,8 @@ def check_run(url):
             text=True,
             timeout=600,
         )
-        assert done.returncode == 0 and done.stdout.split()[-1] == count, done
+        assert done.returncode == 0, done
+        assert done.stdout.split()[-1] == count, done
 
 
 with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):

@@ -9,7 +9,7 @@ use maniac_sql_tests::{Expect, Session, Tools, workspace_root};
 
 const BYTES: &str = "SELECT sum(length(hex(x))) / 2 FROM t";
 
-/// A bucket with a pack of so many megabytes and no log before it, and its writer.
+/// Returns a bucket and its writer. The bucket has a pack of this size, and no log before it.
 fn filled(prefix: &str, megabytes: u32) -> (Bucket, Session) {
     let bucket = Bucket::new(prefix);
     let mut writer = bucket.open("shop.maniac", "");
@@ -28,18 +28,18 @@ fn restore(bucket: &Bucket, fetch: &str) -> String {
     )
 }
 
-/// Waits until at least so many requests with a word in them have come, and gives how many have.
+/// Waits for at least `count` requests that contain `word`, and returns how many have arrived.
 fn await_requests(bucket: &Bucket, word: &str, count: usize) -> usize {
-    let mut come = 0;
+    let mut arrived = 0;
     for _ in 0..80_000 {
-        come += bucket
+        arrived += bucket
             .proxy
             .requests()
             .iter()
             .filter(|request| request.contains(word))
             .count();
-        if come >= count {
-            return come;
+        if arrived >= count {
+            return arrived;
         }
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -51,6 +51,7 @@ fn a_page_read_times_out() {
     let (bucket, mut writer) = filled("timeout", 3);
     writer.text(&restore(&bucket, "on_demand"));
     let mut reader = bucket.open("again.maniac", "");
+
     bucket.proxy.stall("/", 0);
     reader.refuses(BYTES, "disk I/O error");
     assert!(
@@ -60,6 +61,7 @@ fn a_page_read_times_out() {
         "{}",
         reader.last_error()
     );
+
     bucket.proxy.resume();
     assert_eq!(reader.text(BYTES), "3000000");
 }
@@ -69,6 +71,7 @@ fn pages_that_were_read_take_no_request() {
     let (bucket, mut writer) = filled("cached", 3);
     writer.text(&restore(&bucket, "on_demand"));
     writer.exit().unwrap();
+
     let requests = [(); 2].map(|()| {
         bucket.proxy.requests();
         assert_eq!(bucket.open("again.maniac", "").text(BYTES), "3000000");
@@ -79,7 +82,8 @@ fn pages_that_were_read_take_no_request() {
             .filter(|request| request.contains(".pack"))
             .count()
     });
-    assert!(requests[0] > 0 && requests[1] == 0, "{requests:?}");
+    assert!(requests[0] > 0, "{requests:?}");
+    assert_eq!(requests[1], 0, "{requests:?}");
 }
 
 /// apsw has a SQLite that reports interrupts.
@@ -106,6 +110,7 @@ fn a_read_of_a_page_is_interrupted() {
         .text("SELECT count(*) FROM sqlite_schema");
     bucket.proxy.stall("/", 0);
     bucket.proxy.requests();
+
     let mut host = Command::new(workspace_root().join(".venv/bin/python"));
     host.args(["-c", INTERRUPTED])
         .arg(Tools::find().sqlite_extension())
@@ -118,6 +123,7 @@ fn a_read_of_a_page_is_interrupted() {
     let host = host.spawn().unwrap();
     await_requests(&bucket, ".pack", 1);
     let printed = String::from_utf8(host.wait_with_output().unwrap().stdout).unwrap();
+
     assert_eq!(printed, "interrupted\n");
 }
 
@@ -126,6 +132,7 @@ fn readers_and_writers_continue_and_the_copying_can_be_ended() {
     let (bucket, mut writer) = filled("stalled", 1);
     let mut reader = bucket.open(&bucket.url, "&mode=ro");
     assert_eq!(reader.text(BYTES), "1000000");
+
     bucket.proxy.stall("/", 0);
     await_requests(&bucket, "GET ", 1);
     writer.text("INSERT INTO t VALUES ('more')");
@@ -138,6 +145,7 @@ fn readers_and_writers_continue_and_the_copying_can_be_ended() {
         reader.text(&format!("PRAGMA shrink_memory; {BYTES}")),
         "1000000"
     );
+
     writer.text("SELECT maniac_remote(NULL)");
     // If a call had waited for the upload, the request would have timed out and been retried.
     assert!(
@@ -155,8 +163,10 @@ fn the_rest_arrives_while_a_store_is_open() {
     writer.text(&restore(&bucket, "background"));
     let origin = bucket.home().join("again.maniac/ORIGIN");
     assert!(origin.exists());
+
     let mut reader = bucket.open("again.maniac", "");
     reader.comes_to(&format!("SELECT readfile('{}') IS NULL", origin.display()));
+
     bucket.proxy.close(true);
     assert_eq!(reader.text(BYTES), "10000000");
 }
@@ -174,10 +184,12 @@ fn a_restore_reports_progress_and_resumes() {
             .filter(|request| request.contains(".pack"))
             .count()
     };
+
+    // Count the requests of a restore that is not interrupted.
     let mut host = bucket.open(":memory:", "");
     packs();
     host.text(&sql);
-    let all = packs();
+    let uninterrupted_requests = packs();
     std::fs::remove_dir_all(bucket.home().join("again.maniac")).unwrap();
 
     // Eight requests are in progress at a time: when there are three more, those three have
@@ -212,14 +224,13 @@ fn a_restore_reports_progress_and_resumes() {
     bucket.proxy.resume();
     output.read_to_end(&mut shown).unwrap();
     terminal.wait().unwrap();
+
     let shown = String::from_utf8(shown).unwrap();
+    assert!(shown.contains("maniac: "), "{shown}");
+    assert!(shown.contains("% restored"), "{shown}");
     assert!(
-        shown.contains("maniac: ") && shown.contains("% restored"),
-        "{shown}"
-    );
-    assert!(
-        first + packs() < all,
-        "{all} requests without what had arrived"
+        first + packs() < uninterrupted_requests,
+        "{uninterrupted_requests} requests without what had arrived"
     );
     assert_eq!(bucket.open("again.maniac", "").text(BYTES), "90000000");
 }

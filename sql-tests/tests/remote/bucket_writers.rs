@@ -17,12 +17,15 @@ fn the_second_of_two_writers_fences_the_first() {
     first.text(&format!("CREATE TABLE t(x); {connect}; {WAIT}"));
     let mut second = bucket.restore("second.maniac", "");
     let mut third = bucket.restore("third.maniac", "");
+
     second.text(&format!(
         "{connect}; INSERT INTO t VALUES ('second'); {WAIT}"
     ));
     first.text("INSERT INTO t VALUES ('first')");
+
     first.refuses(WAIT, "has taken over");
     first.refuses(&connect, "has diverged");
+
     // Nor does it help to have forgotten where.
     third.text("INSERT INTO t VALUES ('third'); SELECT maniac_retain(0), maniac_gc()");
     third.refuses(&connect, "has diverged");
@@ -44,10 +47,12 @@ fn a_profile_may_name_a_program_that_gives_the_keys() {
     let mut writer = bucket.open("shop.maniac", "");
     let connect = bucket.connect();
     writer.text("CREATE TABLE t(x); INSERT INTO t VALUES ('signed')");
+
     writer.refuses(
         &connect,
         "the credential_process of profile \"default\" has failed",
     );
+
     std::fs::write(
         keys,
         r#"{"Version": 1, "AccessKeyId": "test", "SecretAccessKey": "test"}"#,
@@ -62,8 +67,10 @@ fn a_process_that_was_there_before_uploads_too() {
     let bucket = Bucket::new("before");
     let [mut application, mut operator] = [(); 2].map(|()| bucket.open("shop.maniac", ""));
     application.text("CREATE TABLE t(x)");
+
     operator.text(&bucket.connect());
     operator.exit().unwrap();
+
     application.comes_to("INSERT INTO t VALUES (1); SELECT version > 1 FROM maniac_remote");
 }
 
@@ -79,6 +86,7 @@ fn a_restored_store_continues_with_another_key() {
     ));
     let mut reader = bucket.open(&bucket.url, "&mode=ro&keyfile=key");
     assert_eq!(reader.text(ROWS), "old");
+
     let [mut second, mut other] =
         ["second.maniac", "other.maniac"].map(|name| bucket.restore(name, "&keyfile=key"));
     let rekey = |byte: &str| {
@@ -96,6 +104,7 @@ fn a_restored_store_continues_with_another_key() {
         rekey("ef")
     ));
     other.refuses(&connect, "has diverged");
+
     // A reader gets an error, and continues when it has the key.
     while reader.run(ROWS).is_ok() {}
     assert!(
@@ -115,6 +124,7 @@ fn a_bucket_that_was_read_opens_while_it_is_unreachable() {
         bucket.connect()
     );
     bucket.open("shop.maniac", "").text(&sql);
+
     for is_away in [false, true] {
         bucket.proxy.close(is_away);
         assert_eq!(bucket.open(&bucket.url, "&mode=ro").text(ROWS), "cached");
@@ -139,13 +149,15 @@ fn the_current_leader_uploads() {
         "CALL maniac_attach('{}', schema := 'shop')",
         bucket.url
     ));
+
+    // After each leader's death, its successor uploads, and the readers continue.
     for round in 1..=4 {
         let old = leader(&mut nodes);
         let other = (old + 1) % 3;
         if round == 3 {
             nodes[other].text("SELECT maniac_retain(0)");
             for node in nodes.iter_mut() {
-                drop(node.text("SELECT maniac_gc()"));
+                node.text("SELECT maniac_gc()");
             }
         }
         nodes[old].session.kill().unwrap();
@@ -161,6 +173,7 @@ fn the_current_leader_uploads() {
         duckdb.comes_to(&format!("SELECT count(*) - {round} FROM shop.t"));
         nodes[old].start(None);
     }
+
     // A copy that is no node takes the bucket from all of them.
     let first = leader(&mut nodes);
     nodes[first].text(WAIT);
@@ -185,19 +198,21 @@ fn a_new_leader_continues_with_what_is_there() {
         nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
         unite(&mut nodes, STEADY);
         for node in nodes.iter_mut() {
-            drop(node.text(&bucket.connect()));
+            node.text(&bucket.connect());
         }
         let mut reader = bucket.open(&bucket.url, &format!("&mode=ro{key}"));
         let mut dice = Dice::new("succession", 1);
         let mut past = Vec::new();
         let sum = "SELECT count(*), sum(k), sum(length(x)) FROM t";
         let sent = "SELECT sent_bytes FROM maniac_remote";
+
         for round in 0..9 {
             let old = round % 3;
             let new = (round + 1) % 3;
             // Each node ends its segments elsewhere, sometimes at the very end of the log. Some
             // leaders commit nothing.
-            for _ in 0..if round % 4 == 2 { 0 } else { 4 } {
+            let commits = if round % 4 == 2 { 0 } else { 4 };
+            for _ in 0..commits {
                 nodes[old].text("INSERT INTO t(x) VALUES (randomblob(300000))");
                 nodes[dice.below(3) as usize].text("SELECT maniac_gc()");
             }
@@ -205,6 +220,7 @@ fn a_new_leader_continues_with_what_is_there() {
                 nodes[old].text("INSERT INTO t(x) VALUES ('short')");
             }
             past.push((nodes[old].text(WAIT), nodes[old].text(sum)));
+
             let before: u64 = nodes[new].text(sent).parse().unwrap();
             nodes[old].text(&format!(
                 "SELECT maniac_cluster_transfer_leader({})",
@@ -224,6 +240,8 @@ fn a_new_leader_continues_with_what_is_there() {
                 nodes[new].text("SELECT count(*) FROM t")
             ));
         }
+
+        // The bucket is intact, and has the last version of each leader.
         assert_eq!(
             bucket
                 .restore("newest.maniac", key)

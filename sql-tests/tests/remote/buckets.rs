@@ -10,6 +10,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, lakes, number};
 
+/// Runs a query, and returns its first value as an integer.
 fn one(session: &mut Session, sql: &str) -> Result<i64, String> {
     match &session.run(sql).map_err(|error| error.to_string())?[0][0] {
         Value::Integer(number) => Ok(number.parse().unwrap()),
@@ -25,9 +26,9 @@ struct Case<'a> {
     directory: &'a Path,
     dice: Dice,
     url: String,
-    /// By way of the proxy.
+    /// The options that reach the bucket through the proxy.
     options: String,
-    /// Nothing of the past: then the log goes as soon as the bucket has it.
+    /// Whether the store retains no history, so that its log is removed once the bucket has it.
     forgets: bool,
 }
 
@@ -50,16 +51,26 @@ impl Case<'_> {
         let options = &self.options;
         let asked = at.map_or("NULL".to_owned(), |at| at.to_string());
         let mut host = self.open(":memory:");
-        // What the network has spoilt is asked for again.
+
+        // Try again if the network makes the restore fail.
         let restore = format!("SELECT maniac_restore('{url}', '{name}', {asked}, '{options}')");
-        let failed = |error: &String| assert!(error.contains(" failed: "), "{error}");
-        let version = (0..50)
-            .find_map(|_| one(&mut host, &restore).inspect_err(failed).ok())
-            .expect("a restore");
+        let mut version = None;
+        for _ in 0..50 {
+            match one(&mut host, &restore) {
+                Ok(restored_version) => {
+                    version = Some(restored_version);
+                    break;
+                }
+                Err(error) => assert!(error.contains(" failed: "), "{error}"),
+            }
+        }
+        let version = version.expect("a restore");
         assert!(
             at.is_none_or(|at| version == at),
             "{version} was asked for as {at:?}"
         );
+
+        // The restored store has the branches that existed at that version, with their rows.
         let branches = format!(
             "SELECT name FROM maniac_branches WHERE name = 'main' OR substr(name, 2) + 0 <= {version}"
         );
@@ -82,6 +93,7 @@ impl Case<'_> {
             });
             assert_eq!(shown, expected, "{branch} at version {version} of {name}");
         }
+
         restored.run("INSERT INTO t(x) VALUES ('goes on')").unwrap();
         // It may be making a checkpoint.
         restored.exit().unwrap();
@@ -89,6 +101,7 @@ impl Case<'_> {
         version
     }
 
+    /// Takes random steps over a failing network, and restores uploaded versions on the way.
     fn run(&mut self, proxy: &Proxy, steps: u64) {
         let connect = format!("SELECT maniac_remote('{}', '{}')", self.url, self.options);
         let mut writer = self.open("shop.maniac");
@@ -99,6 +112,7 @@ impl Case<'_> {
             writer.run("SELECT maniac_retain(0)").unwrap();
         }
         writer.run(&connect).unwrap();
+
         let mut safe = 0;
         for step in 0..steps {
             proxy.fail(self.dice.below(40));
@@ -146,6 +160,7 @@ impl Case<'_> {
                 }
             }
         }
+
         proxy.end_faults();
         let head = one(&mut writer, "SELECT maniac_wait_remote()").unwrap();
         assert_eq!(self.restore(&mut writer, None, "last.maniac"), head);
@@ -200,6 +215,7 @@ fn processes_of_a_store_take_turns() {
             "CREATE TABLE t(n INTEGER PRIMARY KEY, x); SELECT maniac_remote('{url}')"
         ))
         .unwrap();
+
     for turn in 0..12 {
         let writer = &mut writers[turn % 2];
         let safe = one(
@@ -209,6 +225,7 @@ fn processes_of_a_store_take_turns() {
         .unwrap();
         assert_eq!(safe, turn as i64 + 2);
     }
-    let restored = "SELECT maniac_restore('{url}', 'restored.maniac')".replace("{url}", &url);
+
+    let restored = format!("SELECT maniac_restore('{url}', 'restored.maniac')");
     assert_eq!(one(&mut writers[0], &restored).unwrap(), 13);
 }

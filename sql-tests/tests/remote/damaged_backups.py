@@ -18,7 +18,8 @@ from deploying import HOME, Disk, Instance, restored
 from following import MANIAC, STORE, connect, contents, create, maniac, run_case, value
 from polling import eventually
 
-BUCKET, SEED = HOME / "backups/app", os.environ.get("MANIAC_SEED", "1")
+BUCKET = HOME / "backups/app"
+SEED = os.environ.get("MANIAC_SEED", "1")
 #: Each kind is a file, or a directory of files. An archive is missing: it needs 4,096 log pieces.
 KINDS = {
     "store": "log chunks catalog HEAD LOCK KEY REMOTE SHIPPED LEASE RESERVE SOURCE FOLLOWER RESUME".split(),
@@ -51,7 +52,8 @@ def damage(path, how, rng):
         os.truncate(path, offset)
     else:
         with path.open("r+b") as file:
-            os.pwrite(file.fileno(), bytes([data[offset] ^ 1 << rng.randrange(8)]), offset)
+            flipped = data[offset] ^ (1 << rng.randrange(8))
+            os.pwrite(file.fileno(), bytes([flipped]), offset)
     return f"{how} {path} at {offset} of {len(data)}"
 
 
@@ -77,6 +79,7 @@ def prepare(disk, rng):
 
 
 def commit(instance):
+    """Makes the application commit, and waits until it has."""
     before = instance.commits()
     instance.signal(SIGUSR1).until(lambda: instance.commits() > before)
 
@@ -87,6 +90,7 @@ def is_uploaded(instance):
 
 
 def attempt(disk, *arguments):
+    """Runs a `maniac` command on a disk, prints its outcome, and returns the finished process."""
     done = subprocess.run(
         [MANIAC, *arguments], cwd=disk.path, input="", capture_output=True, text=True, timeout=120
     )
@@ -102,10 +106,12 @@ def start(disk, *flags):
 
 
 def damage_while_running(instance, db, name, rng):
+    """Damages what the trial names, and asserts that the application continues to commit."""
     side, kind, how = re.split("[/:]", name)
     path = (BUCKET if side == "bucket" else instance.disk.path / STORE) / kind
     instance.started().until(lambda: is_uploaded(instance))
     commit(instance)
+
     print(eventually(lambda: damage(path, how, rng), retried=FileNotFoundError))
     # To record this, the capture reads its copy of almost every page.
     db.execute("UPDATE cold SET n = 1 WHERE rowid % 10")
@@ -118,18 +124,23 @@ def damage_while_running(instance, db, name, rng):
         # A start only lists the objects, which need not show this.
         attempt(instance.disk, "verify", "app.db")
     commit(instance)
+
     before = instance.commits()
     instance.signal(SIGTERM).process.wait(120)
-    assert len(instance.commits() - before) == 1 and "Traceback" not in instance.errors.read_text()
+    assert len(instance.commits() - before) == 1
+    assert "Traceback" not in instance.errors.read_text()
 
 
 def trial(name):
-    rng, disk = random.Random(f"{SEED} {name}"), Disk()
+    """Damages a backup, repairs it, and compares the old disk and a new one with the rows."""
+    rng = random.Random(f"{SEED} {name}")
+    disk = Disk()
     shutil.rmtree(BUCKET, ignore_errors=True)
     os.environ.pop("MANIAC_KEYFILE", None)
     if rng.random() < 0.3 or "KEY" in name:
         (HOME / "key").write_bytes(rng.randbytes(32))
         os.environ["MANIAC_KEYFILE"] = str(HOME / "key")
+
     with contextlib.closing(prepare(disk, rng)) as db:
         instance = Instance(disk=disk)
         try:
@@ -139,22 +150,28 @@ def trial(name):
             print(instance.errors.read_text(), "->", instance.process.wait())
         assert {v for (v,) in db.execute("SELECT v FROM t")} == instance.commits()
         expected = contents(db)
-    if (refusal := start(disk)).returncode:
+
+    # The next start repairs the backup, or refuses and names a remedy that works.
+    refusal = start(disk)
+    if refusal.returncode:
         if "maniac follow --replace" in refusal.stderr:
             remedy = attempt(disk, "follow", "app.db", "--replace", "--once")
         else:
             assert "--rebuild-store" in refusal.stderr, "the refusal names no remedy"
             remedy = start(disk, "--rebuild-store")
-        assert remedy.returncode == start(disk).returncode == 0, "the remedy fails"
-    assert start(new := Disk()).returncode == 0, "a new disk does not start"
-    for file in disk.file, new.file:
+        assert remedy.returncode == 0, "the remedy fails"
+        assert start(disk).returncode == 0, "the remedy fails"
+
+    new_disk = Disk()
+    assert start(new_disk).returncode == 0, "a new disk does not start"
+    for file in disk.file, new_disk.file:
         with contextlib.closing(connect(file)) as db:
-            assert contents(db) == expected and value(db, "PRAGMA integrity_check") == "ok", (
-                f"{file} differs"
-            )
+            assert contents(db) == expected, f"{file} differs"
+            assert value(db, "PRAGMA integrity_check") == "ok", f"{file} differs"
 
 
 def run_trials(names):
+    """Runs every trial, and then reports the transcripts of those that have failed."""
     failures = []
     for number, name in enumerate(names):
         with (
@@ -168,14 +185,17 @@ def run_trials(names):
                 failures.append(
                     f"MANIAC_SEED={SEED} MANIAC_TRIALS={name}\n{transcript.read()}{traceback.format_exc()}"
                 )
-    assert names and not failures, "\n".join(failures)
+    assert names, "no trial was selected"
+    assert not failures, "\n".join(failures)
 
 
 def sample():
+    """A damaged pack or a lost key file loses no row."""
     run_trials(["store/chunks:shorten", "store/KEY:delete", "bucket/chunks:delete"])
 
 
 def matrix():
+    """No kind of damage to any kind of file or object loses a row."""
     run_trials([name for name in TRIALS if re.search(os.environ.get("MANIAC_TRIALS", ""), name)])
 
 

@@ -19,11 +19,13 @@ LEASE = HOME / "backups/app/lease"
 
 
 def insert(file, value):
+    """Inserts a row into a plain file, which is created if it does not exist."""
     with contextlib.closing(connect(file) if os.path.exists(file) else create(name=file)) as db:
         db.execute("INSERT INTO t(v) VALUES (?)", [value])
 
 
 def commit(instance):
+    """Makes the application commit, waits until it has, and returns the instance."""
     before = instance.commits()
     return instance.signal(SIGUSR1).until(lambda: instance.commits() > before)
 
@@ -32,19 +34,23 @@ class Deployment:
     """Each step begins and ends with one running owner."""
 
     def __init__(self, rng):
-        self.rng, self.owner, self.free_disks = rng, Instance().started(), []
-        #: The commits that the prefix's own history must have, and those that a diverged history may have instead.
-        self.current, self.anywhere = set(), set()
+        self.rng = rng
+        self.owner = Instance().started()
+        self.free_disks = []
+        #: The commits that the prefix's own history must have.
+        self.current = set()
+        #: The commits that a diverged history may have instead.
+        self.anywhere = set()
 
     def launch(self, *flags):
         """Starts an instance on a new disk, or on one that an earlier instance has left."""
-        reuses = self.free_disks and "--handover" not in flags and self.rng.random() < 0.6
-        return Instance(
-            *flags,
-            disk=self.free_disks.pop(self.rng.randrange(len(self.free_disks))) if reuses else None,
-        )
+        disk = None
+        if self.free_disks and "--handover" not in flags and self.rng.random() < 0.6:
+            disk = self.free_disks.pop(self.rng.randrange(len(self.free_disks)))
+        return Instance(*flags, disk=disk)
 
     def succeed(self, successor):
+        """Waits until the owner has exited cleanly, and its successor has started."""
         self.current |= self.owner.exits(0).commits()
         self.free_disks.append(self.owner.disk)
         self.owner = successor.started()
@@ -60,18 +66,14 @@ class Deployment:
         self.succeed(self.launch("--handover"))
 
     def aborted_deploy(self):
-        self.launch().logs("waiting for the lease").signal(
-            self.rng.choice([SIGTERM, SIGKILL])
-        ).process.wait()
+        waiting = self.launch().logs("waiting for the lease")
+        waiting.signal(self.rng.choice([SIGTERM, SIGKILL])).process.wait()
 
     def wrong_key(self):
         for name in "wrong", "missing":
-            assert (
-                not self.launch("--handover", "--keyfile", HOME / name)
-                .exits(1)
-                .logs("key")
-                .commits()
-            )
+            refused = self.launch("--handover", "--keyfile", HOME / name)
+            refused.exits(1).logs("key")
+            assert not refused.commits()
 
     def kill_and_restart(self):
         self.current |= self.owner.signal(SIGKILL).exits(-SIGKILL).commits()
@@ -104,6 +106,7 @@ class Deployment:
 
 
 def random_deployments():
+    """After steps in a random order, each commit is in the bucket or in a diverged history."""
     rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
     for name in "key", "wrong":
         (HOME / name).write_bytes(rng.randbytes(32))
@@ -111,6 +114,7 @@ def random_deployments():
         os.environ["MANIAC_KEYFILE"] = str(HOME / "key")
     deployment = Deployment(rng)
     eventually(lambda: histories("current"))
+
     steps = "overlap handover aborted_deploy wrong_key kill_and_restart kill_and_move partition stop_in_an_outage".split()
     steps *= int(os.environ.get("MANIAC_ROUNDS", 1))
     for step in rng.sample(steps, len(steps)):
@@ -118,19 +122,24 @@ def random_deployments():
         for _ in range(rng.randrange(3)):
             commit(deployment.owner)
         getattr(deployment, step)()
-    assert deployment.current | deployment.owner.signal(SIGTERM).exits(0).commits() <= restored()
+
+    deployment.owner.signal(SIGTERM).exits(0)
+    assert deployment.current | deployment.owner.commits() <= restored()
     assert deployment.anywhere <= restored().union(*map(restored, histories()))
     assert len(histories()) == steps.count("partition") + steps.count("kill_and_move")
 
 
 def the_same_store_resumes():
+    """The store that holds a lease resumes it at once, and a copy of that store must wait."""
     first = Instance(lease="1 day").started()
     second = Instance(disk=first.disk, lease="1 day").logs("another process on the same store")
     first.signal(SIGKILL)
     second.started().signal(SIGKILL).exits(-SIGKILL)
+
     copy = Disk()
     shutil.copytree(f"{first.disk.file}.maniac", f"{copy.file}.maniac")
     Instance(disk=copy).logs("waiting for the lease").signal(SIGTERM).exits(130)
+
     # No clock shows that a lease has expired, because an outage would look the same.
     LEASE.write_text(json.dumps(json.loads(LEASE.read_text()) | {"renewed_ms": 0}))
     os.utime(LEASE, (0, 0))
@@ -140,35 +149,44 @@ def the_same_store_resumes():
 
 
 def handovers():
+    """A handover stops the owner only for a live successor, and loses no commit."""
+
     def wait_for_renewals():
         number = json.loads(LEASE.read_text())["number"]
         eventually(lambda: json.loads(LEASE.read_text())["number"] > number + 2)
 
     first = Instance().started()
+
     # A request whose instance has died stops nothing.
     (HOME / "request").write_text(json.dumps(json.loads(LEASE.read_text()) | {"successor": "gone"}))
     (HOME / "request").replace(LEASE)
     wait_for_renewals()
+
     second = Instance("--handover", disk=commit(first).disk).started()
     third = Instance("--handover", lease="5 seconds").started()
     restarted = Instance("--handover", disk=second.exits(0).disk).logs("waiting for the lease")
     wait_for_renewals()
     assert not restarted.signal(SIGTERM).exits(130).commits()
-    assert (
-        first.exits(0).commits() | second.commits() | third.signal(SIGTERM).exits(0).commits()
-        == restored()
-    )
+    first.exits(0)
+    third.signal(SIGTERM).exits(0)
+    assert first.commits() | second.commits() | third.commits() == restored()
 
 
 def captures_stand_by():
+    """Other captures of a prefix stand by, and their own commits become diverged histories."""
+
     def capture(disk=None):
         if not disk:
-            maniac("restore", URL, (disk := Disk()).file)
+            disk = Disk()
+            maniac("restore", URL, disk.file)
         return Instance("--retention", "3 days", disk=disk, verb="follow")
 
-    insert((disk := Disk()).file, "first")
+    disk = Disk()
+    insert(disk.file, "first")
     owner = capture(disk).logs("following")
     capture(disk).logs("following").signal(SIGTERM).exits(0)
+
+    # Three standbys exit: one is unchanged, one has a commit of its own, and one is behind.
     idle, stale, busy = [capture().logs("standing by") for _ in range(3)]
     idle.signal(SIGTERM).exits(0)
     assert "holds the lease" in maniac("backup", idle.disk.file, URL, code=5)
@@ -177,8 +195,10 @@ def captures_stand_by():
     insert(disk.file, "draining")
     owner.signal(SIGTERM).exits(0)
     stale.logs("has newer commits").signal(SIGTERM).exits(0)
-    assert (restored(), *map(restored, histories())) == ({"first", "draining"}, {"first", "early"})
+    assert restored() == {"first", "draining"}
+    assert [restored(url) for url in histories()] == [{"first", "early"}]
 
+    # A standby takes over from a frozen owner, whose later commits diverge.
     owner = Instance(disk=disk, verb="follow").logs("following")
     successor = capture().logs("standing by")
     disk.set_online(False)
@@ -195,36 +215,32 @@ def captures_stand_by():
 
 
 def first_starts():
+    """A first start passes on the application's exit code, and needs an empty prefix."""
+
     def run(*command, url=URL, disk=None):
-        return Instance(
-            disk=disk,
-            command=[
-                MANIAC,
-                "run",
-                "app.db",
-                "--remote",
-                url,
-                "--retention",
-                "1 day",
-                "--",
-                *command,
-            ],
-        )
+        options = ["--remote", url, "--retention", "1 day"]
+        return Instance(disk=disk, command=[MANIAC, "run", "app.db", *options, "--", *command])
 
     for name, *flags in ["a.db"], ["b.db", "--retention", "1 day"], ["c.db"]:
         pathlib.Path(name).touch()
         maniac("follow", name, "--remote", URL, "--once", *flags)
         assert maniac_json("status", name, code=3)["remote"]
+
     run("sh", "-c", "touch app.db; exit 7").exits(7)
     run("sh", "-c", "kill -9 $$").exits(137)
     run("./absent").exits(4)
     run("true", url=f"file://{HOME}/unmounted/app").exits(1).logs("mount that directory")
+
     # The shell exits first, and leaves the application in its process group.
     first = run("sh", "-c", '"$@" & wait', "-", *APPLICATION).started().signal(SIGTERM).exits(143)
-    assert len(first.commits()) == 2 and first.commits() == restored()
-    insert((seeded := Disk()).file, "seed")
+    assert len(first.commits()) == 2
+    assert first.commits() == restored()
+
+    seeded = Disk()
+    insert(seeded.file, "seed")
     run("true", disk=seeded).exits(1).logs("has another store already")
 
+    # A prefix that has lost its root does not count as empty.
     os.rename("backups/app/root", "root")
     assert not Instance().exits(1).commits()
     os.rename("root", "backups/app/root")
@@ -238,50 +254,72 @@ def first_starts():
 
 
 def a_file_goes_back_in_time():
+    """A file that is restored to an old version continues, and the later versions are kept."""
     for value in "good", "mistake":
         insert("app.db", value)
         maniac("follow", "app.db", "--remote", URL, "--once")
-    maniac("restore", URL, (disk := Disk()).file, "--at", 1)
+
+    disk = Disk()
+    maniac("restore", URL, disk.file, "--at", 1)
     commits = Instance(disk=disk).started().signal(SIGTERM).exits(0).commits()
-    assert (restored(), restored(URL, "--at", 2)) == ({"good"} | commits, {"good", "mistake"})
+
+    assert restored() == {"good"} | commits
+    assert restored(URL, "--at", 2) == {"good", "mistake"}
 
 
 def a_stale_disk_goes_back_in_time():
+    """A file that is restored beside a stale store is kept, with a warning."""
     first = Instance().started().signal(SIGTERM).exits(0)
     version = maniac_json("log", first.disk.file)[0]["version"]
     Instance().started().signal(SIGTERM).exits(0)
+
     first.disk.file.unlink()
     maniac("restore", URL, first.disk.file, "--at", version)
     again = (
         Instance(disk=first.disk).started().logs("If the file is stale").signal(SIGTERM).exits(0)
     )
+
     assert restored() == first.commits() | again.commits()
 
 
 def a_link_to_a_new_volume():
-    first, disk = Instance().started().signal(SIGTERM).exits(0), Disk()
+    """A file that is a dangling symbolic link is restored to the link's target."""
+    first = Instance().started().signal(SIGTERM).exits(0)
+    disk = Disk()
     disk.file.symlink_to("../volume.db")
+
     second = Instance(disk=disk).started().signal(SIGTERM).exits(0)
-    assert disk.file.is_symlink() and restored() == first.commits() | second.commits()
+
+    assert disk.file.is_symlink()
+    assert restored() == first.commits() | second.commits()
 
 
 def lost_objects():
-    insert((disk := Disk()).file, large := os.urandom(200_000))
+    """An incomplete bucket allows no handover, and its owner's next start repairs it."""
+    disk = Disk()
+    large = os.urandom(200_000)
+    insert(disk.file, large)
     owner = Instance(disk=disk).started()
     eventually(lambda: histories("current"))
+
     Instance(
         command=[MANIAC, "run", "app.db", "--remote", URL, "--handover", "--", "absent"]
     ).exits(4)
+
     shutil.rmtree("backups/app/log")
     Instance("--handover").exits(1)
     commit(owner).signal(SIGTERM).exits(0)
+
     Instance(disk=disk).started().logs("were uploaded again").signal(SIGTERM).exits(0)
     assert large in restored()
+
     shutil.rmtree("backups/app/index")
     assert Instance(disk=disk).started().signal(SIGTERM).exits(0).commits() | {large} < restored()
 
 
 def a_paused_owner_keeps_its_application():
+    """An owner whose capture is paused hands over only after it has captured every commit."""
+
     def set_min_free(size):
         maniac("sql", f"{owner.disk.file}.maniac", f"SELECT maniac_retain(NULL, NULL, '{size}')")
 
@@ -290,34 +328,30 @@ def a_paused_owner_keeps_its_application():
     commits = commit(commit(owner)).logs("paused").signal(SIGTERM).exits(1).commits()
     owner = Instance(disk=owner.disk)
     owner.until(owner.commits).logs("paused")
+
     successor = Instance("--handover")
     commit(owner.logs("would miss commits"))
+
     set_min_free("1 MB")
-    assert (
-        commits | owner.exits(0).commits() | successor.started().signal(SIGTERM).exits(0).commits()
-        == restored()
-    )
+    owner.exits(0)
+    successor.started().signal(SIGTERM).exits(0)
+    assert commits | owner.commits() | successor.commits() == restored()
 
 
 def a_kill_ends_the_process_group():
-    instance = Instance(
-        command=[
-            MANIAC,
-            "run",
-            "app.db",
-            "--remote",
-            URL,
-            "--",
-            "sh",
-            "-c",
-            "sleep 600 & echo $!; wait",
-        ]
-    )
-    (grandchild,) = instance.until(instance.commits).logs("to be created").signal(SIGKILL).commits()
+    """When `maniac run` is killed, even the children of its application end."""
+    application = ["sh", "-c", "sleep 600 & echo $!; wait"]
+    instance = Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--", *application])
+    instance.until(instance.commits).logs("to be created")
+
+    instance.signal(SIGKILL)
+
+    (grandchild,) = instance.commits()
     eventually(lambda: not os.path.exists(f"/proc/{grandchild}/exe"))
 
 
 def a_store_goes_back_in_time():
+    """A store that is restored to an old version replaces the history only on request."""
     maniac(
         "sql",
         "a.maniac",
@@ -325,6 +359,7 @@ def a_store_goes_back_in_time():
         "CREATE TABLE t AS SELECT 'good' v, randomblob(2e6) b; INSERT INTO t VALUES ('mistake', 0)",
     )
     maniac("backup", "a.maniac", URL)
+
     maniac("restore", URL, "b.maniac", "--at", 1)
     assert "--replace" in maniac("backup", "b.maniac", URL, code=1)
     maniac("backup", "b.maniac", URL, "--replace")
@@ -333,18 +368,18 @@ def a_store_goes_back_in_time():
         "b.maniac",
         "INSERT INTO t VALUES ('new', 0); SELECT maniac_wait_remote(), maniac_gc_remote()",
     )
-    assert (restored(), *map(restored, histories("replaced"))) == (
-        {"good", "new"},
-        {"good", "mistake"},
-    )
+    assert restored() == {"good", "new"}
+    assert [restored(url) for url in histories("replaced")] == [{"good", "mistake"}]
+
+    # A replaced history expires with the retention, and a diverged one does not.
     maniac("sql", "a.maniac", f"SELECT _maniac_remote_upload_diverged('{URL}')")
     maniac("sql", "b.maniac", "SELECT maniac_retain('0 seconds'), maniac_gc_remote()")
-    assert not histories("replaced") and [restored(url) for url in histories()] == [
-        {"good", "mistake"}
-    ]
+    assert not histories("replaced")
+    assert [restored(url) for url in histories()] == [{"good", "mistake"}]
 
 
 def a_restored_store_gets_another_key():
+    """A restored store that changes its key leaves the old history under the old key."""
     os.environ["MANIAC_KEY"] = "ab" * 32
     maniac(
         "sql", "a.maniac", "--create", "CREATE TABLE t AS SELECT 'old' AS v; UPDATE t SET v = 'new'"
@@ -356,12 +391,14 @@ def a_restored_store_gets_another_key():
         "a.maniac",
         "SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)",
     )
+
     maniac("restore", URL, "b.maniac")
     maniac(
         "sql",
         "b.maniac",
         f"SELECT maniac_remote('{URL}'), maniac_rekey('{'cd' * 32}'), maniac_wait_remote()",
     )
+
     assert [restored(url, "--at", 1) for url in histories("replaced")] == [{"old"}]
     os.environ["MANIAC_KEY"] = "cd" * 32
     assert restored() == {"new"}
@@ -382,29 +419,33 @@ def recipes():
     }
     for shown, actual in paths.items():
         page = page.replace(shown, str(actual))
+
+    # Run the guide's first command.
     container = Disk()
     insert(container.file, "from Litestream")
     first = re.search(r"^maniac (follow .*)", page, re.M)[1]
     subprocess.run([MANIAC, *first.split()], cwd=container.path, check=True)
+
+    # Start the container, and then the unit, which waits for the lease.
     words = [
         word
         for array in re.findall(r"^(?:ENTRYPOINT|CMD) (\[.*?\])", page, re.M | re.S)
         for word in json.loads(array.replace("\\", ""))
     ]
     old = Instance(command=["unshare", "-rpf", "--mount-proc", "--kill-child", *words]).started()
-    ((host := Disk()).path / "maniac.toml").write_text(
-        re.search(r"```toml\n(.*?)```", page, re.S)[1]
-    )
-    new = Instance(disk=host, command=re.search(r"^ExecStart=(.*)", page, re.M)[1].split()).logs(
-        "waiting for the lease"
-    )
-    os.kill(
-        int(pathlib.Path(f"/proc/{old.process.pid}/task/{old.process.pid}/children").read_text()),
-        SIGTERM,
-    )
-    assert {"from Litestream"} | old.exits(0).commits() | new.started().signal(SIGTERM).exits(
-        0
-    ).commits() == restored()
+    host = Disk()
+    config = re.search(r"```toml\n(.*?)```", page, re.S)[1]
+    (host.path / "maniac.toml").write_text(config)
+    unit_command = re.search(r"^ExecStart=(.*)", page, re.M)[1].split()
+    new = Instance(disk=host, command=unit_command).logs("waiting for the lease")
+
+    # Stop the container's process 1, which is the only child of `unshare`.
+    children = pathlib.Path(f"/proc/{old.process.pid}/task/{old.process.pid}/children")
+    os.kill(int(children.read_text()), SIGTERM)
+    old.exits(0)
+    new.started().signal(SIGTERM).exits(0)
+
+    assert {"from Litestream"} | old.commits() | new.commits() == restored()
 
 
 run_case(globals())

@@ -26,6 +26,7 @@ IDLE = ["sh", "-c", "trap 'exit 0' TERM; echo started; while sleep 0.1; do :; do
 
 
 def commit(instance):
+    """Makes the application commit, waits until it has, and returns the instance."""
     before = instance.commits()
     return instance.signal(SIGUSR1).until(lambda: instance.commits() > before)
 
@@ -41,6 +42,7 @@ def values(file):
 
 
 def new_file(disk, value):
+    """Creates the application's file with one row, and returns the disk."""
     execute(disk.file, "PRAGMA journal_mode = WAL; CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
     insert(disk, value)
     return disk
@@ -60,16 +62,24 @@ def start(disk, *flags, application=IDLE, database='file = "app.db"'):
 
 
 def dashboard(instance):
+    """Waits until an instance's dashboard listens, and returns its URL."""
     return re.search(r"listening at (\S+)", instance.logs("listening at").errors.read_text())[1]
 
 
 def await_health(instance, status=200):
     """Returns the body of /healthz once it has this status."""
     url = f"{dashboard(instance)}/healthz"
-    return eventually(lambda: (reply := request(url)).status == status and reply).text
+
+    def reply_with_status():
+        reply = request(url)
+        return reply if reply.status == status else None
+
+    return eventually(reply_with_status).text
 
 
 def await_backup(instance, expected):
+    """Waits until a restore returns these values, and asserts that the instance still runs."""
+
     def is_complete():
         with contextlib.suppress(AssertionError, sqlite3.OperationalError):
             return restored() == expected
@@ -94,6 +104,7 @@ def save_folder(disk):
 
 
 def put_back(disk, copy):
+    """Replaces the application's folder with a copy from `save_folder`."""
     trash = pathlib.Path(tempfile.mkdtemp(dir=HOME))
     for path in sorted(disk.path.glob("app.*")):
         path.rename(trash / path.name)
@@ -102,6 +113,7 @@ def put_back(disk, copy):
 
 
 def exchange_prefix(copy):
+    """Moves the bucket's prefix away, and puts `copy` in its place unless that is None."""
     PREFIX.rename(tempfile.mkdtemp(dir=HOME) + "/app")
     if copy:
         # The owner may have created the folder again for its lease.
@@ -110,7 +122,8 @@ def exchange_prefix(copy):
 
 def block_copy(disk):
     """Returns a disk whose files recognize their inodes but not their device, as a clone's do."""
-    put_back(clone := Disk(), save_folder(disk))
+    clone = Disk()
+    put_back(clone, save_folder(disk))
     lease = clone.path / "app.db.maniac/LEASE"
     token, _, _, boot, number = lease.read_text().split()
     lease.write_text(f"{token} {lease.stat().st_ino:016x} {0:016x} {boot} {number}\n")
@@ -123,7 +136,8 @@ def block_copy(disk):
 def a_clone_waits():
     owner = start(new_file(Disk(), "production")).started()
     await_backup(owner, {"production"})
-    insert(clone := block_copy(owner.disk), "test")
+    clone = block_copy(owner.disk)
+    insert(clone, "test")
 
     waiting = start(clone).logs("waiting for the lease")
     upload = "SELECT maniac_wait_remote(NULL, '3 seconds')"
@@ -134,10 +148,12 @@ def a_clone_waits():
     assert restored() == {"production"}
     insert(owner.disk, "later")
     owner.signal(SIGTERM).exits(0)
-    assert restored() == {"production", "later"} and not histories()
+    assert restored() == {"production", "later"}
+    assert not histories()
 
 
 def a_shared_outage():
+    """The owner keeps its lease through an outage, even if the standby is back first."""
     owner = Instance(lease="12 seconds").started()
     standby = Instance(lease="12 seconds").logs("waiting for the lease")
     for instance in standby, owner:
@@ -156,6 +172,7 @@ def a_shared_outage():
 
 
 def an_emptied_prefix():
+    """The owner fills an emptied prefix again, and the standby does not start meanwhile."""
     owner = start(new_file(Disk(), "first")).started()
     await_backup(owner, {"first"})
     standby = Instance().logs("waiting for the lease")
@@ -176,7 +193,9 @@ def an_emptied_prefix():
 
 def a_prefix_that_keeps_only_its_root():
     """That is the result if a server lets a busy owner write its root again after a deletion."""
-    insert(disk := new_file(Disk(), "first"), large := os.urandom(200_000).hex())
+    disk = new_file(Disk(), "first")
+    large = os.urandom(200_000).hex()
+    insert(disk, large)
     owner = start(disk).started()
     await_backup(owner, {"first", large})
 
@@ -190,6 +209,7 @@ def a_prefix_that_keeps_only_its_root():
 
 
 def a_predecessor_reappears():
+    """The owner repairs a prefix that has gone back to the time of its predecessor."""
     predecessor = start(new_file(Disk(), "first")).started()
     await_backup(predecessor, {"first"})
     predecessor.signal(SIGKILL).exits(-SIGKILL)
@@ -207,7 +227,9 @@ def a_predecessor_reappears():
 
 
 def a_folder_is_put_back():
-    owner = start(disk := new_file(Disk(), "good")).started()
+    """If the application's folder is put back while it runs, the backup follows the folder."""
+    disk = new_file(Disk(), "good")
+    owner = start(disk).started()
     await_backup(owner, {"good"})
     copy = save_folder(disk)
     execute(disk.file, "UPDATE t SET v = 'bad'")
@@ -222,11 +244,14 @@ def a_folder_is_put_back():
     owner.signal(SIGTERM).exits(0)
     start(disk).started().signal(SIGTERM).exits(0)
     assert values(disk.file) == restored() == {"good", "later"}
-    assert restored(URL, "--at", bad_version) == {"bad"} and not histories()
+    assert restored(URL, "--at", bad_version) == {"bad"}
+    assert not histories()
 
 
 def a_folder_is_put_back_while_stopped():
-    start(disk := new_file(Disk(), "good")).started().signal(SIGTERM).exits(0)
+    """A folder that was put back while stopped replaces the backup only on request."""
+    disk = new_file(Disk(), "good")
+    start(disk).started().signal(SIGTERM).exits(0)
     copy = save_folder(disk)
     execute(disk.file, "UPDATE t SET v = 'bad'")
     start(disk).started().signal(SIGTERM).exits(0)
@@ -234,13 +259,16 @@ def a_folder_is_put_back_while_stopped():
     put_back(disk, copy)
 
     assert not start(disk).exits(1).logs("--rebuild-store").commits()
-    assert values(disk.file) == {"good"} and restored() == {"bad"}
+    assert values(disk.file) == {"good"}
+    assert restored() == {"bad"}
     start(disk, "--rebuild-store").started().signal(SIGTERM).exits(0)
     assert values(disk.file) == restored() == {"good"}
 
 
 def a_volume_is_rolled_back():
-    start(disk := new_file(Disk(), "good")).started().signal(SIGTERM).exits(0)
+    """A start on an old snapshot of the volume is refused until its files are moved away."""
+    disk = new_file(Disk(), "good")
+    start(disk).started().signal(SIGTERM).exits(0)
     snapshot = block_copy(disk)
     execute(disk.file, "UPDATE t SET v = 'bad'")
     start(disk).started().signal(SIGTERM).exits(0)
@@ -254,7 +282,9 @@ def a_volume_is_rolled_back():
 
 
 def a_store_is_put_back():
-    store = (disk := Disk()).path / "app.maniac"
+    """A store that is put back replaces the history, and the lost commits are reported."""
+    disk = Disk()
+    store = disk.path / "app.maniac"
     maniac("sql", store, "--create", "CREATE TABLE t AS SELECT 'good' AS v")
     owner = start(disk, database='store = "app.maniac"').logs("running at version")
     await_backup(owner, {"good"})
@@ -271,7 +301,9 @@ def a_store_is_put_back():
 
 
 def pocketbase_restores_itself():
-    disk, program = Disk(), ROOT / ".venv/hosts/pocketbase/bin/pocketbase"
+    """The backup follows when PocketBase restores one of its own backups."""
+    disk = Disk()
+    program = ROOT / ".venv/hosts/pocketbase/bin/pocketbase"
     data = disk.path / "pb_data"
     login = {"identity": "ada@example.com", "password": "a long password"}
     upsert = [program, "superuser", "upsert", *login.values(), f"--dir={data}"]
@@ -279,6 +311,7 @@ def pocketbase_restores_itself():
     address, headers, api = web_client()
     server = [program, "serve", f"--http={address}", f"--dir={data}", "--automigrate=false"]
     owner = start(disk, application=server, database=f'file = "{data}/data.db"').logs("following")
+
     path = "collections/_superusers/auth-with-password"
     session = eventually(lambda: api("POST", path, **login), retried=OSError)
     headers["Authorization"] = session["token"]
@@ -306,9 +339,11 @@ def set_page_size(disk, size):
 
 
 def a_new_page_size():
+    """A new page size starts a new history, which keeps the retention and the encryption."""
     (HOME / "key").write_bytes(os.urandom(32))
     os.environ["MANIAC_KEYFILE"] = str(HOME / "key")
-    maniac("follow", (disk := new_file(Disk(), "small")).file, "--once", "--retention", "30 days")
+    disk = new_file(Disk(), "small")
+    maniac("follow", disk.file, "--once", "--retention", "30 days")
     owner = start(disk).started()
     await_backup(owner, {"small"})
 
@@ -322,12 +357,15 @@ def a_new_page_size():
     for text in "need a resync", "app.db.maniac.replaced-1", "30 days", "Encrypted:  yes":
         assert text in status, status
     owner.signal(SIGTERM).exits(0)
-    start(new := Disk()).started().signal(SIGTERM).exits(0)
-    assert values(new.file) == {"small", "large"}
+    new_disk = Disk()
+    start(new_disk).started().signal(SIGTERM).exits(0)
+    assert values(new_disk.file) == {"small", "large"}
 
 
 def a_new_page_size_while_stopped():
-    start(disk := new_file(Disk(), "first")).started().signal(SIGTERM).exits(0)
+    """A page size that has changed while stopped starts a new history if the file is current."""
+    disk = new_file(Disk(), "first")
+    start(disk).started().signal(SIGTERM).exits(0)
     set_page_size(disk, 1024)
     insert(disk, "second")
     start(disk).started().signal(SIGTERM).exits(0)
@@ -341,12 +379,16 @@ def a_new_page_size_while_stopped():
     start(disk).exits(1).logs("--rebuild-store")
     assert "third" in restored()
     start(disk, "--rebuild-store").started().signal(SIGTERM).exits(0)
-    assert restored() == {"first", "second"} and "third" in restored(histories("replaced")[-1])
+    assert restored() == {"first", "second"}
+    assert "third" in restored(histories("replaced")[-1])
 
 
 def a_new_page_size_beside_another_instance():
-    start(standby := new_file(Disk(), "first")).started().signal(SIGTERM).exits(0)
-    owner = start(disk := Disk()).started()
+    """A new page size keeps earlier versions, and does not override a successor's history."""
+    standby = new_file(Disk(), "first")
+    start(standby).started().signal(SIGTERM).exits(0)
+    disk = Disk()
+    owner = start(disk).started()
     before_the_change = datetime.datetime.now(datetime.UTC).isoformat()
     set_page_size(disk, 1024)
     insert(disk, "second")
@@ -368,7 +410,8 @@ def a_new_page_size_beside_another_instance():
 
 
 def a_corrupt_version_is_restored_with_a_warning():
-    maniac("follow", (disk := new_file(Disk(), "good")).file, "--remote", URL, "--once")
+    disk = new_file(Disk(), "good")
+    maniac("follow", disk.file, "--remote", URL, "--once")
     with open(disk.file, "r+b") as file:
         os.pwrite(file.fileno(), b"\xff" * 4096, 4096)
     maniac("follow", disk.file, "--remote", URL, "--once", code=3)
@@ -379,7 +422,9 @@ def a_corrupt_version_is_restored_with_a_warning():
 
 
 def a_bad_file_keeps_the_history():
-    owner = start(disk := new_file(Disk(), "good")).started()
+    """A missing, empty or corrupt file makes the backup unhealthy, and replaces nothing."""
+    disk = new_file(Disk(), "good")
+    owner = start(disk).started()
     await_backup(owner, {"good"})
     execute("corrupt.db", "PRAGMA page_size = 1024; CREATE TABLE t AS SELECT zeroblob(9000) AS v")
     with open("corrupt.db", "r+b") as file:
@@ -393,12 +438,14 @@ def a_bad_file_keeps_the_history():
         await_health(owner, 503)
         outlast_the_lease()
         await_health(owner, 503)
-        assert restored() == {"good"} and not histories("replaced")
+        assert restored() == {"good"}
+        assert not histories("replaced")
 
     owner.logs("is corrupt, so it does not replace")
 
 
 def a_diverged_history_is_reported():
+    """A diverged history makes the owner unhealthy until the operator acknowledges it."""
     old = Instance().started()
     await_backup(old, old.commits())
     old.disk.set_online(False)
@@ -410,7 +457,8 @@ def a_diverged_history_is_reported():
 
     assert "diverged history" in await_health(owner, 503)
     metrics = scrape(dashboard(owner))
-    assert (metrics["backup_diverged_histories"], metrics["backup_up"]) == ([1], [1])
+    assert metrics["backup_diverged_histories"] == [1]
+    assert metrics["backup_up"] == [1]
     assert "maniac histories" in maniac_errors("status", owner.disk.file)
     maniac("histories", URL, "--acknowledge")
     await_health(owner)
@@ -431,11 +479,14 @@ def a_diverged_history_is_reported():
 
 
 def maniac_errors(*arguments):
+    """Runs a `maniac` command, and returns its standard error whatever its exit code."""
     return subprocess.run([MANIAC, *arguments], capture_output=True, text=True).stderr
 
 
 def a_bucket_is_down_at_the_start():
-    (disk := new_file(Disk(), "first")).set_online(False)
+    """A service whose bucket is down starts, and reports the backup but not the store as down."""
+    disk = new_file(Disk(), "first")
+    disk.set_online(False)
     config = f'[[database]]\nfile = "app.db"\nremote = "{disk.url}"\n[dashboard]\nport = 0\n'
     (disk.path / "maniac.toml").write_text(config)
 
@@ -449,6 +500,8 @@ def a_bucket_is_down_at_the_start():
 
 
 def recoveries_by_time():
+    """A time without a zone is accepted only where local time is always UTC."""
+
     def follow():
         maniac("follow", disk.file, "--remote", URL, "--once")
 
@@ -481,11 +534,13 @@ def recoveries_by_time():
         ["restore", f"{disk.file}.maniac", "c.db"],
         ["export", disk.file, "d.db"],
     ]:
-        assert re.search(chosen, errors := maniac_errors(*command, "--at", without_zone)), errors
+        errors = maniac_errors(*command, "--at", without_zone)
+        assert re.search(chosen, errors), errors
     assert values("a.db") == values("c.db") == values("d.db") == {"good"}
 
 
 def the_key_is_withheld():
+    """The application finds the key neither in its own environment nor in its parents'."""
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o777)
         for program in MANIAC, DIST / "maniac.so":
@@ -503,6 +558,7 @@ def the_key_is_withheld():
             capture_output=True,
             text=True,
         )
+
     assert (done.returncode, done.stdout) == (0, "1\n"), done
 
 

@@ -47,8 +47,8 @@ fn upload(tools: &Tools, directory: &Path, url: &str) -> i64 {
     }
 }
 
-/// What another process finds: the tools' own files.
-fn say_where(directory: &Path, endpoint: &str) {
+/// Writes an AWS profile with this endpoint, which the processes in `directory` use.
+fn write_aws_profile(directory: &Path, endpoint: &str) {
     fs::create_dir_all(directory.join(".aws")).unwrap();
     let text = format!(
         "[default]\nregion = us-east-1\nendpoint_url = http://{endpoint}\naws_access_key_id = test\n\
@@ -57,7 +57,7 @@ fn say_where(directory: &Path, endpoint: &str) {
     fs::write(directory.join(".aws/config"), text).unwrap();
 }
 
-/// The files of a directory whose names end so.
+/// Returns the files of a directory whose names end with `end`.
 fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
     let names = fs::read_dir(directory)
         .unwrap()
@@ -67,7 +67,7 @@ fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Does to files what a machine that stops may do to them.
+/// Zeroes a range of a partial pack or of its table, as a power failure might.
 fn corrupt(chunks: &Path, dice: &mut Dice) {
     let files = files(chunks, if dice.chance(50) { ".part" } else { ".blocks" });
     let Some(path) = files.first() else { return };
@@ -94,10 +94,11 @@ fn smoke_partial_stores_match_complete_ones() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         let proxy = Proxy::before(server, seed).unwrap();
-        say_where(directory, &proxy.address);
+        write_aws_profile(directory, &proxy.address);
         let url = format!("s3://{bucket}/partial/{}-{seed}", std::process::id());
         let version = upload(&tools, directory, &url);
 
+        // Restore one store completely, and one without its packs.
         let mut whole = open(&tools, directory, ":memory:");
         let restored = format!("SELECT maniac_restore('{url}', 'whole.maniac')");
         assert_eq!(
@@ -114,13 +115,12 @@ fn smoke_partial_stores_match_complete_ones() {
             ),
         );
         let chunks = directory.join("part.maniac/chunks");
-        assert!(
-            files(&chunks, ".pack").is_empty() && !files(&chunks, ".part").is_empty(),
-            "{fetch}"
-        );
+        assert!(files(&chunks, ".pack").is_empty(), "{fetch}");
+        assert!(!files(&chunks, ".part").is_empty(), "{fetch}");
         proxy.fail(15);
         part.open(STORE).unwrap();
 
+        // Both answer alike, while the partial one is killed and corrupted.
         for _ in 0..steps {
             let n = dice.below(20_000);
             let y = dice.below(20_011);
@@ -153,11 +153,12 @@ fn smoke_partial_stores_match_complete_ones() {
             };
             assert_eq!(rows(&mut part, &sql), rows(&mut whole, &sql), "{sql}");
         }
+
         rows(&mut part, "SELECT maniac_fetch()");
-        assert!(
-            files(&chunks, ".part").is_empty() && !directory.join("part.maniac/ORIGIN").exists()
-        );
+        assert!(files(&chunks, ".part").is_empty());
+        assert!(!directory.join("part.maniac/ORIGIN").exists());
         proxy.end_faults();
+
         // From here on, it needs no bucket.
         drop(proxy);
         part.exit().unwrap();
@@ -189,17 +190,17 @@ fn a_read_that_fails_names_the_bucket() {
         ),
     );
     part.open(STORE).unwrap();
+
     fs::rename(directory.join("bucket"), directory.join("away")).unwrap();
     let error = part
         .run("SELECT sum(length(x)) FROM t")
         .unwrap_err()
         .to_string();
     assert!(error.contains("disk I/O error"), "{error}");
-    let why = rows(&mut part, "SELECT maniac_last_error()")[0][0].to_string();
-    assert!(
-        why.contains(&url) && why.contains("the object does not exist"),
-        "{why}"
-    );
+    let reason = rows(&mut part, "SELECT maniac_last_error()")[0][0].to_string();
+    assert!(reason.contains(&url), "{reason}");
+    assert!(reason.contains("the object does not exist"), "{reason}");
+
     // And continues when the bucket is back.
     fs::rename(directory.join("away"), directory.join("bucket")).unwrap();
     assert_eq!(
@@ -235,6 +236,8 @@ fn orphans_go_after_an_hour() {
     put("chunks/0000000a-0000000000000001.pack", 0);
     put("notes/mine.txt", 2);
     let mut writer = open(&tools, directory, "file:shop.maniac?vfs=maniac");
+
+    // A dry run names the old orphan, and removes nothing.
     let garbage = r#"{"bytes":3,"objects":["chunks/00000009-0000000000000001.pack"]}"#;
     assert_eq!(
         rows(&mut writer, "SELECT maniac_gc_remote('dry run')")[0][0].to_string(),
@@ -244,6 +247,8 @@ fn orphans_go_after_an_hour() {
         files(&directory.join("bucket/chunks"), "0000000000000001.pack").len(),
         2
     );
+
+    // A real run removes only that one.
     assert_eq!(
         rows(&mut writer, "SELECT maniac_gc_remote()")[0][0].to_string(),
         garbage
