@@ -31,13 +31,15 @@ from following import (
 )
 from monitored import LAKE, free_port, shop
 
-HOUR, DAY = 3600, 86400
+HOUR = 3600
+DAY = 86400
 DAYS = int(os.environ.get("MANIAC_DAYS", 48))
 rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
 BUCKET = f"file://{os.getcwd()}/bucket"
 
 
 def usage(*directories):
+    """Returns the number of files and of bytes in each of these directories."""
     figures = {}
     for directory in directories:
         sizes = []
@@ -50,11 +52,13 @@ def usage(*directories):
 
 def age(step, mean_hours):
     """Calls `step`, and compares its figures in the second and the last quarter of the time."""
-    now, quarters = 0, [[], [], [], []]
+    now = 0
+    quarters = [[], [], [], []]
     while now < DAYS * DAY:
         set_clock(now)
         quarters[int(4 * now / DAYS / DAY)].append(step())
         now += rng.uniform(0.5, 1.5) * mean_hours * HOUR
+
     means = {
         name: [sum(row[name] for row in rows) // len(rows) for rows in quarters]
         for name in quarters[0][0]
@@ -68,6 +72,7 @@ def age(step, mean_hours):
 
 
 def store_ages(db, history, directory, sync=lambda: None):
+    """Ages a store and its bucket, and restores both the present and a week ago from it."""
     history.execute(
         "SELECT maniac_remote(?, ?)", [BUCKET, '{"upload_interval": "20ms"}']
     ).fetchall()
@@ -83,8 +88,10 @@ def store_ages(db, history, directory, sync=lambda: None):
         return usage(directory, "bucket")
 
     age(step, 5)
+
     value(history, "SELECT maniac_restore(?, 'restored.maniac')", BUCKET)
     assert contents(connect("restored.maniac?vfs=maniac"))[1] == contents(db)[1]
+
     past = value(history, "SELECT strftime('%Y-%m-%dT%H:%M:%SZ', 'now', '-167 hours')")
     value(history, "SELECT maniac_restore(?, 'past.maniac', ?)", BUCKET, past)
     assert contents(connect("past.maniac?vfs=maniac")) == contents(
@@ -93,18 +100,21 @@ def store_ages(db, history, directory, sync=lambda: None):
 
 
 def store_and_bucket():
+    """A store and its bucket level off."""
     db = connect("shop.maniac?vfs=maniac")
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
     store_ages(db, db, "shop.maniac")
 
 
 def followed_file():
+    """The store that follows a plain file levels off, and so does its bucket."""
     db = create()
     with Service():
         store_ages(db, store(), STORE, catch_up)
 
 
 def cluster_node():
+    """A node's store and its bucket level off."""
     db = connect("node.maniac?vfs=maniac")
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
     db.close()
@@ -116,6 +126,7 @@ def cluster_node():
 
 
 def short_connections():
+    """A store and its bucket level off although each connection makes only one commit."""
     with contextlib.closing(shop()) as db:
         value(db, "SELECT maniac_remote(?)", BUCKET)
 
@@ -128,6 +139,7 @@ def short_connections():
 
 
 def frequent_checkpoints():
+    """A store and its log level off although each commit is followed by a checkpoint."""
     db = shop()
 
     def step():
@@ -141,6 +153,7 @@ def frequent_checkpoints():
 
 
 def tiers():
+    """A tiered mirror levels off, and still has the rows of its store."""
     db = connect("shop.maniac?vfs=maniac")
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, created TIMESTAMP, v TEXT)")
     run = duckdb(f"SET threads = 1; {LAKE}")
@@ -163,6 +176,7 @@ def tiers():
         return usage("files", "cold") | {name: int(run(sql)[0]) for name, sql in counts.items()}
 
     age(step, 24)
+
     for schema in "shop", "lake.shop":
         assert run(f"SELECT v FROM {schema}.t ORDER BY id") == [
             v for (v,) in db.execute("SELECT v FROM t ORDER BY id")
@@ -171,12 +185,14 @@ def tiers():
 
 def idle_tiers():
     """Without a commit, rows cool by their key's age, follow a warm-up rule, and go cold at 30 days."""
-    db, run = shop(), duckdb(LAKE)
+    db = shop()
+    run = duckdb(LAKE)
     day = value(db, "SELECT datetime('now', '+3 days')")
     run(
         f"CALL maniac_attach('shop.maniac', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 day', cold_path := '{os.getcwd()}/cold', "
         f"keep_hot := {{t: 'epoch(now()) - epoch(TIMESTAMP ''{day}'') BETWEEN 0 AND {DAY}'}})"
     )
+
     for days, expected in (
         (0.9, "hot warm"),
         (1.3, "warm"),
@@ -187,8 +203,9 @@ def idle_tiers():
     ):
         set_clock(days * DAY)
         run("CALL maniac_maintain('shop'); CALL maniac_flush('shop')")
-        found = run("SELECT tier FROM maniac_tiers('shop') WHERE rows > 0 ORDER BY tier")
-        assert found == expected.split() and run("SELECT v FROM shop.t") == ["one"], (days, found)
+        tier_names = run("SELECT tier FROM maniac_tiers('shop') WHERE rows > 0 ORDER BY tier")
+        assert tier_names == expected.split(), (days, tier_names)
+        assert run("SELECT v FROM shop.t") == ["one"], (days, tier_names)
 
 
 run_case(globals())

@@ -29,6 +29,7 @@ def create():
 
 
 def bytes_of_a_lookup():
+    """Returns the mean number of bytes that a lookup by key reads from the disk."""
     with contextlib.closing(connect(STORE)) as db:
         value(db, "SELECT max(id) FROM t")
         before = bytes_read_from_disk()

@@ -35,12 +35,14 @@ levels.append(level())
 print(levels)
 ";
     let directory = tempfile::tempdir().unwrap();
+
     let output = Command::new(workspace_root().join(".venv/bin/python"))
         .args(["-c", script])
         .current_dir(directory.path())
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .expect("python starts");
+
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert_eq!(

@@ -17,19 +17,24 @@ raises = unittest.TestCase().assertRaises
 
 def bare_names():
     """Each name follows an unreadable page, and precedes bytes that look like a parameter."""
-    memory, vfs = mmap.mmap(-1, 2 * mmap.PAGESIZE), ctypes.c_void_p()
+    memory = mmap.mmap(-1, 2 * mmap.PAGESIZE)
+    vfs = ctypes.c_void_p()
     start = ctypes.addressof(ctypes.c_char.from_buffer(memory))
     assert ctypes.CDLL(None).mprotect(ctypes.c_void_p(start), mmap.PAGESIZE, 0) == 0
+
+    # Find the VFS and its xOpen.
     apsw.Connection("shop.maniac").file_control(
         "main", apsw.SQLITE_FCNTL_VFS_POINTER, ctypes.addressof(vfs)
     )
     address = next(
         details["xOpen"] for details in apsw.vfs_details() if details["zName"] == "maniac"
     )
-    x_open = ctypes.CFUNCTYPE(ctypes.c_int, *[ctypes.c_void_p] * 3, ctypes.c_int, ctypes.c_void_p)(
-        address
+    signature = ctypes.CFUNCTYPE(
+        ctypes.c_int, *[ctypes.c_void_p] * 3, ctypes.c_int, ctypes.c_void_p
     )
+    x_open = signature(address)
     file = ctypes.create_string_buffer(4096)
+
     for suffix, kind, code in [
         ("", apsw.SQLITE_OPEN_MAIN_DB, apsw.SQLITE_OK),
         ("-journal", apsw.SQLITE_OPEN_MAIN_JOURNAL, apsw.SQLITE_CANTOPEN),
@@ -37,10 +42,8 @@ def bare_names():
     ]:
         memory.seek(mmap.PAGESIZE)
         memory.write(f"{os.getcwd()}/shop.maniac{suffix}\0branch\0missing\0\0".encode())
-        assert (
-            x_open(vfs, start + mmap.PAGESIZE, file, kind | apsw.SQLITE_OPEN_READWRITE, None)
-            == code
-        ), suffix
+        result = x_open(vfs, start + mmap.PAGESIZE, file, kind | apsw.SQLITE_OPEN_READWRITE, None)
+        assert result == code, suffix
 
 
 class Shim(apsw.VFS):
@@ -54,6 +57,7 @@ def shim():
     for mode in "delete", "wal":
         plain = apsw.Connection(f"{mode}.db", vfs="shim")
         plain.execute(f"PRAGMA journal_mode = {mode}; CREATE TABLE t(x)").fetchall()
+
     apsw.Connection("shop.maniac").execute("CREATE TABLE t AS SELECT 7")
     db = apsw.Connection("shop.maniac", vfs="shim")
     raises(apsw.CantOpenError, db.execute, "DELETE FROM t")

@@ -60,6 +60,7 @@ def in_child(work):
 
 
 def inherited():
+    """A child cannot use an inherited connection, and does not disturb the parent's use."""
     db = create()
 
     def use():
@@ -71,6 +72,8 @@ def inherited():
 
     assert in_child(db.close) == ""
     assert in_child(use).count("forked") == 1
+
+    # The same holds while the parent has a transaction open.
     db.execute("BEGIN IMMEDIATE")
     assert "fork" in in_child(use)
     db.execute("INSERT INTO t(x) VALUES (1)")
@@ -83,6 +86,7 @@ def during_an_open():
     """Another thread holds the lock on the table of open stores, while it waits for a file lock."""
     create().close()
     in_child(lambda: connect("other.maniac").execute("CREATE TABLE t(x)"))
+
     with open("other.maniac/LOCK", "r+") as lock:
         fcntl.lockf(lock, fcntl.LOCK_EX)
         threading.Thread(target=connect, args=["other.maniac"]).start()
@@ -102,6 +106,7 @@ def during_a_sync():
         SELECT maniac_push()""")
     clone = connect("clone.maniac")
     clone.executescript("INSERT INTO t VALUES (0, 0); SELECT maniac_sync('1 hour')")
+
     eventually(
         lambda: in_child(lambda: count(connect("clone.maniac"))) == "" and count(clone) > 1,
         interval=0,
@@ -113,8 +118,10 @@ def pool():
     loader.execute("SELECT maniac_key(randomblob(32))").fetchall()
     db = create()
     db.execute("SELECT maniac_remote(?)", [BUCKET]).fetchall()
+
     with FORKING.Pool(2, maxtasksperchild=1) as workers:
         workers.map_async(insert, range(6), 1).get(120)
+
     db.executescript(
         f"SELECT maniac_wait_remote(); SELECT maniac_restore('{BUCKET}', 'copy.maniac')"
     )
@@ -129,7 +136,8 @@ def daemonize(work):
         names = [f"own{number}" for number in range(64)]
         files = [os.open(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) for name in names]
         work()
-        if (worker := os.fork()) == 0:
+        worker = os.fork()
+        if worker == 0:
             for file in files:
                 os.write(file, b"worker,")
             os._exit(0)
@@ -142,14 +150,22 @@ def daemonize(work):
 
 
 def daemon_after_a_close():
+    """A daemon can use a store that its parent has closed."""
     create().close()
     daemonize(insert)
     assert count(connect()) == 1
 
 
 def daemon_with_a_connection():
+    """A daemon that closes an inherited connection does not close its own files by that."""
     db = create()
-    daemonize(lambda: (insert(), db.close()))
+
+    def insert_and_close():
+        insert()
+        db.close()
+
+    daemonize(insert_and_close)
+
     assert count(db) == 1
 
 
@@ -161,6 +177,8 @@ def daemon_logs():
 
 
 def closed_standard_streams():
+    """A store's files never take the descriptors of closed standard streams."""
+
     def print_beside_a_store():
         os.closerange(0, 3)
         db = create()
@@ -185,6 +203,7 @@ def application():
 
 
 def gunicorn():
+    """Workers that Gunicorn forks from a master with an open connection can all write."""
     sys.path.append(str(pathlib.Path(__file__).parents[3] / ".venv/hosts/orms"))
     from gunicorn.app.wsgiapp import run
 
@@ -198,15 +217,16 @@ def gunicorn():
     sys.argv[1:] = [*options.split(), "__main__:application()"]
     master = FORKING.Process(target=run)
     master.start()
+
     try:
         with concurrent.futures.ThreadPoolExecutor(2) as clients:
             assert set(clients.map(request, range(12))) == {200}
     finally:
         master.terminate()
         master.join()
-    assert connect().execute("SELECT count(*), count(DISTINCT x) >= 4 FROM t").fetchall() == [
-        (12, 1)
-    ]
+
+    counts = connect().execute("SELECT count(*), count(DISTINCT x) >= 4 FROM t").fetchall()
+    assert counts == [(12, 1)]
 
 
 globals()[sys.argv[2]]()

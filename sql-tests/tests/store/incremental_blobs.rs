@@ -71,12 +71,14 @@ print("the same")
 fn incremental_blob_writes_match_a_plain_file_and_are_captured() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
+
     let output = Command::new(workspace_root().join(".venv/bin/python"))
         .args(["-c", SCRIPT])
         .arg(tools.sqlite_extension())
         .current_dir(directory.path())
         .output()
         .unwrap();
+
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
     assert_eq!(

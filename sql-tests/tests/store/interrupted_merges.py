@@ -16,6 +16,7 @@ def connect(branch="main"):
 
 
 def state(db):
+    """Returns the rows, the schemas and a setting, all of which an interrupt must preserve."""
     queries = [
         "SELECT * FROM t",
         "SELECT sql FROM sqlite_master",
@@ -27,6 +28,7 @@ def state(db):
 
 
 def run(call, begin):
+    """Interrupts `call` at each statement in turn. It must change everything or nothing."""
     db = connect()
     db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, v); SELECT maniac_branch_create('b')")
     other = connect("b")
@@ -36,21 +38,26 @@ def run(call, begin):
     db.executescript("CREATE TEMP TRIGGER r AFTER DELETE ON main.t BEGIN SELECT 1; END")
     db.execute("PRAGMA reverse_unordered_selects = ON")
     before = state(db)
+
+    def interrupt_at_the_last_statement(_sql):
+        if next(statements) == last:
+            db.interrupt()
+
     for last in itertools.count(2):
         db.execute(begin)
         statements = itertools.count(1)
-        db.set_trace_callback(lambda _: next(statements) == last and db.interrupt())
+        db.set_trace_callback(interrupt_at_the_last_statement)
         try:
             db.execute(call, {"changeset": changeset}).fetchall()
         except sqlite3.OperationalError:
             pass
         db.set_trace_callback(None)
         db.commit()
+
         after = state(db)
         if after != before:
-            assert len(after[0]) == 3 and after[2:] == before[2:], (
-                f"{call}, statement {last}: {after}"
-            )
+            assert len(after[0]) == 3, f"{call}, statement {last}: {after}"
+            assert after[2:] == before[2:], f"{call}, statement {last}: {after}"
             assert last > 10, f"{call} was not interrupted"
             return
         # The next commit must not count as the merge.

@@ -29,16 +29,17 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
         .unwrap();
     let mut output = BufReader::new(shell.stdout.take().unwrap());
     output.read_line(&mut String::new()).unwrap();
+
     // The shell ends by itself at the third signal. One that comes before the statement is without
     // effect.
-    for timeout in [50, 600] {
+    for polls in [50, 600] {
         std::thread::sleep(Duration::from_millis(300));
         assert!(
             shell.try_wait().unwrap().is_none(),
             "{sql} has ended by itself"
         );
         maniac_sql_tests::process::signal("INT", shell.id());
-        for _ in 0..timeout {
+        for _ in 0..polls {
             if let Some(status) = shell.try_wait().unwrap() {
                 assert!(
                     status.code().is_some(),
@@ -49,7 +50,8 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
-    shell.kill().and_then(|()| shell.wait()).unwrap();
+    shell.kill().unwrap();
+    shell.wait().unwrap();
     panic!("{sql} is still running");
 }
 
@@ -63,6 +65,7 @@ fn the_wait_for_a_bucket_that_is_unreachable_ends() {
     ));
     bucket.proxy.close(true);
     writer.text("INSERT INTO t VALUES (1)");
+
     interrupt(bucket.home(), "shop.maniac", "SELECT maniac_wait_remote()");
     bucket.proxy.close(false);
 }
@@ -76,6 +79,7 @@ fn serving_ends() {
         r#"maniac_cluster_start('{{"id": 1, "listen": "{}"}}')"#,
         node.address
     );
+
     interrupt(
         directory.path(),
         "1.maniac",

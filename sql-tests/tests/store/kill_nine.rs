@@ -18,7 +18,7 @@ fn rounds() -> u64 {
     })
 }
 
-/// One integer that a query gives.
+/// Runs a query that must return exactly one integer.
 fn number(session: &mut Session, sql: &str) -> i64 {
     let rows = session
         .run(sql)
@@ -32,6 +32,7 @@ fn number(session: &mut Session, sql: &str) -> i64 {
     }
 }
 
+/// Returns a transaction that adds a batch of `size` parts, and counts them.
 fn transaction(batch: i64, size: u64) -> String {
     format!(
         "BEGIN; \
@@ -104,6 +105,7 @@ fn run_until_killed(writer: &mut Session, dice: &mut Dice, begun: &mut i64) -> i
         rustix::process::kill_process(process, rustix::process::Signal::KILL)
             .expect("the writer runs until now");
     });
+
     let mut acknowledged = *begun;
     loop {
         *begun += 1;
@@ -131,6 +133,7 @@ fn run_until_killed(writer: &mut Session, dice: &mut Dice, begun: &mut i64) -> i
     acknowledged
 }
 
+/// Asserts that every acknowledged batch is there, and that no batch is there in part.
 fn check(reader: &mut Session, round: u64, acknowledged: i64, begun: i64) {
     let newest = number(reader, "SELECT ifnull(max(batch), 0) FROM batches");
     assert!(
@@ -142,6 +145,7 @@ fn check(reader: &mut Session, round: u64, acknowledged: i64, begun: i64) {
         count, newest,
         "round {round}: every batch up to the newest is there"
     );
+
     let partial = number(
         reader,
         "SELECT count(*) FROM batches AS b WHERE size <> (SELECT count(*) FROM parts AS p WHERE p.batch = b.batch)",
@@ -160,6 +164,7 @@ fn check(reader: &mut Session, round: u64, acknowledged: i64, begun: i64) {
         "SELECT (SELECT count(*) FROM batches) = batches AND (SELECT count(*) FROM parts) = parts FROM counters",
     );
     assert_eq!(sums, 1, "round {round}: the counters agree with the rows");
+
     let integrity = reader.run("PRAGMA integrity_check").unwrap();
     assert_eq!(
         integrity,

@@ -64,6 +64,7 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
         .run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)")
         .unwrap();
     let mut reader = session(&tools, directory.path(), "shop.maniac");
+
     for round in 0..5 {
         for (way, script) in WAYS {
             let commits: String = (0..150)
@@ -74,18 +75,19 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
                     )
                 })
                 .collect();
+
             writer.send(&commits).unwrap();
             let before = number(&mut reader, "SELECT count(*) FROM t");
             let copy = format!("{way} {round}.maniac").replace(' ', "-");
-            match script {
-                "" => drop(
-                    reader
-                        .run(&format!("SELECT maniac_backup('{copy}')"))
-                        .unwrap(),
-                ),
-                script => shell(directory.path(), script, &copy),
+            if script.is_empty() {
+                reader
+                    .run(&format!("SELECT maniac_backup('{copy}')"))
+                    .unwrap();
+            } else {
+                shell(directory.path(), script, &copy);
             }
             writer.receive().unwrap();
+
             let mut opened = session(&tools, directory.path(), &copy);
             let count = number(&mut opened, "SELECT count(*) FROM t");
             let last = number(&mut opened, "SELECT coalesce(max(n), 0) FROM t");
@@ -113,11 +115,12 @@ fn a_backup_whose_process_is_killed_is_not_there() {
             .run("INSERT INTO t(x) SELECT randomblob(1000) FROM json_each('[' || rtrim(replace(hex(zeroblob(20000)), '00', '0,'), ',') || ']')")
             .unwrap();
     }
+
     let target = directory.path().join("b.maniac");
-    for timeout in [0, 3, 10, 30, 60, 100] {
+    for delay_ms in [0, 3, 10, 30, 60, 100] {
         let mut reader = session(&tools, directory.path(), "shop.maniac");
         reader.send("SELECT maniac_backup('b.maniac')").unwrap();
-        std::thread::sleep(Duration::from_millis(timeout));
+        std::thread::sleep(Duration::from_millis(delay_ms));
         reader.kill().unwrap();
         if target.exists() {
             let mut copy = session(&tools, directory.path(), "b.maniac");
@@ -127,6 +130,7 @@ fn a_backup_whose_process_is_killed_is_not_there() {
             std::fs::remove_dir_all(&target).unwrap();
         }
     }
+
     let mut reader = session(&tools, directory.path(), "shop.maniac");
     assert_eq!(
         number(

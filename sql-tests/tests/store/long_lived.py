@@ -49,7 +49,10 @@ def suspended_writer(synchronous, is_wanted_moment):
     def suspend():
         os.kill(writer.pid, signal.SIGSTOP)
         os.waitpid(writer.pid, os.WUNTRACED)
-        return is_wanted_moment() or os.kill(writer.pid, signal.SIGCONT)
+        if is_wanted_moment():
+            return True
+        os.kill(writer.pid, signal.SIGCONT)
+        return False
 
     try:
         eventually(suspend, interval=0.002)
@@ -76,15 +79,22 @@ def insert(branch, timeout):
 
 
 def suspended_in_an_append():
+    """While a suspended writer holds the append lock, others fail or wait, and can read."""
     with suspended_writer("OFF", holds_append_lock) as writer, ThreadPoolExecutor() as threads:
         patient = threads.submit(insert, "third", timeout=600)
+
+        def execute_all(statements):
+            for statement in statements:
+                db.execute(statement)
+
         db = open_store()
         for statements in (
             ["INSERT INTO t VALUES (2, 0)"],
             ["BEGIN", "INSERT INTO t VALUES (3, 0)", "COMMIT"],
         ):
-            fails(lambda statements=statements: list(map(db.execute, statements)), "locked")
-            assert "nothing was committed" in last_error(db) and not db.in_transaction
+            fails(lambda statements=statements: execute_all(statements), "locked")
+            assert "nothing was committed" in last_error(db)
+            assert not db.in_transaction
         assert not patient.done()
         # A reader that closes the store must not wait for the lock to write a checkpoint.
         assert maniac_json("sql", STORE, "SELECT count(*) AS n FROM t") == [{"n": 0}]
@@ -97,9 +107,11 @@ def suspended_in_an_append():
 
 
 def suspended_in_an_fsync():
+    """A suspended writer that holds only the sync lock does not block other branches."""
     with suspended_writer("FULL", holds_only_sync_lock):
         for _ in range(3):
             insert("main", timeout=0)
+
         durability = (
             "SELECT written_version = durable_version FROM maniac_durability WHERE branch = 'main'"
         )
@@ -114,6 +126,7 @@ def hold_lock(has_lock):
 
 
 def holder_of_a_write_lock():
+    """A blocked writer learns which process holds the lock, which ends with that process."""
     maniac("sql", STORE, "--create", "CREATE TABLE t(x)")
     has_lock = processes.Event()
     holder = processes.Process(target=hold_lock, args=[has_lock], daemon=True)
@@ -137,8 +150,11 @@ def holder_of_a_write_lock():
 
 
 def deleted_store():
+    """Connections to a deleted store fail, except one that reads a fixed version."""
     maniac("sql", STORE, "--create", "CREATE TABLE t(x); INSERT INTO t VALUES ('old')")
-    reader, writer, open_writer = open_store(), open_store(), open_store()
+    reader = open_store()
+    writer = open_store()
+    open_writer = open_store()
     past = connect(f"{STORE}?vfs=maniac&at=2")
     for db in reader, writer, past:
         assert value(db, "SELECT x FROM t") == "old"
@@ -146,6 +162,7 @@ def deleted_store():
 
     shutil.rmtree(STORE)
     maniac("sql", STORE, "--create", "CREATE TABLE t(x)")
+
     for db, sql in (reader, "SELECT x FROM t"), (open_writer, "COMMIT"), (writer, "DELETE FROM t"):
         fails(lambda db=db, sql=sql: db.execute(sql), "unable to open")
         assert "open the store again" in last_error(db)
@@ -163,6 +180,7 @@ def deleted_files():
 
 
 def idle_connections():
+    """Idle connections do not keep the files that garbage collection has deleted."""
     rewrite = "UPDATE t SET body = randomblob(1000); SELECT maniac_gc(); SELECT maniac_gc()"
     db = open_store()
     db.executescript(
@@ -174,6 +192,7 @@ def idle_connections():
         db.executescript(rewrite)
         pool.append(open_store())
         assert value(pool[-1], "SELECT count(*) FROM t") == 2000
+
     db.executescript(rewrite)
     assert [name for name in deleted_files() if ".pack" in name] == []
 
@@ -186,13 +205,16 @@ def idle_connections():
 
 
 def reset_after_a_foreign_checkpoint():
+    """A connection can reset to an old branch after another process has made a checkpoint."""
     db = open_store()
     db.executescript(
         "CREATE TABLE t(a); INSERT INTO t VALUES (1); UPDATE t SET a = 2; SELECT maniac_gc();"
         "UPDATE t SET a = 3; SELECT maniac_branch_create('saved', 'main', 2)"
     )
+
     maniac("sql", STORE, "SELECT maniac_retain(3); SELECT maniac_checkpoint()")
     value(db, "SELECT maniac_reset('saved')")
+
     assert value(db, "SELECT a FROM t") == 1
 
 
@@ -203,6 +225,8 @@ def create_and_insert(name, barrier):
 
 
 def empty_files():
+    # Four processes open the same empty file at once.
+    """An empty file becomes a store, unless a plain connection may be using it."""
     for round_number in range(10):
         name = f"{round_number}.maniac"
         pathlib.Path(name).touch()
@@ -216,6 +240,7 @@ def empty_files():
             opener.join()
         assert maniac_json("sql", name, "SELECT count(*) AS n FROM t") == [{"n": 4}]
 
+    # The commands that create a store accept an empty file too.
     pathlib.Path("created.maniac").touch()
     assert "maniac sql --create" in maniac("sql", "created.maniac", "SELECT 1", code=4)
     maniac("sql", "created.maniac", "--create", "CREATE TABLE t(x)")
@@ -254,7 +279,8 @@ def advice_to_import():
     value(encrypted, "SELECT maniac_import('exported.db')")
     assert value(encrypted, "SELECT x FROM t") == "secret"
     files = [path for path in pathlib.Path("encrypted.maniac").rglob("*") if path.is_file()]
-    assert files and not any(b"secret" in path.read_bytes() for path in files)
+    assert files
+    assert not any(b"secret" in path.read_bytes() for path in files)
 
 
 run_case(globals())

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use maniac_sql_tests::{Kind, Session, Tools};
 
+/// Runs a query, and joins its columns with spaces and its rows with commas.
 fn text(session: &mut Session, sql: &str) -> String {
     let rows = session
         .run(sql)
@@ -47,6 +48,7 @@ fn open_and_continue(build: &str) {
         session
     };
 
+    // The store, and one restored from the bucket, have every branch and tag.
     let mut main = open("shop.maniac", "");
     text(
         &mut main,
@@ -64,6 +66,8 @@ fn open_and_continue(build: &str) {
         assert_eq!(text(&mut open(store, "&branch=dev"), ORDERS), "2 4100");
         assert_eq!(text(&mut open(store, ""), "SELECT * FROM maniac_fsck"), "");
     }
+
+    // The store accepts a merge, and uploads it.
     text(
         &mut main,
         &format!(
@@ -75,6 +79,7 @@ fn open_and_continue(build: &str) {
         "2 4200, 3 1300, 4 1600"
     );
 
+    // Both kinds of mirror continue from where they were.
     for (parameter, file) in [
         ("database", "native.duckdb"),
         ("lake", "ducklake:lake.ducklake"),

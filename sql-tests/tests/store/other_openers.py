@@ -24,16 +24,19 @@ def plain():
 
 
 def refused(db, sql, words):
+    """Asserts that a statement fails, with `words` in its error or in the last error."""
     try:
         db.execute(sql).fetchall()
     except sqlite3.Error as error:
-        said = f"{error} {db.execute('SELECT maniac_last_error()').fetchone()}" if words else ""
-        assert words in said, said
+        if words:
+            message = f"{error} {db.execute('SELECT maniac_last_error()').fetchone()}"
+            assert words in message, message
     else:
         raise AssertionError(f"{sql} was not refused")
 
 
 def shared_cache():
+    """Connections stay isolated from each other although they ask for a shared cache."""
     connect().executescript(
         "CREATE TABLE t(x); INSERT INTO t VALUES (1); SELECT maniac_branch_create('dev')"
     )
@@ -55,10 +58,12 @@ def shared_cache():
 
 
 def no_locks():
+    """A reader sees one snapshot although it opens the store with `nolock` or `immutable`."""
     writer = connect()
     writer.executescript(
         "CREATE TABLE a(x); CREATE TABLE b(x); INSERT INTO a VALUES (0); INSERT INTO b VALUES (0)"
     )
+
     for parameter in ["nolock", "immutable"]:
         reader = connect(f"&{parameter}=1")
         reader.execute("BEGIN")
@@ -68,12 +73,16 @@ def no_locks():
 
 
 def locks_of_a_plain_file():
+    """A refused ATTACH of a plain file leaves this process's locks on that file intact."""
+
     def count():
         program = "import sqlite3; print(sqlite3.connect('plain.db').execute('SELECT count(*) FROM t').fetchone()[0])"
         return int(subprocess.check_output([sys.executable, "-c", program]))
 
     db = plain()
+
     refused(connect(), "ATTACH 'plain.db' AS other", "maniac_import")
+
     # Without our locks, that process would take itself for the last one, and delete the file with the next commit.
     assert count() == 1
     db.execute("INSERT INTO t VALUES (2)")
@@ -81,16 +90,20 @@ def locks_of_a_plain_file():
 
 
 def import_that_waits():
+    """An import waits for the write lock like any writer, and can be interrupted meanwhile."""
     plain().close()
-    db, other = connect(), connect()
+    db = connect()
+    other = connect()
     db.execute("CREATE TABLE log(x)")
     refused(
         db, "INSERT INTO log VALUES (maniac_import('plain.db'))", "inside a statement that writes"
     )
+
     other.execute("BEGIN IMMEDIATE")
     for timeout in [0, 50]:
         db.execute(f"PRAGMA busy_timeout = {timeout}")
         refused(db, "SELECT maniac_import('plain.db')", "database is locked")
+
     # Longer than any test may take: only the interrupt ends this one.
     db.execute("PRAGMA busy_timeout = 1000000000")
     done = threading.Event()
@@ -104,6 +117,8 @@ def import_that_waits():
     refused(db, "SELECT maniac_import('plain.db')", "")
     done.set()
     interrupting.join()
+
+    # The import succeeds once the other writer has rolled back.
     threading.Timer(1.5, other.execute, ["ROLLBACK"]).start()
     db.execute("SELECT maniac_import('plain.db')").fetchall()
     assert db.execute("SELECT x FROM t").fetchall() == [(1,)]

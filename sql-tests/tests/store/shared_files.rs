@@ -1,6 +1,7 @@
 //! No acknowledged commit is lost, whatever happens to `HEAD`, `LOCK` or the boot id.
 
 use std::fs;
+use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
@@ -32,6 +33,7 @@ fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
         let directory = tempfile::tempdir().unwrap();
         let mut first = writer(directory.path());
         let mut second = session(directory.path());
+
         let store = directory.path().join("shop.maniac");
         assert!(
             Command::new("sh")
@@ -41,11 +43,14 @@ fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
                 .unwrap()
                 .success()
         );
+
         let error = second.open(STORE).expect_err(change).to_string();
         assert!(
             error.contains("was deleted, replaced or overwritten"),
             "{change}: {error}"
         );
+
+        // The first process continues, and the store opens again once that has closed it.
         first.text("INSERT INTO t VALUES (2)");
         first.exit().unwrap();
         second.open(STORE).unwrap();
@@ -68,11 +73,14 @@ fn an_older_head_does_not_let_commits_be_overwritten() {
         let older = fs::read(&head).unwrap();
         second.text(&format!("{next_segment} INSERT INTO t VALUES (2)"));
         second.exit().unwrap();
-        std::io::Write::write_all(
-            &mut fs::File::options().write(true).open(&head).unwrap(),
-            &older,
-        )
-        .unwrap();
+
+        fs::File::options()
+            .write(true)
+            .open(&head)
+            .unwrap()
+            .write_all(&older)
+            .unwrap();
+
         first.refuses("INSERT INTO t VALUES (9)", "disk I/O error");
         assert!(
             first
@@ -113,6 +121,7 @@ fn processes_with_and_without_the_boot_id_share_a_store() {
                 .unwrap()
                 .success()
         );
+
         let mut writers = [session(directory), session(directory)];
         writers[hidden_from].set_variable("LD_PRELOAD", "./hide.so");
         for writer in writers.iter_mut() {
@@ -124,13 +133,15 @@ fn processes_with_and_without_the_boot_id_share_a_store() {
             hidden_from == 0,
             "the first opener writes HEAD"
         );
+
         writers[0].text("CREATE TABLE t(x INTEGER PRIMARY KEY)");
         for x in 1..=6 {
-            drop(writers[x % 2].text(&format!("INSERT INTO t VALUES ({x})")));
+            writers[x % 2].text(&format!("INSERT INTO t VALUES ({x})"));
         }
         for writer in writers.iter_mut() {
             writer.exit().unwrap();
         }
+
         assert_eq!(writers[hidden_from].text(ROWS), "1|2|3|4|5|6");
     }
 }
@@ -188,13 +199,14 @@ fn a_file_system_with_other_locks_or_mappings_is_refused() {
                 .unwrap()
                 .success()
         );
+
         let mut refused = session(directory);
         refused.set_variable("LD_PRELOAD", "./fault.so");
         let error = refused.open(STORE).expect_err(need).to_string();
-        assert!(
-            error.contains(need) && error.contains("shop.maniac") && error.contains("local disk"),
-            "{error}"
-        );
+        for words in [need, "shop.maniac", "local disk"] {
+            assert!(error.contains(words), "{error}");
+        }
+
         assert_eq!(writer(directory).text(ROWS), "1");
     }
 }
@@ -212,12 +224,14 @@ fn a_reader_closes_the_segments_that_another_process_has_pruned() {
         reader.text("SELECT count(*) FROM maniac_changes(1, 2)"),
         "1"
     );
+
     for x in 4..7 {
         writer.text(&format!(
             "INSERT INTO t VALUES ({x}); SELECT maniac_retain(0), maniac_gc()"
         ));
         assert_eq!(reader.text("SELECT max(x) FROM t"), x.to_string());
     }
+
     let descriptors = fs::read_dir(format!("/proc/{}/fd", reader.process_id().unwrap())).unwrap();
     let files = descriptors.filter_map(|entry| {
         Some(

@@ -15,6 +15,9 @@ loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
 BUCKET = pathlib.Path("bucket").absolute()
 ROWS = "SELECT id, state, body FROM jobs ORDER BY id"
+#: The offset of the flags in a log segment's header, and the flag of a compressed segment.
+FLAGS_OFFSET = 40
+COMPRESSED_FLAG = 2
 
 
 def connect(name="shop.maniac", parameters=""):
@@ -38,7 +41,11 @@ def compressed(directory):
         for file in pathlib.Path(directory).rglob("*")
         if file.is_file()
     }
-    return [file for file, header in headers.items() if header[:4] == b"WALS" and header[40] & 2]
+    return [
+        file
+        for file, header in headers.items()
+        if header[:4] == b"WALS" and header[FLAGS_OFFSET] & COMPRESSED_FLAG
+    ]
 
 
 def work(db, rounds, states):
@@ -55,19 +62,24 @@ def work(db, rounds, states):
             ("DELETE FROM jobs WHERE id = ?", [job - 20]),
         ]:
             db.execute(sql, parameters)
-            if (version := one(db, "SELECT maniac_head()")) % 97 == 0:
+            version = one(db, "SELECT maniac_head()")
+            if version % 97 == 0:
                 states[version] = db.execute(ROWS).fetchall()
 
 
 def check(name, states):
+    """Asserts that a store is intact, and has the recorded rows at each version in `states`."""
     for version, rows in states.items():
         assert connect(name, f"&at={version}").execute(ROWS).fetchall() == rows, (name, version)
     assert connect(name).execute("SELECT * FROM maniac_fsck").fetchall() == []
 
 
 def versions():
-    db, states = connect(), {}
+    """A checkpoint compresses the log, whose versions and changes stay the same."""
+    db = connect()
+    states = {}
     changes = "SELECT version, op, key, old, new FROM maniac_changes(0, ?)"
+
     for _ in range(3):
         work(db, 700, states)
         head = one(db, "SELECT maniac_head()")
@@ -77,6 +89,8 @@ def versions():
         assert size("shop.maniac/log") < before / 2
         assert connect().execute(changes, [head]).fetchall() == expected
     assert len(compressed("shop.maniac")) >= 3
+
+    # Backups, branches and a store that is rebuilt from its log read the compressed segments.
     db.execute("SELECT maniac_backup('copy.maniac')")
     db.execute("SELECT maniac_branch_create('old', 'main', 97)")
     assert connect(parameters="&branch=old").execute(ROWS).fetchall() == states[97]
@@ -95,6 +109,7 @@ def encrypt():
 
 
 def encrypted_versions():
+    """The same holds for an encrypted store, whose log contains no plain text."""
     encrypt()
     versions()
     assert not any(
@@ -103,15 +118,19 @@ def encrypted_versions():
 
 
 def corrupt_block():
-    db, states = connect(), {}
+    """A corrupt block of a compressed segment is reported, and only its versions are lost."""
+    db = connect()
+    states = {}
     work(db, 700, states)
     db.execute("SELECT maniac_checkpoint()")
     db.close()
+
     shutil.copytree("shop.maniac", "bad.maniac")
     segment = compressed("bad.maniac")[0]
     data = bytearray(segment.read_bytes())
     data[100] ^= 1
     segment.write_bytes(data)
+
     assert segment.name in str(
         connect("bad.maniac").execute("SELECT * FROM maniac_fsck").fetchall()
     )
@@ -124,7 +143,9 @@ def corrupt_block():
 
 
 def large_values():
-    db, values = connect(), [random.randbytes(200_000) for _ in range(20)]
+    """Updates beside a large value do not store that value again."""
+    db = connect()
+    values = [random.randbytes(200_000) for _ in range(20)]
     db.execute("CREATE TABLE files(id INTEGER PRIMARY KEY, hits INT, data BLOB)")
     db.executemany("INSERT INTO files VALUES (NULL, 0, ?)", [[value] for value in values])
     db.executemany(
@@ -134,6 +155,7 @@ def large_values():
         "UPDATE files SET hits = hits + 1 WHERE id = ?", [[n % 20 + 1] for n in range(200)]
     )
     db.execute("DELETE FROM files WHERE id = 3")
+
     db.execute("SELECT maniac_checkpoint()")
     # The second statement moves each value by one byte, so SQLite writes it again.
     assert size("shop.maniac/log") < 2.2 * 20 * 200_000
@@ -146,7 +168,9 @@ def restore(name, at=None):
 
 
 def bucket():
-    db, states = connect(), {}
+    """A bucket gets the compressed segments, and every version can be restored from them."""
+    db = connect()
+    states = {}
     work(db, 300, states)
     # The first segment is compressed before its upload, and the later ones after it.
     work(db, 700, states)
@@ -160,6 +184,7 @@ def bucket():
     work(db, 40, states)
     head = one(db, "SELECT maniac_wait_remote()")
     states[head] = db.execute(ROWS).fetchall()
+
     eventually(lambda: len(compressed(BUCKET)) == len(compressed("shop.maniac")) >= 3)
     for version in [*list(states)[::17], head]:
         assert restore(f"{version}.maniac", version) == version
@@ -167,6 +192,7 @@ def bucket():
     time_of = one(db, "SELECT time FROM maniac_log WHERE version = 970")
     assert restore("timed.maniac", time_of) >= 970
 
+    # Verification uploads a lost segment again.
     lost = compressed(BUCKET)[0]
     lost.unlink()
     db.execute("SELECT maniac_remote_verify()")
@@ -188,14 +214,20 @@ def encrypted_bucket():
 
 
 def replica():
-    db, states = connect(), {}
+    """A replica continues in a segment that has been compressed since it last read it."""
+    db = connect()
+    states = {}
     work(db, 100, states)
     db.execute("SELECT maniac_remote(?), maniac_wait_remote()", [BUCKET.as_uri()])
     os.environ["XDG_CACHE_HOME"] = os.path.abspath("cache")
-    follow = lambda: sqlite3.connect(f"file:{BUCKET.as_uri()}?vfs=maniac&mode=ro", uri=True)
+
+    def follow():
+        return sqlite3.connect(f"file:{BUCKET.as_uri()}?vfs=maniac&mode=ro", uri=True)
+
     reader = follow()
     assert reader.execute(ROWS).fetchall() == db.execute(ROWS).fetchall()
     reader.close()
+
     # The replica has the start of a segment, whose rest the bucket has only in compressed form.
     time.sleep(0.2)
     work(db, 700, states)
@@ -203,11 +235,13 @@ def replica():
     work(db, 10, states)
     db.execute("SELECT maniac_wait_remote()")
     eventually(lambda: compressed(BUCKET))
+
     reader = follow()
     eventually(lambda: reader.execute(ROWS).fetchall() == db.execute(ROWS).fetchall())
 
 
 def churn(db, megabytes):
+    """Adds this many megabytes of history, and keeps the database small."""
     db.execute("CREATE TABLE IF NOT EXISTS noise(id INTEGER PRIMARY KEY, data BLOB)")
     for _ in range(megabytes):
         db.executemany(
@@ -217,25 +251,30 @@ def churn(db, megabytes):
 
 
 def status(db):
+    """Returns the size of the history in bytes, and its oldest version."""
     return db.execute("SELECT history_bytes, oldest_version FROM maniac_store").fetchone()
 
 
 def max_size():
+    """The history is pruned to its maximum size, apart from tagged versions."""
     db = connect()
     assert one(db, "SELECT max_history_bytes FROM maniac_store") == 10_000_000_000
     churn(db, 12)
     db.execute("SELECT maniac_tag('early', 5)")
-    assert status(db)[0] > 12_000_000 and status(db)[1] <= 1
+    history, oldest = status(db)
+    assert history > 12_000_000
+    assert oldest <= 1
+
     assert one(db, "SELECT maniac_retain(NULL, '8 MB')") == "7 days, at most 8 MB"
     churn(db, 6)
     history, oldest = status(db)
     # Compression may shrink the history after the pruning. Until then, 40 versions take over 4 MB.
-    assert history <= 8_000_000 and 100 < oldest <= one(db, "SELECT maniac_head()") - 40, (
-        history,
-        oldest,
-    )
+    assert history <= 8_000_000, (history, oldest)
+    assert 100 < oldest <= one(db, "SELECT maniac_head()") - 40, (history, oldest)
     for at in [oldest, "early"]:
         assert one(connect(parameters=f"&at={at}"), "SELECT count(*) FROM noise") == 4
+
+    # The limit is stored, can be reset, and is unchanged by invalid arguments.
     shutil.copytree("shop.maniac", "copy.maniac")
     assert one(connect("copy.maniac"), "SELECT maniac_retain()") == "7 days, at most 8 MB"
     assert one(db, "SELECT maniac_retain('1 hour', 'default')") == "1 hour"
@@ -254,15 +293,21 @@ def max_size():
 
 
 def min_free():
+    """The history is pruned while the disk has less free space than the minimum."""
     db = connect()
     churn(db, 6)
     assert status(db)[1] <= 1
+
     db.execute("SELECT maniac_retain(NULL, NULL, '1000 TB')")
     churn(db, 2)
-    assert status(db)[0] < 2_500_000 and status(db)[1] > 100, status(db)
+
+    history, oldest = status(db)
+    assert history < 2_500_000, (history, oldest)
+    assert oldest > 100, (history, oldest)
 
 
 def not_uploaded():
+    """History that has not been uploaded is kept even beyond the maximum size."""
     db = connect()
     churn(db, 2)
     db.execute(
@@ -270,11 +315,15 @@ def not_uploaded():
         [BUCKET.as_uri()],
     )
     uploaded = one(db, "SELECT maniac_wait_remote()")
+
     # A file in place of the directory makes every upload fail.
     BUCKET.rename("away")
     BUCKET.write_text("")
     churn(db, 8)
-    assert status(db)[0] > 8_000_000 and status(db)[1] <= uploaded, status(db)
+    history, oldest = status(db)
+    assert history > 8_000_000, (history, oldest)
+    assert oldest <= uploaded, (history, oldest)
+
     BUCKET.unlink()
     pathlib.Path("away").rename(BUCKET)
     db.execute("SELECT maniac_wait_remote()")

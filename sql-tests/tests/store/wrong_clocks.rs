@@ -18,16 +18,16 @@ fn open(directory: &Path, skew: &str, parameters: &str) -> Session {
     session
 }
 
+/// Checks reads, restores and expiry by time after one commit with its clock off by `wrong`.
 fn survives(wrong: &str, is_node: bool) {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, url) = (
-        directory.path(),
-        format!("file://{}/bucket", directory.path().display()),
-    );
+    let directory = directory.path();
+    let url = format!("file://{}/bucket", directory.display());
     open(directory, "-60h", "").text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}')"));
     let mut node = Node::new(&Tools::find(), directory, 1);
     node.session.exit().unwrap();
-    let mut commit = |skew| {
+
+    for skew in ["-50h", "-40h", wrong, "-30h", "-20h", "+0h"] {
         node.session = open(directory, skew, "");
         if is_node {
             node.start(None);
@@ -36,10 +36,9 @@ fn survives(wrong: &str, is_node: bool) {
             "{INSERT}; SELECT maniac_gc(); SELECT maniac_wait_remote()"
         ));
         node.session.exit().unwrap();
-    };
-    ["-50h", "-40h", wrong, "-30h", "-20h", "+0h"]
-        .into_iter()
-        .for_each(&mut commit);
+    }
+
+    // Times before and after the wrong commit still find their versions.
     let mut now = open(directory, "+0h", "");
     for (hours, rows) in [(45, "1"), (25, "4"), (10, "5")] {
         let time = now.text(&format!(
@@ -91,6 +90,7 @@ fn rows_yesterday(steps: &[(&str, &str)]) -> String {
             "CREATE TABLE IF NOT EXISTS t(x); {sql}; SELECT maniac_gc()"
         ));
     }
+
     let time = open(directory.path(), "+0d", "")
         .text("SELECT strftime('%Y-%m-%dT%H:%M:%SZ', 'now', '-1 day')");
     open(directory.path(), "+0d", &format!("&at={time}")).text(COUNT)
@@ -113,6 +113,7 @@ fn a_backdated_commit_of_an_idle_store_does_not_expire_the_state_before_it() {
         ("-365d", "DELETE FROM t"),
         ("+0d", COUNT),
     ];
+
     assert_eq!(rows_yesterday(&steps), "1");
 }
 
