@@ -12,6 +12,7 @@ use maniac_sqlite_format::{Database, Rows, Schema, Selection};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+/// Returns the median time of five runs.
 fn median(mut run: impl FnMut() -> u64) -> Duration {
     let mut times = Vec::new();
     for _ in 0..5 {
@@ -23,6 +24,7 @@ fn median(mut run: impl FnMut() -> u64) -> Duration {
     times[2]
 }
 
+/// Reads every value of the table through SQL, and returns a checksum.
 fn select(db: &Connection) -> u64 {
     let mut statement = db.prepare("SELECT * FROM t").unwrap();
     let columns = statement.column_count();
@@ -41,6 +43,8 @@ fn select(db: &Connection) -> u64 {
     sum
 }
 
+/// Reads every value of the table from its pages, and returns the same checksum as
+/// `select`.
 fn decode(pages: &dyn PageSource) -> u64 {
     let db = Database::open(pages).unwrap().unwrap();
     let schema = Schema::read(pages).unwrap();
@@ -72,6 +76,7 @@ fn main() {
          CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b REAL, c TEXT, d TEXT, e INT)",
     )
     .unwrap();
+
     let empty = FilePages::read(&path);
     let insert = format!(
         "WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s WHERE x < {count}) \
@@ -105,6 +110,7 @@ fn main() {
         "capture of the insert: {capture:?}, {} MB",
         size / 1_000_000
     );
+
     let whole = median(|| {
         let mut size = 0;
         diff(&empty, &full, &mut |table| {
@@ -123,6 +129,7 @@ fn main() {
         full.page_count(),
         start.elapsed()
     );
+
     db.execute_batch(&format!("UPDATE t SET a = -1 WHERE id = {}", count / 2))
         .unwrap();
     let newer = FilePages::read(&path);

@@ -19,8 +19,11 @@ pub fn apply(db: &Connection, changeset: &[u8]) -> Vec<i32> {
     for item in Reader::new(changeset) {
         match item.expect("a well-formed changeset") {
             Item::Table(header) => {
-                target = Some(Target::of(&header)).filter(|target| target.null_key);
-                if target.is_none() {
+                let table = Target::of(&header);
+                if table.null_key {
+                    target = Some(table);
+                } else {
+                    target = None;
                     stock.table(&header);
                 }
             }
@@ -43,6 +46,7 @@ fn sql_value(value: &Value<'_>) -> SqlValue {
     }
 }
 
+/// Applies one change with an SQL statement that addresses the row by its rowid.
 fn apply_by_rowid(db: &Connection, table: &str, change: &Change<'_>) {
     let mut names = vec!["_rowid_".to_string()];
     names.extend(
@@ -64,8 +68,9 @@ fn apply_by_rowid(db: &Connection, table: &str, change: &Change<'_>) {
         .filter_map(|(name, value)| value.map(|value| (name, sql_value(&value))))
         .collect();
     let values = changed.iter().map(|(_, value)| value);
+
     let table = quote(table);
-    let done = match change.op {
+    let affected_rows = match change.op {
         Op::Delete => db.execute(&format!("DELETE FROM {table} WHERE _rowid_ = {rowid}"), []),
         Op::Insert => {
             // A row with a key of its own may sit there by now: its rowid means nothing, so it
@@ -93,5 +98,5 @@ fn apply_by_rowid(db: &Connection, table: &str, change: &Change<'_>) {
             db.execute(&sql, rusqlite::params_from_iter(values))
         }
     };
-    assert_eq!(done.unwrap(), 1, "a change by rowid finds its row");
+    assert_eq!(affected_rows.unwrap(), 1, "a change by rowid finds its row");
 }

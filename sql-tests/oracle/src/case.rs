@@ -10,6 +10,7 @@ use crate::apply::apply;
 use crate::dump;
 use crate::pages::FilePages;
 
+/// A plain SQLite file, with its pages and a tracker as of the last transaction.
 pub struct Case {
     directory: TempDir,
     pub db: Connection,
@@ -20,6 +21,7 @@ pub struct Case {
 }
 
 impl Case {
+    /// Creates a database and runs `setup` on it, without capturing that.
     pub fn new(setup: &str) -> Case {
         let directory = tempfile::tempdir().unwrap();
         let db = Connection::open(directory.path().join("case.db")).unwrap();
@@ -47,6 +49,7 @@ impl Case {
             format!("BEGIN; {sql}; COMMIT")
         };
         self.db.execute_batch(&sql).unwrap();
+
         let pages = FilePages::read(&path);
         self.dirty = pages.dirty_since(&self.pages);
         let captured = self
@@ -75,6 +78,7 @@ impl Case {
         Connection::open(self.directory.path().join("copy.db")).unwrap()
     }
 
+    /// Moves the tracker past a transaction, and asserts that it agrees with the pages.
     pub fn advance(&mut self, captured: Captured) {
         self.tracker.advance(captured.update);
         assert!(
@@ -97,11 +101,11 @@ pub fn counts(changeset: &[u8]) -> Vec<(&str, u64, u64, u64)> {
             }
             Item::Change(change) => {
                 let (_, inserts, updates, deletes) = counts.last_mut().unwrap();
-                *match change.op {
-                    Op::Insert => inserts,
-                    Op::Update => updates,
-                    Op::Delete => deletes,
-                } += 1;
+                match change.op {
+                    Op::Insert => *inserts += 1,
+                    Op::Update => *updates += 1,
+                    Op::Delete => *deletes += 1,
+                }
             }
         }
     }

@@ -31,10 +31,12 @@ pub struct TableDump {
 /// By the names of the tables.
 pub type Dumps = BTreeMap<String, TableDump>;
 
+/// Quotes an SQL identifier.
 pub fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+/// Encodes a value as a changeset does, so that values compare by type and bytes.
 pub fn encode(value: ValueRef<'_>) -> Vec<u8> {
     let value = match value {
         ValueRef::Null => Value::Null,
@@ -74,6 +76,7 @@ pub fn columns(db: &Connection, table: &str) -> Vec<ColumnInfo> {
     columns.unwrap().map(Result::unwrap).collect()
 }
 
+/// Reads the columns and all rows of a table.
 pub fn table(db: &Connection, table: &str) -> TableDump {
     let columns = columns(db, table);
     let without_rowid: bool = db
@@ -83,6 +86,7 @@ pub fn table(db: &Connection, table: &str) -> TableDump {
             |row| row.get(0),
         )
         .unwrap();
+
     let names: Vec<String> = columns
         .iter()
         .filter(|column| column.hidden == 0)
@@ -96,6 +100,7 @@ pub fn table(db: &Connection, table: &str) -> TableDump {
             quote(table)
         ))
         .unwrap();
+
     let mut rows = Vec::new();
     let mut cursor = statement.query([]).unwrap();
     while let Some(row) = cursor.next().unwrap() {
@@ -111,6 +116,7 @@ pub fn table(db: &Connection, table: &str) -> TableDump {
     }
 }
 
+/// Reads every table that `table_names` lists.
 pub fn database(db: &Connection) -> Dumps {
     table_names(db)
         .into_iter()
@@ -144,7 +150,7 @@ impl TableDump {
         let mut rows = Vec::from_iter(
             self.rows
                 .iter()
-                .map(|(rowid, values)| (rowid.filter(|_| !keyed), &values[..])),
+                .map(|(rowid, values)| (if keyed { None } else { *rowid }, &values[..])),
         );
         rows.sort();
         rows

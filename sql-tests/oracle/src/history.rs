@@ -38,9 +38,10 @@ pub struct History {
     /// What SQL reads.
     rows: Dumps,
     pub changes: usize,
-    /// Comparisons of spans, and those of them for which the part that the transactions name was
-    /// enough.
-    pub spans: (usize, usize),
+    /// How many comparisons of spans were made.
+    pub spans_compared: usize,
+    /// For how many of them it was enough to look at the tables that the transactions name.
+    pub spans_compared_in_part: usize,
 }
 
 /// The session extension (3.54.1) hashes rowids in one way when it records a change and in another
@@ -49,7 +50,12 @@ pub struct History {
 /// grow the table.
 const SESSION_ROWID_LIMIT: u64 = 100;
 
+/// SQL's NULL, as a changeset encodes it.
+const ENCODED_NULL: [u8; 1] = [5];
+
 impl History {
+    /// Creates an empty database whose page size, encoding and other settings follow from
+    /// `seed`.
     pub fn new(seed: u64, directory: &Path) -> History {
         let mut rng = Rng::new(seed);
         let path = directory.join(format!("{seed}.db"));
@@ -67,6 +73,7 @@ impl History {
         if rng.chance(20) {
             session::reserve_bytes(&db, 16);
         }
+
         let pages = FilePages::read(&path);
         let tracker = Tracker::new(&pages).unwrap();
         let model = Model::new(page_size);
@@ -84,7 +91,8 @@ impl History {
             span,
             rows: Dumps::new(),
             changes: 0,
-            spans: (0, 0),
+            spans_compared: 0,
+            spans_compared_in_part: 0,
         }
     }
 
@@ -92,18 +100,21 @@ impl History {
     pub fn step(&mut self) {
         self.log.truncate(1);
         let before = std::mem::take(&mut self.rows);
+
+        // Of 20 transactions, 4 may change the schema, 11 change rows while a session records
+        // them, 4 change rows without a session, and 1 is maintenance.
         let kind = self.rng.below(20);
-        let schema = self.model.tables.is_empty() || kind < 4;
-        let with_session = !schema && kind < 15;
+        let changes_schema = self.model.tables.is_empty() || kind < 4;
+        let with_session = !changes_schema && kind < 15;
         let session = with_session.then(|| Session::start(&self.db));
-        let touched = self.db.total_changes();
+        let changes_before = self.db.total_changes();
         let ddl = if kind == 19 {
             self.maintain()
         } else {
-            self.transact(schema, !with_session)
+            self.transact(changes_schema, !with_session)
         };
         let recorded = session.map(|session| session.changeset());
-        let many = self.db.total_changes() - touched > SESSION_ROWID_LIMIT;
+        let exceeds_rowid_limit = self.db.total_changes() - changes_before > SESSION_ROWID_LIMIT;
 
         let pages = FilePages::read(&self.path);
         let dirty = self.dirty(&pages);
@@ -112,10 +123,11 @@ impl History {
         let captured = captured.unwrap_or_else(|error| panic!("{error}\n{}", self.context()));
         let after = dump::database(&self.db);
         self.check_rows(&pages, &after);
+
         if ddl.is_none() {
             self.check_changes(&captured, &before, &after);
             if let Some(recorded) = recorded {
-                self.check_session(&captured, &recorded, many);
+                self.check_session(&captured, &recorded, exceeds_rowid_limit);
             }
         }
         if !self.is_ambiguous(&pages, ddl.as_deref()) {
@@ -125,6 +137,7 @@ impl History {
         self.check_references(&pages, &dirty, &captured);
         self.check_joined(&captured, ddl.is_some());
         self.check_span(&pages, &captured);
+
         self.changes += entries(&captured.changeset).len();
         self.tracker.advance(captured.update);
         assert!(
@@ -137,17 +150,19 @@ impl History {
     }
 
     /// One transaction; the statements that changed the schema, if any may have.
-    fn transact(&mut self, schema: bool, bare: bool) -> Option<Vec<String>> {
+    fn transact(&mut self, changes_schema: bool, without_session: bool) -> Option<Vec<String>> {
         let mut ddl = Vec::new();
         self.db.execute_batch("BEGIN").unwrap();
         for _ in 0..1 + self.rng.below(12) {
-            if schema && self.rng.chance(35) {
+            if changes_schema && self.rng.chance(35) {
                 ddl.extend(self.model.change_schema(&mut self.rng, &self.db));
             } else {
-                self.model.change_rows(&mut self.rng, &self.db, bare);
+                self.model
+                    .change_rows(&mut self.rng, &self.db, without_session);
             }
         }
-        let end = if self.rng.chance(5) && !schema {
+
+        let end = if self.rng.chance(5) && !changes_schema {
             "ROLLBACK"
         } else {
             "COMMIT"
@@ -155,7 +170,7 @@ impl History {
         self.db.execute_batch(end).unwrap();
         self.log.push(end.to_string());
         self.log.extend(ddl.iter().cloned());
-        schema.then_some(ddl)
+        changes_schema.then_some(ddl)
     }
 
     /// Statements that move pages about and change no row.
@@ -183,11 +198,11 @@ impl History {
         let mut dirty = pages.dirty_since(&self.pages);
         if self.rng.chance(40) {
             let share = [2, 20, 100][self.rng.below(3)];
-            dirty.extend(
-                (1..=pages.page_count())
-                    .filter(|_| self.rng.chance(share))
-                    .map(PageNo),
-            );
+            for no in 1..=pages.page_count() {
+                if self.rng.chance(share) {
+                    dirty.push(PageNo(no));
+                }
+            }
             dirty.sort_unstable();
             dirty.dedup();
         }
@@ -208,6 +223,7 @@ impl History {
         if count("DROP COLUMN") > 0 && count("RENAME COLUMN") + count("ADD COLUMN") > 0 {
             return true;
         }
+
         let schema = Schema::read(pages).unwrap();
         match_tables(self.tracker.schema(), &schema)
             .iter()
@@ -219,6 +235,7 @@ impl History {
             })
     }
 
+    /// Describes the tables and the current transaction, for the message of a failure.
     fn context(&self) -> String {
         let tables: Vec<&str> = self
             .model
@@ -235,6 +252,7 @@ impl History {
         let Some(db) = Database::open(pages).unwrap() else {
             return;
         };
+
         for (name, dump) in dumps {
             let table = schema.table(name).unwrap();
             let columns: Vec<dump::ColumnInfo> = table
@@ -256,6 +274,7 @@ impl History {
                 .collect();
             assert_eq!(columns, dump.columns, "{}", table.sql);
             assert_eq!(table.without_rowid, dump.without_rowid);
+
             let mut rows = Rows::new(&db, table, Selection::Changeset).unwrap();
             let mut read = Vec::new();
             while let Some(row) = rows.next().unwrap() {
@@ -272,6 +291,7 @@ impl History {
             if dump.without_rowid {
                 read.sort();
             }
+
             let mut expected = Vec::from_iter(&dump.rows);
             expected.sort();
             assert!(
@@ -296,19 +316,19 @@ impl History {
     }
 
     /// The changes are those that the session extension recorded, byte for byte.
-    fn check_session(&self, captured: &Captured, recorded: &[u8], many: bool) {
-        let keyed = |entry: &Entry| {
+    fn check_session(&self, captured: &Captured, recorded: &[u8], exceeds_rowid_limit: bool) {
+        let is_comparable = |entry: &Entry| {
             let table = self
                 .tracker
                 .schema()
                 .table(&entry.0)
                 .expect("a table of the older snapshot");
-            !table.key.is_empty() || !many
+            !table.key.is_empty() || !exceeds_rowid_limit
         };
         let mut ours = session_entries(&captured.changeset);
         let mut theirs = entries(recorded);
-        ours.retain(keyed);
-        theirs.retain(keyed);
+        ours.retain(is_comparable);
+        theirs.retain(is_comparable);
         assert!(
             ours == theirs,
             "the session says otherwise:\n{}{}",
@@ -337,6 +357,7 @@ impl History {
                 Err(error) => panic!("{sql}: {error}\n{}", self.context()),
             }
         }
+
         let conflicts = apply(&db, &captured.changeset);
         assert_eq!(
             conflicts,
@@ -350,6 +371,7 @@ impl History {
             "the copy differs\n{}",
             self.context()
         );
+
         if ddl.is_none() {
             let undo = invert(&captured.changeset).unwrap();
             assert_eq!(
@@ -374,10 +396,10 @@ impl History {
             .counts()
             .map(|(table, count)| (table.to_owned(), count))
             .collect();
-        let listed = Vec::from_iter(std::iter::from_fn(|| {
-            rows.next_piece(&self.pages, pages).unwrap()
-        }))
-        .concat();
+        let mut listed = Vec::new();
+        while let Some(piece) = rows.next_piece(&self.pages, pages).unwrap() {
+            listed.extend_from_slice(&piece);
+        }
         // A table's later pieces repeat its header.
         let is_same = listed == captured.changeset
             || (listed.len() >= RowList::PIECE_BYTES
@@ -387,6 +409,7 @@ impl History {
             "the row list differs\n{}",
             self.context()
         );
+
         let (schema, changeset, references) = self.writer.commit(&self.pages, pages, dirty);
         let changeset = match references {
             Some(references) => {
@@ -426,8 +449,8 @@ impl History {
     fn check_span(&mut self, pages: &FilePages, captured: &Captured) {
         self.span.add(captured);
         if self.span.transactions.is_multiple_of(3) {
-            self.spans.0 += 2;
-            self.spans.1 += self.span.check(pages);
+            self.spans_compared += 2;
+            self.spans_compared_in_part += self.span.check(pages);
         }
         if self.span.transactions == 6 {
             self.span = Span::from(pages);
@@ -435,15 +458,15 @@ impl History {
     }
 
     /// Joined changesets are what SQLite's changegroup makes of them.
-    fn check_joined(&mut self, captured: &Captured, schema: bool) {
-        if schema {
+    fn check_joined(&mut self, captured: &Captured, schema_changed: bool) {
+        if schema_changed {
             self.joined.clear();
             return;
         }
         self.joined.push(captured.changeset.clone());
         if self.joined.len() == 4 {
             let mut group = Group::new();
-            for changeset in self.joined.iter() {
+            for changeset in &self.joined {
                 group.add(changeset).unwrap();
             }
             let ours = entries(&group.finish());
@@ -494,6 +517,7 @@ fn expected_entries(before: &Dumps, after: &Dumps) -> Vec<Entry> {
         let mut by_rowid = vec![1];
         by_rowid.resize(key.len() + 1, 0);
         let null_name = format!("{NULL_KEY_PREFIX}{name}");
+
         let (old_keyed, old_null) = split(old, &key);
         let (new_keyed, new_null) = split(new, &key);
         let keyed_header = if new.is_keyed() { &key } else { &by_rowid };
@@ -519,6 +543,7 @@ fn expected_entries(before: &Dumps, after: &Dumps) -> Vec<Entry> {
     entries(&writer.take())
 }
 
+/// Encoded rows by their encoded keys.
 type Keyed = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Rows by their key, and those whose declared key holds NULL by their rowid.
@@ -540,10 +565,11 @@ fn split(table: &TableDump, key: &[u8]) -> (Keyed, Keyed) {
             .filter(|(_, position)| **position > 0)
             .map(|(value, _)| value)
             .collect();
+
         if parts.is_empty() {
             let (key, record) = with_rowid();
             keyed.insert(key, record);
-        } else if parts.iter().any(|value| value[..] == [5]) {
+        } else if parts.iter().any(|value| value[..] == ENCODED_NULL) {
             let (key, record) = with_rowid();
             null.insert(key, record);
         } else {
@@ -553,6 +579,7 @@ fn split(table: &TableDump, key: &[u8]) -> (Keyed, Keyed) {
     (keyed, null)
 }
 
+/// Writes the deletes, updates and inserts that turn the rows `old` into the rows `new`.
 fn write_changes(writer: &mut Writer, header: &TableHeader<'_>, old: &Keyed, new: &Keyed) {
     writer.table(header);
     for (key, row) in old {

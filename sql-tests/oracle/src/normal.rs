@@ -6,6 +6,7 @@ use maniac_changeset::{Item, NULL_KEY_PREFIX, Reader, Writer};
 /// in the order of its hash table, so changesets are compared as sorted lists of these.
 pub type Entry = (String, Vec<u8>, Vec<u8>, Vec<u8>);
 
+/// Returns the changes of a changeset, sorted.
 pub fn entries(changeset: &[u8]) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut table = None;
@@ -65,15 +66,17 @@ pub fn difference(ours: &[Entry], theirs: &[Entry]) -> String {
             .cloned()
             .collect::<Vec<_>>()
     };
-    let (ours, theirs) = (only(ours, theirs), only(theirs, ours));
+    let only_ours = only(ours, theirs);
+    let only_theirs = only(theirs, ours);
     let mut out = format!(
         "{} only ours:\n{}{} only theirs:\n{}",
-        ours.len(),
-        show(&ours),
-        theirs.len(),
-        show(&theirs)
+        only_ours.len(),
+        show(&only_ours),
+        only_theirs.len(),
+        show(&only_theirs)
     );
-    if let (Some(a), Some(b)) = (ours.first(), theirs.first()) {
+
+    if let (Some(a), Some(b)) = (only_ours.first(), only_theirs.first()) {
         let at = a.3.iter().zip(&b.3).position(|(a, b)| a != b).unwrap_or(0);
         let near = |bytes: &[u8]| {
             bytes[at.saturating_sub(20)..bytes.len().min(at + 30)]

@@ -13,8 +13,10 @@ pub struct FilePages {
 }
 
 impl FilePages {
+    /// Reads a database file. A missing file counts as an empty database.
     pub fn read(path: &Path) -> FilePages {
         let bytes = std::fs::read(path).unwrap_or_default();
+        // The header holds the page size in bytes 16 and 17, where 1 stands for 65536.
         let page_size = match bytes.get(16..18) {
             Some([0, 1]) => 65536,
             Some(size) => usize::from(u16::from_be_bytes([size[0], size[1]])),

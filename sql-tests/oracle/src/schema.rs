@@ -84,10 +84,16 @@ fn column_name(rng: &mut Rng, i: usize) -> String {
     }
 }
 
+/// Makes up a table with random columns, key and options.
 pub fn table(rng: &mut Rng, name: String) -> TableSpec {
+    // The form of the key: 0 is none, 1 and 2 are an INTEGER PRIMARY KEY, 3 and 4 are another
+    // key, and 5 and 6 are the key of a WITHOUT ROWID table. Forms 4 and 6 have at least two
+    // key columns.
     let form = rng.below(7);
     let strict = rng.chance(12);
     let types: &[&str] = if strict { &["ANY"] } else { &TYPES };
+
+    // Define the ordinary columns.
     let mut columns = Vec::new();
     let mut definitions = Vec::new();
     let count = 1 + rng.below(6);
@@ -112,6 +118,8 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
             key: false,
         });
     }
+
+    // Put the key's columns at random places among them.
     let without_rowid = matches!(form, 5 | 6);
     let mut constraint = String::new();
     // A column with INT affinity turns 1.5e0 and text digits to numbers, so keys have types that
@@ -177,6 +185,8 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
             constraint = format!(", PRIMARY KEY({})", names.join(", "));
         }
     }
+
+    // Sometimes add a generated column.
     if rng.chance(25) {
         let source = columns[rng.below(columns.len())].name.clone();
         let kind = if rng.chance(50) { "STORED" } else { "VIRTUAL" };
@@ -196,6 +206,7 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
             },
         );
     }
+
     let options = match (without_rowid, strict) {
         (false, false) => "",
         (true, false) => " WITHOUT ROWID",

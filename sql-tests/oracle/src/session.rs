@@ -121,6 +121,7 @@ unsafe extern "C" fn not_internal(_: *mut c_void, table: *const c_char) -> c_int
     c_int::from(!name.to_bytes().to_ascii_lowercase().starts_with(b"sqlite_"))
 }
 
+/// Asserts that a function of the session extension succeeded.
 fn check(code: c_int) {
     assert_eq!(
         code,
@@ -145,6 +146,7 @@ unsafe fn collect(call: impl FnOnce(*mut c_int, *mut *mut c_void) -> c_int) -> V
     bytes
 }
 
+/// Inverts a changeset with stock SQLite.
 pub fn invert(changeset: &[u8]) -> Vec<u8> {
     // SAFETY: the input outlives the call.
     unsafe {
@@ -159,6 +161,7 @@ pub fn invert(changeset: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Joins changesets with stock SQLite's changegroup.
 pub fn concat(changesets: &[Vec<u8>]) -> Vec<u8> {
     let mut group = ptr::null_mut();
     // SAFETY: the inputs outlive the calls; the group is deleted once.
@@ -253,13 +256,14 @@ unsafe extern "C" fn handle_conflict(
     let handler = unsafe { &mut *context.cast::<Handler>() };
     // SAFETY: only updates and deletes have conflicts of data.
     let identity = (kind == DATA).then(|| unsafe { identity(change) });
-    if !identity
+    let is_repeated = identity
         .as_ref()
-        .is_some_and(|identity| handler.reported.contains(identity))
-    {
+        .is_some_and(|identity| handler.reported.contains(identity));
+    if !is_repeated {
         handler.kinds.push(kind);
         handler.reported.extend(identity);
     }
+
     match handler.policy {
         Policy::Replace if matches!(kind, DATA | EXISTS) => CHANGESET_REPLACE,
         Policy::Omit | Policy::Replace => CHANGESET_OMIT,

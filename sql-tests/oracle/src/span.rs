@@ -40,28 +40,28 @@ impl Span {
     /// many of the two the partial one sufficed.
     pub fn check(&self, end: &FilePages) -> usize {
         let rowids = Vec::from_iter(self.rowids.iter().copied());
-        let ways = [(&self.start, end), (end, &self.start)];
-        let enough = ways.into_iter().filter(|(old, new)| {
+        let mut sufficed = 0;
+        for (old, new) in [(&self.start, end), (end, &self.start)] {
             let dirty: Vec<PageNo> = new.dirty_since(old);
             let compare = |tracker: Tracker| {
-                let captured = tracker.capture(*old, *new, &dirty)?;
+                let captured = tracker.capture(old, new, &dirty)?;
                 Ok::<_, DiffError>((captured.schema, captured.changeset))
             };
-            match Tracker::of_part(*old, &rowids, self.tables.iter().map(String::as_str))
-                .and_then(compare)
-            {
+            let partial_tracker =
+                Tracker::of_part(old, &rowids, self.tables.iter().map(String::as_str));
+            match partial_tracker.and_then(compare) {
                 Ok(part) => {
                     assert!(
-                        part == Tracker::new(*old).and_then(compare).unwrap(),
+                        part == Tracker::new(old).and_then(compare).unwrap(),
                         "{:?} {rowids:?}",
                         self.tables
                     );
-                    true
+                    sufficed += 1;
                 }
-                Err(DiffError::BeyondPart) => false,
+                Err(DiffError::BeyondPart) => {}
                 Err(error) => panic!("{error}"),
             }
-        });
-        enough.count()
+        }
+        sufficed
     }
 }

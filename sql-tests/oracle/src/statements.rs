@@ -49,16 +49,20 @@ impl Model {
         format!("{stem}{}", self.names)
     }
 
-    /// A change of rows. `bare`: nothing that the session extension records otherwise than it
-    /// happened.
-    pub fn change_rows(&self, rng: &mut Rng, db: &Connection, bare: bool) {
+    /// Makes a random change of rows. Only `without_session` does it use statements that the
+    /// session extension records otherwise than they happened.
+    pub fn change_rows(&self, rng: &mut Rng, db: &Connection, without_session: bool) {
         if self.tables.is_empty() {
             return;
         }
         let spec = &self.tables[rng.below(self.tables.len())];
         match rng.below(24) {
             0..7 => self.insert(rng, db, spec),
-            7 => (0..20 + rng.below(150)).for_each(|_| self.insert(rng, db, spec)),
+            7 => {
+                for _ in 0..20 + rng.below(150) {
+                    self.insert(rng, db, spec);
+                }
+            }
             8..13 => {
                 let keys = rng.chance(30);
                 self.update(rng, db, spec, keys);
@@ -66,20 +70,21 @@ impl Model {
             13 | 14 => overwrite(rng, db, spec),
             15..18 => self.delete(rng, db, spec),
             18 if rng.chance(40) => self.delete_many(rng, db, spec),
-            19 if bare && rng.chance(30) => {
+            19 if without_session && rng.chance(30) => {
                 run(db, &format!("DELETE FROM {}", quote(&spec.name)), vec![])
             }
-            20 if bare => write_blob(rng, db, spec),
-            21 => self.savepoint(rng, db, bare),
+            20 if without_session => write_blob(rng, db, spec),
+            21 => self.savepoint(rng, db, without_session),
             22 => self.replace(rng, db, spec),
             _ => self.insert(rng, db, spec),
         }
     }
 
-    fn savepoint(&self, rng: &mut Rng, db: &Connection, bare: bool) {
+    /// Changes rows inside a savepoint, which is mostly rolled back.
+    fn savepoint(&self, rng: &mut Rng, db: &Connection, without_session: bool) {
         db.execute_batch("SAVEPOINT inner").unwrap();
         for _ in 0..1 + rng.below(5) {
-            self.change_rows(rng, db, bare);
+            self.change_rows(rng, db, without_session);
         }
         if rng.chance(60) {
             db.execute_batch("ROLLBACK TO inner").unwrap();
@@ -177,6 +182,8 @@ impl Model {
             self.tables.push(spec);
             return Some(sql);
         }
+
+        // Choose a table, and one of its columns that is neither in the key nor generated.
         let fresh = self.fresh_name("x");
         let i = rng.below(self.tables.len());
         let name = quote(&self.tables[i].name);
@@ -185,14 +192,15 @@ impl Model {
                 !self.tables[i].columns[column].key && !self.tables[i].columns[column].generated
             })
             .collect();
-        let some = if plain.is_empty() {
+        let chosen_column = if plain.is_empty() {
             None
         } else {
             Some(plain[rng.below(plain.len())])
         };
-        let column = some
+        let column = chosen_column
             .map(|column| quote(&self.tables[i].columns[column].name))
             .unwrap_or_default();
+
         let sql = match rng.below(9) {
             0 if self.tables.len() > 1 => format!("DROP TABLE {name}"),
             1 => format!("ALTER TABLE {name} RENAME TO {fresh}"),
@@ -200,17 +208,21 @@ impl Model {
                 "ALTER TABLE {name} ADD COLUMN {}",
                 added_column(rng, &fresh)
             ),
-            4 if some.is_some() => format!("ALTER TABLE {name} RENAME COLUMN {column} TO {fresh}"),
-            5 if some.is_some() => format!("ALTER TABLE {name} DROP COLUMN {column}"),
-            6 if some.is_some() => format!("CREATE INDEX {fresh} ON {name}({column})"),
+            4 if chosen_column.is_some() => {
+                format!("ALTER TABLE {name} RENAME COLUMN {column} TO {fresh}")
+            }
+            5 if chosen_column.is_some() => format!("ALTER TABLE {name} DROP COLUMN {column}"),
+            6 if chosen_column.is_some() => format!("CREATE INDEX {fresh} ON {name}({column})"),
             7 => format!("CREATE VIEW {fresh} AS SELECT {}", rng.below(1_000_000)),
-            8 if some.is_some() => {
+            8 if chosen_column.is_some() => {
                 format!("CREATE TRIGGER {fresh} AFTER DELETE ON {name} WHEN 0 BEGIN SELECT 1; END")
             }
             _ => return None,
         };
         // SQLite refuses some of these, depending on what uses the column.
         db.execute_batch(&sql).ok()?;
+
+        // SQLite accepted the statement, so make the same change in the model.
         if sql.starts_with("DROP TABLE") {
             self.tables.remove(i);
         } else if sql.contains("RENAME TO") {
@@ -223,7 +235,7 @@ impl Model {
                 key: false,
             };
             self.tables[i].columns.push(added);
-        } else if let Some(column) = some {
+        } else if let Some(column) = chosen_column {
             if sql.contains("RENAME COLUMN") {
                 self.tables[i].columns[column].name = fresh;
             } else if sql.contains("DROP COLUMN") {
@@ -283,6 +295,7 @@ fn write_blob(rng: &mut Rng, db: &Connection, spec: &TableSpec) {
     let Some(column) = columns.get(rng.below(columns.len().max(1))) else {
         return;
     };
+
     let name = quote(&column.name);
     let sql = format!(
         "SELECT _rowid_ FROM {} WHERE typeof({name}) = 'blob' ORDER BY length({name}) DESC LIMIT 1",
@@ -300,6 +313,7 @@ fn write_blob(rng: &mut Rng, db: &Connection, spec: &TableSpec) {
     ) else {
         return;
     };
+
     let len = blob.len();
     if len == 0 {
         return;

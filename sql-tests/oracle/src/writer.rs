@@ -29,17 +29,19 @@ impl HintedWriter {
         if self.rng.chance(30) {
             self.tracker = CommitTracker::new(old).unwrap();
         }
+
         let share = [0, 50, 90, 100][self.rng.below(4)];
-        for no in (1..=old.page_count())
-            .map(PageNo)
-            .filter(|_| self.rng.chance(share))
-        {
-            self.hints.record_read(no, &old.page(no).unwrap());
+        for no in (1..=old.page_count()).map(PageNo) {
+            if self.rng.chance(share) {
+                self.hints.record_read(no, &old.page(no).unwrap());
+            }
         }
+
         let (captured, references) = self
             .tracker
             .capture(old, new, dirty, &mut self.hints)
             .unwrap();
+
         if self.rng.chance(50) {
             self.tracker.advance(captured.update)
         } else {

@@ -86,6 +86,7 @@ fn content(db: &Connection) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
         .collect()
 }
 
+/// How many cases ended in each way.
 #[derive(Default, Debug)]
 struct Counts {
     clean: u32,
@@ -94,6 +95,7 @@ struct Counts {
     by_constraints: u32,
 }
 
+/// Applies one random changeset with SQLite and with Maniac, and compares the outcomes.
 fn run(seed: u64, counts: &mut Counts) {
     let directory = tempfile::tempdir().unwrap();
     let source = directory.path().join("source.db");
@@ -105,12 +107,16 @@ fn run(seed: u64, counts: &mut Counts) {
         change(&mut rng, &db);
     }
     std::fs::copy(&source, &target).unwrap();
+
+    // Record a changeset on the source.
     let session = Session::start(&db);
     for _ in 0..1 + rng.below(30) {
         change(&mut rng, &db);
     }
     let changeset = session.changeset();
     drop(session);
+
+    // In most cases, the target goes its own way meanwhile.
     let stock = open(&target);
     if rng.chance(70) {
         for _ in 0..1 + rng.below(30) {
@@ -119,6 +125,7 @@ fn run(seed: u64, counts: &mut Counts) {
     }
     let policy = [Policy::Omit, Policy::Replace, Policy::Abort][rng.below(3)];
 
+    // Give a store the same rows as the target.
     let store = directory.path().join("target.maniac");
     let ours = Connection::open(format!("file:{}?vfs=maniac", store.display())).unwrap();
     ours.pragma_update(None, "synchronous", "OFF").unwrap();
@@ -129,6 +136,7 @@ fn run(seed: u64, counts: &mut Counts) {
     let before = content(&stock);
     assert_eq!(content(&ours), before, "what was imported");
 
+    // Apply the changeset to both.
     let (code, mut expected) = session::apply_with(&stock, &changeset, policy);
     let name = format!("{policy:?}").to_lowercase();
     let applied = ours.query_row(
@@ -137,7 +145,7 @@ fn run(seed: u64, counts: &mut Counts) {
         |row| row.get::<_, i64>(0),
     );
     let kinds = "SELECT kind FROM maniac_conflicts";
-    let mut met: Vec<i32> = ours
+    let mut conflicts: Vec<i32> = ours
         .prepare(kinds)
         .unwrap()
         .query_map((), |row| row.get::<_, String>(0))
@@ -150,6 +158,7 @@ fn run(seed: u64, counts: &mut Counts) {
             other => panic!("{other}"),
         })
         .collect();
+
     let integrity: String = ours
         .query_row("PRAGMA integrity_check", (), |row| row.get(0))
         .unwrap();
@@ -157,23 +166,28 @@ fn run(seed: u64, counts: &mut Counts) {
     if applied.is_err() {
         assert_eq!(content(&ours), before, "{applied:?}");
     }
-    if expected.contains(&CONSTRAINT) || met.contains(&CONSTRAINT) {
+
+    if expected.contains(&CONSTRAINT) || conflicts.contains(&CONSTRAINT) {
         counts.by_constraints += 1;
         return;
     }
     if policy == Policy::Abort {
         // SQLite stops at the first, Maniac lists them all.
-        assert_eq!(expected.is_empty(), met.is_empty(), "{expected:?}, {met:?}");
+        assert_eq!(
+            expected.is_empty(),
+            conflicts.is_empty(),
+            "{expected:?}, {conflicts:?}"
+        );
         assert_eq!(code != 0, applied.is_err(), "{code}, {applied:?}");
         counts.refused += u32::from(applied.is_err());
     } else {
         expected.sort_unstable();
-        met.sort_unstable();
-        assert_eq!(met, expected, "conflicts with {policy:?}");
+        conflicts.sort_unstable();
+        assert_eq!(conflicts, expected, "conflicts with {policy:?}");
         assert!(code == 0 && applied.is_ok(), "{code}, {applied:?}");
-        counts.with_conflicts += u32::from(!met.is_empty());
+        counts.with_conflicts += u32::from(!conflicts.is_empty());
     }
-    counts.clean += u32::from(met.is_empty());
+    counts.clean += u32::from(conflicts.is_empty());
     assert_eq!(content(&ours), content(&stock), "the rows, with {policy:?}");
 }
 
@@ -188,6 +202,7 @@ fn sqlite_and_maniac_apply_changesets_alike() {
     let cases = number("MANIAC_CASES").unwrap_or(200);
     println!("apply: MANIAC_SEED={first} MANIAC_CASES={cases}");
     load();
+
     let mut counts = Counts::default();
     for seed in first..first + cases {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -203,6 +218,7 @@ fn sqlite_and_maniac_apply_changesets_alike() {
         counts.refused += one.refused;
         counts.by_constraints += one.by_constraints;
     }
+
     println!("{counts:?}");
     let compared = counts.clean.min(counts.with_conflicts).min(counts.refused);
     assert!(compared > 0 || cases < 100, "cases of each kind");
@@ -233,15 +249,18 @@ fn old_values_are_compared_as_sqlite_compares_them() {
             directory.path().display()
         ))
         .unwrap();
-        for db in [&source, &stock, &ours].iter() {
+        for db in [&source, &stock, &ours] {
             db.execute_batch(schema).unwrap();
         }
-        for db in [&stock, &ours].iter() {
+        for db in [&stock, &ours] {
             db.execute_batch(meanwhile).unwrap();
         }
+
         let session = Session::start(&source);
         source.execute_batch(recorded).unwrap();
         let changeset = session.changeset();
+
+        // Both apply the changeset, and then its inverse, without a conflict.
         for changeset in [
             changeset.clone(),
             maniac_changeset::invert(&changeset).unwrap(),

@@ -9,20 +9,24 @@ use maniac_diff::{CommitTracker, PageHints, resolve_references};
 use maniac_oracle::case::Case;
 use maniac_oracle::pages::FilePages;
 
-struct Counting<'a>(&'a FilePages, &'a AtomicUsize);
+/// Pages that count how often they are read.
+struct Counting<'a> {
+    pages: &'a FilePages,
+    reads: &'a AtomicUsize,
+}
 
 impl PageSource for Counting<'_> {
     fn page_size(&self) -> usize {
-        self.0.page_size()
+        self.pages.page_size()
     }
 
     fn page_count(&self) -> u32 {
-        self.0.page_count()
+        self.pages.page_count()
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
-        self.1.fetch_add(1, Relaxed);
-        self.0.page(no)
+        self.reads.fetch_add(1, Relaxed);
+        self.pages.page(no)
     }
 }
 
@@ -38,26 +42,33 @@ fn reads(sql: &str, other_rows: u32, has_hints: bool) -> usize {
         series(200)
     ));
     let mut hints = PageHints::default();
-    for no in (1..=case.pages.page_count())
-        .map(PageNo)
-        .filter(|_| has_hints)
-    {
-        hints.record_read(no, &case.pages.page(no).unwrap());
+    if has_hints {
+        for no in (1..=case.pages.page_count()).map(PageNo) {
+            hints.record_read(no, &case.pages.page(no).unwrap());
+        }
     }
     let filled = case.run(&format!(
         "{} INSERT INTO other SELECT zeroblob(400) FROM n",
         series(other_rows)
     ));
     case.advance(filled);
+
     let before = case.pages.clone();
     let count = AtomicUsize::new(0);
     let expected = case.run(sql).changeset;
-    let old = Counting(&before, &count);
-    let new = Counting(&case.pages, &count);
+    let old = Counting {
+        pages: &before,
+        reads: &count,
+    };
+    let new = Counting {
+        pages: &case.pages,
+        reads: &count,
+    };
     let (captured, references) = CommitTracker::new(&old)
         .unwrap()
         .capture(&old, &new, &case.dirty, &mut hints)
         .unwrap();
+
     let resolved = references
         .map(|rows| resolve_references(&before, &case.pages, &rows.into_bytes()).unwrap());
     assert_eq!(resolved.unwrap_or(captured.changeset), expected, "{sql}");

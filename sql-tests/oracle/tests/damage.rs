@@ -30,6 +30,7 @@ impl Corrupted {
         }
     }
 
+    /// Overwrites up to four places in random pages.
     fn hurt(&mut self, rng: &mut Rng) {
         for _ in 0..1 + rng.below(4) {
             let no = rng.below(self.pages.len());
@@ -45,7 +46,11 @@ impl Corrupted {
                 0 => page[at] = rng.bits() as u8,
                 1 => page[at] ^= 1 << rng.below(8),
                 2 => page[at] = 0xff,
-                3 => page[at..].iter_mut().take(4).for_each(|byte| *byte = 0),
+                3 => {
+                    for byte in page[at..].iter_mut().take(4) {
+                        *byte = 0;
+                    }
+                }
                 _ => {
                     let value = (rng.below(self.pages.len() + 2) as u32).to_be_bytes();
                     let page = &mut self.pages[no];
@@ -79,6 +84,7 @@ impl PageSource for Corrupted {
     }
 }
 
+/// Reads all rows that can be read, and returns how many of their values are not NULL.
 fn read_everything(source: &dyn PageSource) -> usize {
     let Ok(Some(db)) = Database::open(source) else {
         return 0;
@@ -86,16 +92,16 @@ fn read_everything(source: &dyn PageSource) -> usize {
     let Ok(schema) = Schema::read(source) else {
         return 0;
     };
-    let mut bytes = 0;
+    let mut values_read = 0;
     for table in &schema.tables {
         let Ok(mut rows) = Rows::new(&db, table, Selection::Stored) else {
             continue;
         };
         while let Ok(Some(row)) = rows.next() {
-            bytes += row.values().filter(|value| !value.is_null()).count();
+            values_read += row.values().filter(|value| !value.is_null()).count();
         }
     }
-    bytes
+    values_read
 }
 
 fn sound(source: &dyn PageSource, trees: Trees, left_out: &[UnreadableTable]) -> Option<Readable> {
@@ -115,12 +121,14 @@ fn diff_sound_tables(corrupted: &dyn PageSource, whole: &dyn PageSource, pages: 
                 .expect("pages in memory"),
         );
     }
+
     let (Some(before), Some(after)) = (
         sound(corrupted, Trees::Tables, &faults),
         sound(whole, Trees::Tables, &[]),
     ) else {
         return;
     };
+
     assert!(after.unreadable().is_empty());
     if let Err(error) = before.changes_to(corrupted, (whole, &after), pages) {
         // That is no table's.
@@ -143,6 +151,7 @@ fn corruption_causes_no_panic_or_hang() {
     };
     let first = number("MANIAC_SEED", 0);
     let cases = number("MANIAC_CASES", 300);
+
     for pragma in [
         "",
         "PRAGMA auto_vacuum = FULL;",
@@ -162,6 +171,8 @@ fn corruption_causes_no_panic_or_hang() {
             "UPDATE t SET a = a || 'z' WHERE id % 7 = 0; DELETE FROM w WHERE c % 4 = 0; ALTER TABLE n ADD COLUMN c; \
              INSERT INTO n SELECT a, b, 1 FROM t; UPDATE n SET a = substr(a, 1, length(a) - 1) || 'q' WHERE b > 50",
         );
+
+        // Without corruption, the reader of sound tables finds the same changes as the tracker.
         let dirty = case.dirty.clone();
         let all: Vec<PageNo> = (1..=case.pages.page_count()).map(PageNo).collect();
         let reported = [Trees::All, Trees::Tables].map(|trees| {
@@ -177,9 +188,11 @@ fn corruption_causes_no_panic_or_hang() {
                 .iter()
                 .all(|reported| *reported == (captured.schema.clone(), captured.changeset.clone()))
         );
+
+        // With corruption, every reader may fail, but must return.
         let mut errors = 0;
         let mut results = 0;
-        let mut most = 0;
+        let mut most_reads = 0;
         for seed in first..first + cases {
             let mut rng = Rng::new(seed);
             let mut corrupted = Corrupted::of(&case.pages);
@@ -197,9 +210,11 @@ fn corruption_causes_no_panic_or_hang() {
             if let Ok(tracker) = Tracker::new(&corrupted) {
                 let _ = tracker.capture(&corrupted, &case.pages, &all);
             }
-            most = most.max(corrupted.reads.into_inner());
+            most_reads = most_reads.max(corrupted.reads.into_inner());
         }
-        println!("{errors} errors, {results} results, at most {most} reads");
-        assert!(errors > cases / 40 && results > cases / 40);
+
+        println!("{errors} errors, {results} results, at most {most_reads} reads");
+        assert!(errors > cases / 40);
+        assert!(results > cases / 40);
     }
 }

@@ -19,6 +19,7 @@ fn extents(
 ) -> (BTreeMap<String, Extent>, Vec<(String, u64)>) {
     let before = case.pages.clone();
     case.run(sql);
+
     let mut extents = BTreeMap::new();
     let captured =
         case.tracker
@@ -27,6 +28,7 @@ fn extents(
                 table.name != unwanted
             });
     let captured = captured.unwrap();
+
     let changed = counts(&captured.changeset).into_iter();
     let changed = changed
         .map(|(table, inserts, updates, deletes)| (table.to_string(), inserts + updates + deletes));
@@ -50,10 +52,10 @@ fn extents_approximate_the_changed_rows() {
         ] {
             let (extents, changed) = extents(&mut case, sql, "");
             for (table, rows) in changed {
-                let about = extents[&table].rows;
+                let estimate = extents[&table].rows;
                 assert!(
-                    about >= rows / 2 && about <= rows * 3,
-                    "{page_size}, {sql}: {table} {about}, not {rows}"
+                    estimate >= rows / 2 && estimate <= rows * 3,
+                    "{page_size}, {sql}: {table} {estimate}, not {rows}"
                 );
             }
         }
@@ -65,7 +67,9 @@ fn moved_rows_do_not_count_as_changed() {
     let mut case = Case::new(SETUP);
     let captured = case.run("DELETE FROM t WHERE a % 10 = 0; DELETE FROM w WHERE b % 10 = 0");
     case.advance(captured);
+
     let (extents, changed) = extents(&mut case, "VACUUM", "");
+
     assert_eq!(changed, []);
     assert_eq!((extents["t"].rows, extents["k"].rows), (0, 0));
 }
@@ -74,8 +78,10 @@ fn moved_rows_do_not_count_as_changed() {
 fn rows_of_other_tables_are_left_out() {
     let mut case = Case::new(SETUP);
     let sql = "UPDATE t SET b = 0 WHERE a < 100; UPDATE w SET b = 0 WHERE b < 100; DELETE FROM k WHERE b = 7";
+
     let (_, changed) = extents(&mut case, sql, "w");
     assert_eq!(changed, [("t".to_string(), 49), ("k".to_string(), 1)]);
+
     let (_, changed) = extents(
         &mut case,
         "DROP TABLE k; CREATE TABLE k(a); INSERT INTO k VALUES(1), (2)",
@@ -87,7 +93,9 @@ fn rows_of_other_tables_are_left_out() {
 #[test]
 fn the_first_transaction_has_extents_too() {
     let mut case = Case::new("");
+
     let (extents, changed) = extents(&mut case, SETUP, "w");
+
     assert_eq!(
         changed,
         [("t".to_string(), 60000), ("k".to_string(), 60000)]

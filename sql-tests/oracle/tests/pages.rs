@@ -12,10 +12,12 @@ const LONG: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, body TEXT); \
 fn an_overflow_page_may_change_alone() {
     for pragma in ["", "PRAGMA auto_vacuum = FULL;"] {
         let mut case = Case::new(&format!("{pragma} {LONG}"));
+
         let captured = case.run_and_copy(
             "UPDATE t SET body = substr(body, 1, 8999) || 'z' WHERE id = 2",
             "",
         );
+
         assert_eq!(
             case.dirty.len(),
             2,
@@ -75,7 +77,9 @@ fn truncating_a_table_deletes_every_row() {
         "CREATE TABLE t(a PRIMARY KEY, b); WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s WHERE x < 5000) \
          INSERT INTO t SELECT x, printf('%.*c', 100, 'b') FROM s",
     );
+
     let captured = case.run_and_copy("DELETE FROM t", "");
+
     assert!(
         case.dirty.len() < 10 && case.pages.page_count() > 100,
         "{} pages dirty",
@@ -129,10 +133,12 @@ fn a_small_change_reads_few_pages() {
          WHERE x < 100000) INSERT INTO t SELECT x, 'value ' || x FROM s",
     );
     let before = case.pages.clone();
+
     case.run("UPDATE t SET b = 'other' WHERE a = 50000");
     let old = Counting::new(&before);
     let new = Counting::new(&case.pages);
     let captured = case.tracker.capture(&old, &new, &case.dirty).unwrap();
+
     assert_eq!(counts(&captured.changeset), [("t", 0, 1, 0)]);
     let reads = old.reads() + new.reads();
     assert!(reads < 30, "{reads} reads");
@@ -163,6 +169,7 @@ fn a_change_of_the_schema_reads_few_pages() {
     }
 }
 
+/// Pages that count how often they are read.
 struct Counting<'p> {
     pages: &'p dyn PageSource,
     reads: std::sync::atomic::AtomicUsize,
@@ -208,7 +215,9 @@ fn vacuum_changes_no_row() {
              INSERT INTO a VALUES(7, 1, zeroblob(9000)), (9, 2.5, NULL); INSERT INTO k VALUES('x', 1), ('y', 2); \
              INSERT INTO w VALUES(1, 2), (3, 4); DELETE FROM k WHERE a = 'x'; DROP TABLE gone",
         );
+
         let captured = case.run(&format!("{pragma} VACUUM"));
+
         assert!(captured.changeset.is_empty(), "{pragma}");
         assert!(!captured.schema.is_empty(), "the roots moved");
         case.advance(captured);
@@ -222,7 +231,9 @@ fn vacuum_may_renumber_rows_without_a_key() {
     let mut case = Case::new(
         "CREATE TABLE p(a); INSERT INTO p VALUES('a'), ('b'), ('c'); DELETE FROM p WHERE a = 'a'",
     );
+
     let captured = case.run_and_copy("VACUUM", "");
+
     let rowids: Vec<i64> = {
         let mut statement = case.db.prepare("SELECT _rowid_ FROM p").unwrap();
         statement
@@ -244,6 +255,7 @@ fn a_scan_reads_the_whole_table() {
     );
     let db = Database::open(&case.pages).unwrap().unwrap();
     let table = case.tracker.schema().table("t").unwrap();
+
     let mut next = 1;
     let mut rows = Rows::new(&db, table, Selection::Changeset).unwrap();
     while let Some(row) = rows.next().unwrap() {
@@ -263,18 +275,18 @@ fn rows_are_found_by_rowid() {
     );
     let db = Database::open(&case.pages).unwrap().unwrap();
     let table = case.tracker.schema().table("t").unwrap();
+
     for rowid in -9010..60010 {
-        let found = db
+        let found_rowid = db
             .seek(table.root, rowid)
             .unwrap()
             .map(|(page, index)| page.cell(index).unwrap().rowid);
-        let there = (-9000..=60000).contains(&rowid) && rowid % 3 == 0;
-        assert_eq!(found, there.then_some(rowid));
+        let exists = (-9000..=60000).contains(&rowid) && rowid % 3 == 0;
+        assert_eq!(found_rowid, exists.then_some(rowid));
     }
-    assert!(
-        db.seek(table.root, i64::MIN).unwrap().is_none()
-            && db.seek(table.root, i64::MAX).unwrap().is_none()
-    );
+
+    assert!(db.seek(table.root, i64::MIN).unwrap().is_none());
+    assert!(db.seek(table.root, i64::MAX).unwrap().is_none());
     assert!(
         db.seek(case.tracker.schema().table("bare").unwrap().root, 1)
             .unwrap()

@@ -12,15 +12,38 @@ fn number(name: &str) -> Option<u64> {
         .map(|value| value.parse().expect("a number"))
 }
 
-/// Changes, spans that were compared, and those of them that a part was enough for.
-fn run(seed: u64, steps: u64) -> [usize; 3] {
+/// What some histories have exercised.
+#[derive(Default)]
+struct Totals {
+    changes: usize,
+    spans: usize,
+    /// The spans for which it was enough to compare the tables that their transactions name.
+    parts: usize,
+}
+
+impl Totals {
+    fn plus(self, other: Totals) -> Totals {
+        Totals {
+            changes: self.changes + other.changes,
+            spans: self.spans + other.spans,
+            parts: self.parts + other.parts,
+        }
+    }
+}
+
+/// Runs the history of one seed.
+fn run(seed: u64, steps: u64) -> Totals {
     let directory = tempfile::tempdir().unwrap();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut history = History::new(seed, directory.path());
         for _ in 0..steps {
             history.step();
         }
-        [history.changes, history.spans.0, history.spans.1]
+        Totals {
+            changes: history.changes,
+            spans: history.spans_compared,
+            parts: history.spans_compared_in_part,
+        }
     }));
     outcome.unwrap_or_else(|_| {
         panic!("seed {seed} failed: MANIAC_SEED={seed} MANIAC_CASES=1 runs it alone")
@@ -33,26 +56,33 @@ fn captured_changes_match_the_session_extension() {
     let first = number("MANIAC_SEED").unwrap_or(1);
     let seeds = first..first + number("MANIAC_CASES").unwrap_or(8);
     println!("seeds {seeds:?}, {steps} transactions each");
+
+    // Each thread takes the next seed until none is left.
     let next = AtomicU64::new(seeds.start);
-    let sum = |[a, b, c]: [usize; 3], [x, y, z]: [usize; 3]| [a + x, b + y, c + z];
     let work = || {
         let mine = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         mine.take_while(|seed| seeds.contains(seed))
             .map(|seed| run(seed, steps))
-            .fold([0; 3], sum)
+            .fold(Totals::default(), Totals::plus)
     };
-    let [changes, spans, parts] = thread::scope(|scope| {
+    let Totals {
+        changes,
+        spans,
+        parts,
+    } = thread::scope(|scope| {
         let threads = thread::available_parallelism().map_or(1, usize::from);
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         let done = workers
             .into_iter()
             .map(|worker| worker.join().expect("the message above names the seed"));
-        done.fold([0; 3], sum)
+        done.fold(Totals::default(), Totals::plus)
     });
+
     println!(
         "{changes} changes in {} transactions",
         (seeds.end - seeds.start) * steps
     );
     println!("{spans} spans compared, {parts} by the tables that their transactions name");
-    assert!(changes > 0 && (parts > 0 || seeds.end - seeds.start == 1));
+    assert!(changes > 0);
+    assert!(parts > 0 || seeds.end - seeds.start == 1);
 }

@@ -7,6 +7,7 @@ use maniac_sqlite_format::TableKind;
 
 type Row = Vec<Option<Value<'static>>>;
 
+/// Returns the operation, the old row and the new row of each change.
 fn changes(changeset: &[u8]) -> Vec<(Op, Row, Row)> {
     let items = Reader::new(changeset).map(Result::unwrap);
     let changes = items.filter_map(|item| match item {
@@ -36,7 +37,9 @@ const SETUP: &str =
 fn an_added_column_is_no_change_of_rows() {
     let mut case = Case::new(SETUP);
     let ddl = "ALTER TABLE t ADD COLUMN c DEFAULT 7";
+
     let captured = case.run_and_copy(ddl, ddl);
+
     assert!(captured.changeset.is_empty());
     let schema = changes(&captured.schema);
     assert_eq!((schema.len(), schema[0].0), (1, Op::Update));
@@ -45,6 +48,7 @@ fn an_added_column_is_no_change_of_rows() {
         [("sqlite_schema".to_string(), false)]
     );
     case.advance(captured);
+
     // The row was written before the column: its old value is the default.
     let captured = case.run_and_copy("UPDATE t SET c = 8 WHERE id = 1", "");
     assert_eq!(
@@ -62,11 +66,13 @@ fn an_added_column_is_no_change_of_rows() {
 fn rows_come_in_the_newer_shape() {
     let mut case = Case::new(SETUP);
     let ddl = "ALTER TABLE t DROP COLUMN a; ALTER TABLE t RENAME TO u";
+
     let captured = case.run_and_copy(
         "UPDATE t SET a = 0, b = 21 WHERE id = 1; ALTER TABLE t DROP COLUMN a; DELETE FROM t WHERE id = 2; \
          ALTER TABLE t RENAME TO u; INSERT INTO u VALUES(3, 50)",
         ddl,
     );
+
     assert_eq!(counts(&captured.changeset), [("u", 1, 1, 1)]);
     assert_eq!(
         changes(&captured.changeset),
@@ -87,7 +93,9 @@ fn rows_come_in_the_newer_shape() {
 fn a_renamed_column_keeps_its_values() {
     let mut case = Case::new(SETUP);
     let ddl = "ALTER TABLE t RENAME COLUMN a TO z";
+
     let captured = case.run_and_copy(&format!("{ddl}; UPDATE t SET z = 11 WHERE id = 1"), ddl);
+
     assert_eq!(
         changes(&captured.changeset),
         [(
@@ -105,11 +113,13 @@ fn a_dropped_table_has_no_rows_and_a_new_one_only_inserts() {
         "{SETUP}; CREATE TABLE other(x PRIMARY KEY); INSERT INTO other VALUES(1), (2)"
     ));
     let ddl = "DROP TABLE t; CREATE TABLE fresh(x TEXT PRIMARY KEY, y)";
+
     let captured = case.run_and_copy(
         "DELETE FROM t WHERE id = 1; DROP TABLE t; CREATE TABLE fresh(x TEXT PRIMARY KEY, y); \
          INSERT INTO fresh VALUES('a', 1), ('b', 2)",
         ddl,
     );
+
     assert_eq!(counts(&captured.changeset), [("fresh", 2, 0, 0)]);
     case.advance(captured);
 }
@@ -119,7 +129,9 @@ fn a_dropped_table_has_no_rows_and_a_new_one_only_inserts() {
 fn a_table_rebuilt_with_another_key_starts_empty() {
     let mut case = Case::new(SETUP);
     let ddl = "DROP TABLE t; CREATE TABLE t(id TEXT PRIMARY KEY, a) WITHOUT ROWID";
+
     let captured = case.run_and_copy(&format!("{ddl}; INSERT INTO t VALUES('x', 1)"), ddl);
+
     assert_eq!(counts(&captured.changeset), [("t", 1, 0, 0)]);
     case.advance(captured);
 }
@@ -129,10 +141,12 @@ fn a_table_rebuilt_with_another_key_starts_empty() {
 #[test]
 fn a_table_copied_into_its_successor_changes_what_differs() {
     let mut case = Case::new(SETUP);
+
     let captured = case.run(
         "CREATE TABLE new_t(id INTEGER PRIMARY KEY, b, a TEXT); INSERT INTO new_t SELECT id, b, a FROM t; \
          DROP TABLE t; ALTER TABLE new_t RENAME TO t; UPDATE t SET b = 41 WHERE id = 2",
     );
+
     // Column a is TEXT now, so both rows changed in it; nothing was deleted or inserted.
     assert_eq!(counts(&captured.changeset), [("t", 0, 2, 0)]);
     case.advance(captured);
@@ -141,9 +155,11 @@ fn a_table_copied_into_its_successor_changes_what_differs() {
 #[test]
 fn indexes_views_and_triggers_are_rows_of_the_schema() {
     let mut case = Case::new(SETUP);
+
     let captured = case.run(
         "CREATE INDEX i ON t(a); CREATE VIEW v AS SELECT a FROM t; CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END",
     );
+
     assert!(captured.changeset.is_empty());
     assert_eq!(
         changes(&captured.schema)
@@ -153,6 +169,7 @@ fn indexes_views_and_triggers_are_rows_of_the_schema() {
         [Op::Insert; 3]
     );
     case.advance(captured);
+
     let captured = case.run("DROP INDEX i; DROP VIEW v; INSERT INTO t VALUES(5, 5, 5)");
     assert_eq!(counts(&captured.changeset), [("t", 1, 0, 0)]);
     assert_eq!(
@@ -184,6 +201,7 @@ fn a_table_may_become_a_shadow() {
     ] {
         let captured = case.run(sql);
         case.advance(captured);
+
         let is_shadow = |name| {
             matches!(
                 case.tracker.schema().table(name).unwrap().kind,
@@ -210,7 +228,9 @@ fn a_long_definition_may_change_in_its_overflow_pages_alone() {
         "{many} CREATE TABLE wide({}, last)",
         columns.join(", ")
     ));
+
     let captured = case.run("ALTER TABLE wide RENAME COLUMN last TO tail");
+
     assert_eq!(changes(&captured.schema).len(), 1);
     case.advance(captured);
     assert_eq!(
@@ -236,7 +256,9 @@ fn equal_bytes_may_mean_another_value() {
          UPDATE sqlite_schema SET sql = 'CREATE TABLE t(id INTEGER PRIMARY KEY, a REAL, b)' WHERE name = 't'",
     ] {
         let mut case = Case::new(SETUP);
+
         let captured = case.run(sql);
+
         let real = |value| Some(Value::Real(value));
         assert_eq!(
             changes(&captured.changeset),

@@ -8,6 +8,7 @@ fn a_row_with_null_in_its_key_is_not_lost() {
     let mut case = Case::new("CREATE TABLE t(a TEXT, b INT, c, PRIMARY KEY(a, b))");
     let table = case.tracker.schema().table("t").unwrap();
     assert_eq!(table.key_form(), KeyForm::Declared { nullable: true });
+
     for (sql, expected, expected_targets) in [
         (
             "INSERT INTO t VALUES('a', 1, 1), (NULL, 1, 2), ('a', NULL, 3), (NULL, 1, 4)",
@@ -46,24 +47,25 @@ fn a_row_with_null_in_its_key_is_not_lost() {
 #[test]
 fn shadow_tables_are_rows_and_virtual_tables_are_not() {
     let mut case = Case::new("");
+
     // Creating a virtual table writes first rows into its shadow tables, so a copy that runs the
     // same statement has them.
     let captured =
         case.run("CREATE VIRTUAL TABLE docs USING fts5(title, body); CREATE VIRTUAL TABLE box USING rtree(id, x0, x1)");
     assert!(targets(&captured.changeset).contains(&("docs_config".to_string(), false)));
     case.advance(captured);
+
     let captured = case.run_and_copy(
         "INSERT INTO docs VALUES('one', 'a quick brown fox'), ('two', 'a lazy dog'); INSERT INTO box VALUES(1, 0, 5)",
         "",
     );
+
     let tables: Vec<String> = targets(&captured.changeset)
         .into_iter()
         .map(|(table, _)| table)
         .collect();
-    assert!(
-        tables.contains(&"docs_content".to_string()) && tables.contains(&"box_node".to_string()),
-        "{tables:?}"
-    );
+    assert!(tables.contains(&"docs_content".to_string()), "{tables:?}");
+    assert!(tables.contains(&"box_node".to_string()), "{tables:?}");
     assert!(!tables.contains(&"docs".to_string()));
     for name in &tables {
         let kind = &case.tracker.schema().table(name).unwrap().kind;
@@ -72,6 +74,7 @@ fn shadow_tables_are_rows_and_virtual_tables_are_not() {
             "{name}: {kind:?}"
         );
     }
+
     let virtual_table = case.tracker.schema().table("DOCS").unwrap();
     assert_eq!(
         virtual_table.kind,
@@ -79,7 +82,9 @@ fn shadow_tables_are_rows_and_virtual_tables_are_not() {
             module: "fts5".into()
         }
     );
-    let found: String = case
+
+    // The copy got only the shadow tables' rows, and its index finds the document.
+    let title: String = case
         .copy()
         .query_row(
             "SELECT title FROM docs WHERE docs MATCH 'lazy'",
@@ -87,7 +92,7 @@ fn shadow_tables_are_rows_and_virtual_tables_are_not() {
             |row| row.get(0),
         )
         .unwrap();
-    assert_eq!(found, "two");
+    assert_eq!(title, "two");
     case.advance(captured);
 }
 
@@ -96,9 +101,11 @@ fn sqlites_own_tables_stay_out() {
     let mut case = Case::new(
         "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, b); CREATE INDEX i ON t(b)",
     );
+
     let captured = case.run("INSERT INTO t(b) VALUES(1), (2)");
     assert_eq!(targets(&captured.changeset), [("t".to_string(), false)]);
     case.advance(captured);
+
     let captured = case.run("ANALYZE");
     assert!(captured.changeset.is_empty());
     case.advance(captured);
@@ -109,10 +116,12 @@ fn the_key_of_a_keyless_table_is_its_rowid() {
     let mut case = Case::new("CREATE TABLE t(a, b)");
     let captured = case.run_and_copy("INSERT INTO t(_rowid_, a) VALUES(-5, 1), (9, 1)", "");
     case.advance(captured);
+
     let captured = case.run_and_copy(
         "UPDATE t SET _rowid_ = 10 WHERE _rowid_ = 9; UPDATE t SET b = 2 WHERE _rowid_ = -5",
         "",
     );
+
     assert_eq!(counts(&captured.changeset), [("t", 1, 1, 1)]);
     case.advance(captured);
 }
@@ -123,9 +132,11 @@ fn a_row_that_moved_to_another_rowid_is_one_update() {
     let mut case = Case::new(
         "CREATE TABLE t(k TEXT PRIMARY KEY NOT NULL, v, w); INSERT INTO t VALUES('a', 1, 2), ('b', 3, 4)",
     );
+
     let captured = case.run_and_copy("REPLACE INTO t VALUES('a', 1, 5)", "");
     assert_eq!(counts(&captured.changeset), [("t", 0, 1, 0)]);
     case.advance(captured);
+
     let captured = case.run_and_copy("REPLACE INTO t VALUES('a', 1, 5)", "");
     assert_eq!(counts(&captured.changeset), []);
     case.advance(captured);
@@ -139,7 +150,9 @@ fn a_key_may_change_within_its_collation() {
         let mut case = Case::new(&format!(
             "CREATE TABLE t(k TEXT COLLATE NOCASE PRIMARY KEY NOT NULL, v){options}; INSERT INTO t VALUES('a', 1), ('b', 2)"
         ));
+
         let captured = case.run_and_copy("UPDATE t SET k = 'A' WHERE k = 'a'", "");
+
         assert_eq!(counts(&captured.changeset), [("t", 1, 0, 1)]);
         case.advance(captured);
     }
@@ -156,12 +169,14 @@ fn a_collation_of_the_applications_own() {
     let captured =
         case.run("CREATE TABLE t(k TEXT PRIMARY KEY COLLATE backwards, v) WITHOUT ROWID");
     case.advance(captured);
+
     let captured = case.run(
         "WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s WHERE x < 500) \
          INSERT INTO t SELECT 'key ' || x, zeroblob(x % 50) FROM s",
     );
     assert_eq!(counts(&captured.changeset), [("t", 500, 0, 0)]);
     case.advance(captured);
+
     let captured = case
         .run("DELETE FROM t WHERE length(v) = 7; INSERT INTO t VALUES('key', 1); UPDATE t SET v = 0 WHERE k = 'key 9'");
     assert_eq!(counts(&captured.changeset), [("t", 1, 1, 10)]);

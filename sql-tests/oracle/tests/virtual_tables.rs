@@ -67,7 +67,8 @@ fn text(db: &Connection, sql: &str) -> String {
     }
 }
 
-fn found(db: &Connection, table: &str, word: &str) -> String {
+/// Returns the rowids of the documents that hold `word`, in order and separated by commas.
+fn matching_rowids(db: &Connection, table: &str, word: &str) -> String {
     text(
         db,
         &format!(
@@ -76,7 +77,8 @@ fn found(db: &Connection, table: &str, word: &str) -> String {
     )
 }
 
-fn check(db: &Connection, table: &str) {
+/// Asserts the integrity of a full-text index and of the database.
+fn assert_sound(db: &Connection, table: &str) {
     db.execute_batch(&format!(
         "INSERT INTO {table}({table}) VALUES ('integrity-check')"
     ))
@@ -113,23 +115,32 @@ fn documents_come_with_every_option() {
                 "INSERT INTO x(rowid, a) VALUES (20, 'word'); INSERT INTO x(x) VALUES ('rebuild')",
             )
             .unwrap();
-        assert_eq!(found(&store.main, "x", "word"), "1,2,20", "{options}");
         assert_eq!(
-            text(&store.main, "SELECT maniac_merge('dev') ->> '$.conflicts'"),
-            "0",
+            matching_rowids(&store.main, "x", "word"),
+            "1,2,20",
             "{options}"
         );
+
+        let conflicts = text(&store.main, "SELECT maniac_merge('dev') ->> '$.conflicts'");
+
+        assert_eq!(conflicts, "0", "{options}");
         for db in [&store.main, &store.fresh()] {
-            assert_eq!(found(db, "x", "word"), "2,10,20", "{options}");
+            assert_eq!(matching_rowids(db, "x", "word"), "2,10,20", "{options}");
             assert_eq!(text(db, "SELECT b FROM x WHERE rowid = 10"), "5");
-            check(db, "x");
+            assert_sound(db, "x");
         }
+
+        // The merged index takes further writes.
         store
             .main
             .execute_batch("INSERT INTO x(a) VALUES ('word')")
             .unwrap();
-        assert_eq!(found(&store.main, "x", "word"), "2,10,20,21", "{options}");
-        check(&store.main, "x");
+        assert_eq!(
+            matching_rowids(&store.main, "x", "word"),
+            "2,10,20,21",
+            "{options}"
+        );
+        assert_sound(&store.main, "x");
     }
 }
 
@@ -148,27 +159,32 @@ fn unmergeable_tables_are_copied_whole_or_refused() {
         let store = Store::new(&format!(
             "CREATE VIRTUAL TABLE x USING fts5({columns}, {options}); INSERT INTO x(rowid, a) VALUES (1, 'word');"
         ));
-        assert_eq!(found(&store.main, "x", "word"), "1", "{options}");
+        assert_eq!(matching_rowids(&store.main, "x", "word"), "1", "{options}");
+
+        // While only one branch has changed the table, the merge copies it.
         store
             .dev
             .execute_batch("INSERT INTO x(rowid, a) VALUES (10, 'word'), (11, 'other')")
             .unwrap();
-        assert_eq!(
-            text(&store.main, "SELECT maniac_merge('dev') ->> '$.conflicts'"),
-            "0",
-            "{options}"
-        );
+        let conflicts = text(&store.main, "SELECT maniac_merge('dev') ->> '$.conflicts'");
+        assert_eq!(conflicts, "0", "{options}");
         for db in [&store.main, &store.fresh()] {
-            assert_eq!(found(db, "x", "word"), "1,10", "{options}");
-            check(db, "x");
+            assert_eq!(matching_rowids(db, "x", "word"), "1,10", "{options}");
+            assert_sound(db, "x");
         }
+
         store
             .main
             .execute_batch("INSERT INTO x(rowid, a) VALUES (20, 'word')")
             .unwrap();
-        assert_eq!(found(&store.main, "x", "word"), "1,10,20", "{options}");
-        check(&store.main, "x");
+        assert_eq!(
+            matching_rowids(&store.main, "x", "word"),
+            "1,10,20",
+            "{options}"
+        );
+        assert_sound(&store.main, "x");
 
+        // Once both have changed it, the merge is refused under every policy.
         store
             .dev
             .execute_batch("INSERT INTO x(rowid, a) VALUES (30, 'word')")
@@ -180,17 +196,19 @@ fn unmergeable_tables_are_copied_whole_or_refused() {
                 .query_row(&sql, (), |row| row.get::<_, String>(0))
                 .unwrap_err()
                 .to_string();
-            assert!(
-                refused.contains("both branches changed it") && refused.contains("\"x\""),
-                "{refused}"
-            );
+            assert!(refused.contains("both branches changed it"), "{refused}");
+            assert!(refused.contains("\"x\""), "{refused}");
             assert_eq!(
                 text(&store.main, "SELECT kind FROM maniac_conflicts"),
                 "virtual table"
             );
         }
-        assert_eq!(found(&store.main, "x", "word"), "1,10,20", "{options}");
-        check(&store.main, "x");
+        assert_eq!(
+            matching_rowids(&store.main, "x", "word"),
+            "1,10,20",
+            "{options}"
+        );
+        assert_sound(&store.main, "x");
     }
 }
 
@@ -208,10 +226,10 @@ fn entries_come_as_they_are() {
         .main
         .execute_batch("INSERT INTO r VALUES (4, -5, 5, 'four')")
         .unwrap();
-    assert_eq!(
-        text(&store.main, "SELECT maniac_merge('dev') ->> '$.conflicts'"),
-        "0"
-    );
+
+    let conflicts = text(&store.main, "SELECT maniac_merge('dev') ->> '$.conflicts'");
+
+    assert_eq!(conflicts, "0");
     for db in [&store.main, &store.fresh()] {
         assert_eq!(text(db, "SELECT rtreecheck('r')"), "ok");
         assert_eq!(
@@ -222,6 +240,8 @@ fn entries_come_as_they_are() {
             "1'one',2X'00',3NULL,4'four'"
         );
     }
+
+    // The merge in the other direction gives the same entries.
     text(&store.dev, "SELECT maniac_merge('main')");
     assert_eq!(text(&store.dev, "SELECT rtreecheck('r')"), "ok");
     assert_eq!(

@@ -143,12 +143,13 @@ fn temp_tables(db: &Connection) {
         .unwrap();
 }
 
+/// Gives each ordinary table TEMP triggers that fail any statement which fires them.
 fn temp_triggers(db: &Connection) {
     for (n, (table, module)) in tables(db).into_iter().enumerate() {
-        for event in ["INSERT", "UPDATE", "DELETE"]
-            .iter()
-            .filter(|_| module.is_none())
-        {
+        if module.is_some() {
+            continue;
+        }
+        for event in ["INSERT", "UPDATE", "DELETE"] {
             let sql = format!(
                 "CREATE TEMP TRIGGER temp_{event}_{n} BEFORE {event} ON main.\"{table}\" BEGIN SELECT RAISE(ABORT, 'fired'); END"
             );
@@ -214,11 +215,11 @@ pub fn own(db: &Connection) -> Vec<String> {
         "query_only",
         "read_uncommitted",
     ];
-    let mut own: Vec<String> = FLAGS
+    let mut settings: Vec<String> = FLAGS
         .iter()
         .map(|flag| format!("{flag} {:?}", column(db, &format!("PRAGMA {flag}"))))
         .collect();
-    own.push(column(db, "SELECT 'a' LIKE 'A'").concat());
+    settings.push(column(db, "SELECT 'a' LIKE 'A'").concat());
     for config in [
         DbConfig::SQLITE_DBCONFIG_DEFENSIVE,
         DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER,
@@ -229,13 +230,13 @@ pub fn own(db: &Connection) -> Vec<String> {
         DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE,
         DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA,
     ] {
-        own.push(format!("{config:?} {}", db.db_config(config).unwrap()));
+        settings.push(format!("{config:?} {}", db.db_config(config).unwrap()));
     }
     let temp = "SELECT type || name || ifnull(sql, '') FROM sqlite_temp_schema WHERE type <> 'trigger' ORDER BY 1";
-    own.extend(column(db, temp));
-    own.extend(column(
+    settings.extend(column(db, temp));
+    settings.extend(column(
         db,
         "SELECT name FROM pragma_database_list ORDER BY 1",
     ));
-    own
+    settings
 }

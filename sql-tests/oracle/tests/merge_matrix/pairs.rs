@@ -21,6 +21,7 @@ struct Branch {
     replaces: bool,
 }
 
+/// What came of a merge.
 #[derive(PartialEq)]
 enum Outcome {
     Merged {
@@ -44,6 +45,7 @@ struct Way<'w> {
     habit: Option<Habit>,
 }
 
+/// The store of one world, with counts of how its merges ended.
 struct Matrix<'w> {
     world: &'w World,
     directory: &'w Path,
@@ -61,6 +63,8 @@ pub fn run(world: &World) {
     let stride: usize =
         setting("MANIAC_STRIDE").map_or(world.stride, |value| value.parse().expect("a number"));
     let pair = setting("MANIAC_PAIR");
+
+    // Make the base, and a branch for each change on each side.
     let directory = tempfile::tempdir().unwrap();
     let mut matrix = Matrix {
         world,
@@ -87,39 +91,37 @@ pub fn run(world: &World) {
         .enumerate()
         .map(|(n, change)| matrix.branch(&format!("s{n}"), change, "l", "1"))
         .collect();
+
+    // Merge the chosen pairs.
     let mut failures = Vec::new();
-    let mut at: usize = setting("MANIAC_SEED").map_or(0, |seed| seed.parse().expect("a number"));
+    let mut pair_number: usize =
+        setting("MANIAC_SEED").map_or(0, |seed| seed.parse().expect("a number"));
     for (l, left_change) in world.changes.iter().enumerate() {
         for (r, right_change) in world.changes.iter().enumerate() {
             // The other half is the same pairs, and each is merged in both directions.
             if r < l {
                 continue;
             }
-            at += 1;
+            pair_number += 1;
             let chosen = match &pair {
                 Some(pair) => *pair == format!("{}/{}", left_change.name, right_change.name),
-                None => at.is_multiple_of(stride),
+                None => pair_number.is_multiple_of(stride),
             };
             if !chosen {
                 continue;
             }
             let title = format!("{}/{}", left_change.name, right_change.name);
-            let failed = matrix.pair(&left[l], &right[r]);
-            failures.extend(
-                failed
-                    .into_iter()
-                    .map(|failure| format!("{title}: {failure}")),
-            );
+            for failure in matrix.pair(&left[l], &right[r]) {
+                failures.push(format!("{title}: {failure}"));
+            }
             if l == r {
-                let failed = matrix.twice(&left[l], &same[l]);
-                failures.extend(
-                    failed
-                        .into_iter()
-                        .map(|failure| format!("{title}, the same: {failure}")),
-                );
+                for failure in matrix.twice(&left[l], &same[l]) {
+                    failures.push(format!("{title}, the same: {failure}"));
+                }
             }
         }
     }
+
     println!("{}: {:?}", world.name, matrix.counts);
     assert!(
         pair.is_some() || !matrix.counts.is_empty(),
@@ -135,6 +137,7 @@ pub fn run(world: &World) {
     );
 }
 
+/// Returns the side that wins a conflict under a policy.
 fn winner(policy: &str, left_is_ours: bool) -> Winner {
     match (policy, left_is_ours) {
         ("abort", _) => Winner::Neither,
@@ -159,6 +162,7 @@ impl Matrix<'_> {
         db
     }
 
+    /// Creates a branch of `main`, and makes one change on it.
     fn branch(&self, name: &str, change: &Change, side: &str, number: &str) -> Branch {
         query(
             &self.open("main"),
@@ -166,6 +170,7 @@ impl Matrix<'_> {
             [name],
         )
         .unwrap();
+
         let db = self.open(name);
         let sql = change.sql.replace("{s}", side).replace("{n}", number);
         let sql = if sql == "VACUUM" {
@@ -175,6 +180,7 @@ impl Matrix<'_> {
         };
         db.execute_batch(&sql)
             .unwrap_or_else(|error| panic!("{}, {}: {error}", self.world.name, change.name));
+
         let faults = sound::faults(&db);
         assert!(
             faults.is_empty(),
@@ -233,18 +239,17 @@ impl Matrix<'_> {
         if failures.len() > before {
             return Vec::new();
         }
+
         match (one, other) {
             (Outcome::Merged { state, values }, Outcome::Merged { state: others, .. }) => {
-                *self
-                    .counts
-                    .entry(if ours == "abort" { "merged" } else { "settled" })
-                    .or_default() += 1;
-                failures.extend(
-                    differ(&state, &others)
-                        .map(|found| format!("{ours} and {theirs} differ: {found}")),
-                );
-                failures
-                    .extend((!values.is_empty()).then(|| format!("{ours}: {}", values.join(", "))));
+                let ending = if ours == "abort" { "merged" } else { "settled" };
+                *self.counts.entry(ending).or_default() += 1;
+                if let Some(difference) = differ(&state, &others) {
+                    failures.push(format!("{ours} and {theirs} differ: {difference}"));
+                }
+                if !values.is_empty() {
+                    failures.push(format!("{ours}: {}", values.join(", ")));
+                }
                 Vec::new()
             }
             (
@@ -267,14 +272,12 @@ impl Matrix<'_> {
                         "{ours} and {theirs} differ:\n  {message}\n  {other_message}\n  {conflicts:?}\n  {others:?}"
                     ));
                 }
-                *self
-                    .counts
-                    .entry(if ways_out.is_empty() {
-                        "refused"
-                    } else {
-                        "advised"
-                    })
-                    .or_default() += 1;
+                let ending = if ways_out.is_empty() {
+                    "refused"
+                } else {
+                    "advised"
+                };
+                *self.counts.entry(ending).or_default() += 1;
                 ways_out
             }
             (Outcome::Merged { .. }, Outcome::Refused { message, .. }) => {
@@ -324,7 +327,9 @@ impl Matrix<'_> {
             (Outcome::Merged { .. }, Outcome::Refused { message, .. }) => Some(message),
             (Outcome::Refused { .. }, Outcome::Merged { .. }) => Some("is merged".into()),
         };
-        failures.extend(differs.map(|found| format!("with {}: {found}", habit.name)));
+        if let Some(difference) = differs {
+            failures.push(format!("with {}: {difference}", habit.name));
+        }
     }
 
     /// Merges one branch into a copy of another.
@@ -351,20 +356,31 @@ impl Matrix<'_> {
         let head = query(&db, "SELECT maniac_head()", ()).unwrap();
         let kept = own(&db);
         let triggers = triggers(&db);
+
         let merged = query(&db, "SELECT maniac_merge(?1, ?2)", [&from.name[..], policy]);
-        let mut found = Vec::new();
-        found.extend(differ(&kept, &own(&db)));
-        found.extend(lost_triggers(&db, triggers));
+
+        // Whatever the outcome, the connection keeps its settings and its TEMP triggers.
+        let mut faults = Vec::new();
+        faults.extend(differ(&kept, &own(&db)));
+        faults.extend(lost_triggers(&db, triggers));
+
         let outcome = match merged {
             Ok(_) => {
                 let fresh = self.open(&copy);
-                found.extend(sound::faults(if habit.is_some() { &fresh } else { &db }));
+                faults.extend(sound::faults(if habit.is_some() { &fresh } else { &db }));
                 let merged = Values::read(&fresh);
-                let one = into.side();
-                let other = from.side();
-                let (one, other) = if *left { (one, other) } else { (other, one) };
-                let mut values =
-                    rows::faults(&self.base, &one, &other, winner(policy, *left), &merged);
+                let (left_side, right_side) = if *left {
+                    (into.side(), from.side())
+                } else {
+                    (from.side(), into.side())
+                };
+                let mut values = rows::faults(
+                    &self.base,
+                    &left_side,
+                    &right_side,
+                    winner(policy, *left),
+                    &merged,
+                );
                 // A row that a constraint refuses is left out or takes the place of others.
                 let refused = "SELECT count(*) FROM maniac_conflicts WHERE kind = 'constraint'";
                 if *policy != "abort" && query(&db, refused, ()).unwrap().concat() != ["0"] {
@@ -378,30 +394,31 @@ impl Matrix<'_> {
                         .split_once(": ")
                         .is_some_and(|(_, value)| listed.contains(value))
                 });
+
                 let state = state::read(&fresh);
                 if habit.is_none() {
-                    found.extend(self.recorded(into, &fresh, &head[0][0], &state));
-                    found.extend(self.back(from, &copy, &state));
+                    faults.extend(self.recorded(into, &fresh, &head[0][0], &state));
+                    faults.extend(self.back(from, &copy, &state));
                 }
                 Outcome::Merged { state, values }
             }
             Err(error) => {
                 let message = error.to_string();
                 if !message.contains("nothing changed") {
-                    found.push(message.clone());
+                    faults.push(message.clone());
                 }
                 let sql = "SELECT DISTINCT kind || ' ' || CASE kind WHEN 'schema' THEN key ELSE table_name END \
                            FROM maniac_conflicts ORDER BY 1";
                 let conflicts: Vec<String> =
                     query(&db, sql, ()).unwrap().into_iter().flatten().collect();
-                found.extend(
-                    conflicts
-                        .is_empty()
-                        .then(|| format!("no conflicts: {message}")),
-                );
-                let unchanged = query(&db, "SELECT maniac_head()", ()).unwrap() == head;
-                found.extend((!unchanged).then(|| format!("refused, and changed: {message}")));
-                found.extend(differ(&into.state, &state::read(&self.open(&copy))));
+                if conflicts.is_empty() {
+                    faults.push(format!("no conflicts: {message}"));
+                }
+                if query(&db, "SELECT maniac_head()", ()).unwrap() != head {
+                    faults.push(format!("refused, and changed: {message}"));
+                }
+                faults.extend(differ(&into.state, &state::read(&self.open(&copy))));
+
                 let advice = message.split("on_conflict").nth(1).unwrap_or_default();
                 let ways_out = ["ours", "theirs"]
                     .into_iter()
@@ -413,14 +430,13 @@ impl Matrix<'_> {
                 }
             }
         };
+
         drop(db);
         query(&self.open("main"), "SELECT maniac_branch_drop(?1)", [&copy]).unwrap();
         let title = if *left { "to the left" } else { "to the right" };
-        failures.extend(
-            found
-                .into_iter()
-                .map(|found| format!("{policy}, {title}: {found}")),
-        );
+        for fault in faults {
+            failures.push(format!("{policy}, {title}: {fault}"));
+        }
         outcome
     }
 
@@ -437,12 +453,13 @@ impl Matrix<'_> {
         let db = self.open(&name);
         // An index that is in memory must not be stale afterwards.
         state::read(&db);
+
         let mut faults = Vec::new();
         match query(&db, "SELECT maniac_merge(?1) ->> '$.conflicts'", [merged]) {
             Ok(conflicts) => {
-                faults.extend(
-                    (conflicts.concat() != ["0"]).then(|| format!("conflicts: {conflicts:?}")),
-                );
+                if conflicts.concat() != ["0"] {
+                    faults.push(format!("conflicts: {conflicts:?}"));
+                }
                 let fresh = self.open(&name);
                 for db in [&db, &fresh] {
                     faults.extend(differ(state, &state::read(db)));
@@ -451,6 +468,7 @@ impl Matrix<'_> {
             }
             Err(error) => faults.push(error.to_string()),
         }
+
         drop(db);
         query(&self.open("main"), "SELECT maniac_branch_drop(?1)", [&name]).unwrap();
         faults
@@ -459,6 +477,7 @@ impl Matrix<'_> {
             .collect()
     }
 
+    /// Returns the faults of the changes that were recorded for the merge commit.
     fn recorded(
         &self,
         into: &Branch,

@@ -27,8 +27,11 @@ impl Recorded<'_> {
     pub fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let differing = self.rows("maniac_diff");
-        let told = self.rows("maniac_changes");
-        faults.extend(differ(&differing, &told).map(|lines| format!("recorded: {lines}")));
+        let recorded = self.rows("maniac_changes");
+        if let Some(lines) = differ(&differing, &recorded) {
+            faults.push(format!("recorded: {lines}"));
+        }
+
         if texts(self.db) == texts(self.parent) {
             let changeset = "SELECT maniac_changeset(?1 + 0, maniac_head())";
             let changeset: Vec<u8> = self
@@ -49,6 +52,8 @@ impl Recorded<'_> {
         query(self.db, &sql, [self.before]).unwrap().concat()
     }
 
+    /// Applies the changeset to a copy of the parent with stock SQLite, and returns the fault,
+    /// if any.
     fn with_sqlite(&self, changeset: &[u8]) -> Option<String> {
         let mut stock = Connection::open_in_memory().unwrap();
         Backup::new(self.parent, &mut stock)
@@ -62,6 +67,7 @@ impl Recorded<'_> {
         stock
             .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)
             .unwrap();
+
         let conflicts = apply(&stock, changeset);
         let content = |db: &Connection| -> Vec<_> {
             dump::database(db)
@@ -73,6 +79,7 @@ impl Recorded<'_> {
         (!same).then(|| format!("applied by SQLite: conflicts {conflicts:?}, or other rows"))
     }
 
+    /// Applies the changeset with `maniac_apply`, and returns the fault, if any.
     fn with_apply(&self, changeset: &[u8]) -> Option<String> {
         let applied = self
             .again
@@ -82,6 +89,7 @@ impl Recorded<'_> {
         if let Err(error) = applied {
             return Some(format!("applied: {error}"));
         }
+
         // Changesets leave these out.
         let beside = ["counter", "user_version", "application_id"];
         let lines = |state: &[String]| -> Vec<String> {

@@ -19,6 +19,7 @@ pub enum Winner {
 #[derive(Clone, Debug, Default)]
 pub struct Values(BTreeSet<String>);
 
+/// Returns a value's column (0), row (1) or branch (2).
 fn part(value: &str, n: usize) -> &str {
     value.split(':').nth(n).unwrap_or_default()
 }
@@ -75,6 +76,8 @@ pub fn faults(
     ] {
         let settled = winner != Winner::Neither && !wins;
         let replaced = left.replaces || right.replaces;
+
+        // Values that this side added, and that the merge lacks.
         for value in side
             .values
             .0
@@ -90,6 +93,8 @@ pub fn faults(
                 faults.push(format!("lost: {value}"));
             }
         }
+
+        // Values that this side removed, and that the merge has.
         for value in base
             .0
             .difference(&side.values.0)
@@ -102,6 +107,8 @@ pub fn faults(
             }
         }
     }
+
+    // What both sides have must be there, and what neither has must not.
     let kept = |value: &&String| left.values.0.contains(*value) && right.values.0.contains(*value);
     faults.extend(
         base.0

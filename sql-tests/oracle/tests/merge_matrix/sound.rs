@@ -25,27 +25,29 @@ pub fn faults(db: &Connection) -> Vec<String> {
                 "INSERT INTO {name}({name}) VALUES ('integrity-check')"
             ))),
             Some("rtree" | "rtree_i32") => {
-                let found = query(db, "SELECT rtreecheck(?1)", [&table])
+                let report = query(db, "SELECT rtreecheck(?1)", [&table])
                     .unwrap()
                     .concat()
                     .concat();
-                if found != "ok" {
-                    faults.push(format!("index {table}: {found}"));
+                if report != "ok" {
+                    faults.push(format!("index {table}: {report}"));
                 }
             }
             _ => alter(db, &table, &mut faults),
         }
         compile(db, &table, &mut faults);
     }
+
     for view in column(db, "SELECT name FROM sqlite_schema WHERE type = 'view'") {
         if let Err(error) = db.prepare(&format!("SELECT * FROM {}", quote(&view))) {
             faults.push(format!("view {view}: {error}"));
         }
         compile(db, &view, &mut faults);
     }
-    let found = column(db, "PRAGMA integrity_check").join(", ");
-    if found != "ok" {
-        faults.push(format!("integrity_check: {found}"));
+
+    let report = column(db, "PRAGMA integrity_check").join(", ");
+    if report != "ok" {
+        faults.push(format!("integrity_check: {report}"));
     }
     faults
 }
@@ -64,20 +66,21 @@ fn compile(db: &Connection, table: &str, faults: &mut Vec<String>) {
         format!("DELETE FROM {table}"),
         format!("UPDATE {table} SET {}", sets.join(", ")),
     ] {
-        match db.prepare(&sql) {
-            Err(error) if !error.to_string().contains("cannot modify") => {
-                faults.push(format!("{sql}: {error}"))
-            }
-            _ => {}
+        if let Err(error) = db.prepare(&sql)
+            && !error.to_string().contains("cannot modify")
+        {
+            faults.push(format!("{sql}: {error}"));
         }
     }
 }
 
 /// What an application may do next with any table.
 fn alter(db: &Connection, table: &str, faults: &mut Vec<String>) {
-    let (Some(last), name) = (columns(db, table).pop(), quote(table)) else {
+    let Some(last) = columns(db, table).pop() else {
         return;
     };
+    let name = quote(table);
+
     db.execute_batch("SAVEPOINT probe").unwrap();
     for sql in [
         format!("ALTER TABLE {name} RENAME TO probed"),

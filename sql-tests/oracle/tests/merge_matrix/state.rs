@@ -52,10 +52,12 @@ pub fn tables(db: &Connection) -> Vec<(String, Option<String>)> {
     let rows = query(db, sql, ()).unwrap();
     rows.into_iter()
         .map(|row| {
-            (
-                row[0].clone(),
-                (row[1] == "virtual").then(|| module(&row[2])).flatten(),
-            )
+            let module = if row[1] == "virtual" {
+                module(&row[2])
+            } else {
+                None
+            };
+            (row[0].clone(), module)
         })
         .collect()
 }
@@ -89,6 +91,7 @@ pub fn rows(db: &Connection, table: &str) -> rusqlite::Result<Vec<Vec<(String, S
         .collect())
 }
 
+/// Splits SQL text into lowercase words, so that its spacing and quoting do not matter.
 fn words(text: &str) -> Vec<String> {
     let text = text.to_lowercase().replace("/* no change */", " ");
     let words = text
@@ -97,6 +100,8 @@ fn words(text: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
+/// Describes the database in sorted lines: columns, rows, definitions, header fields and
+/// counters.
 pub fn read(db: &Connection) -> Vec<String> {
     let mut state = Vec::new();
     for (table, module) in tables(db) {
@@ -106,6 +111,7 @@ pub fn read(db: &Connection) -> Vec<String> {
             info.into_iter()
                 .map(|row| format!("{table}: column {}", row.join(" "))),
         );
+
         let line = |row: Vec<(String, String)>| {
             let cells: Vec<String> = row
                 .into_iter()
@@ -114,6 +120,7 @@ pub fn read(db: &Connection) -> Vec<String> {
             format!("{table}: {}", cells.join(" "))
         };
         state.extend(rows(db, &table).unwrap().into_iter().map(line));
+
         let text = query(
             db,
             "SELECT sql FROM sqlite_schema WHERE name = ?1",
@@ -127,6 +134,7 @@ pub fn read(db: &Connection) -> Vec<String> {
             state.extend(vocabulary(db, &table));
         }
     }
+
     let objects = "SELECT type || ' ' || name || ' ' || sql FROM sqlite_schema WHERE type <> 'table' AND sql IS NOT NULL";
     state.extend(column(db, objects).iter().map(|text| words(text).join(" ")));
     for pragma in ["user_version", "application_id"] {
@@ -141,6 +149,7 @@ pub fn read(db: &Connection) -> Vec<String> {
             .into_iter()
             .map(|(table, counter)| format!("{table}: counter {counter}")),
     );
+
     state.sort();
     state
 }
@@ -160,6 +169,7 @@ fn vocabulary(db: &Connection, index: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns the AUTOINCREMENT counter of each table that has one.
 pub fn counters(db: &Connection) -> Vec<(String, i64)> {
     let rows = query(db, "SELECT name, seq FROM sqlite_sequence", ()).unwrap_or_default();
     rows.into_iter()
