@@ -35,18 +35,22 @@ SECOND = """
 
 
 def rows(connection):
+    """Returns the rows of each table, in an order that does not depend on how they are stored."""
     return {
         table: sorted(map(repr, connection.execute(f"SELECT * FROM {table}"))) for table in TABLES
     }
 
 
 def plain():
+    """Returns a database in memory with the schema and no rows."""
     connection = apsw.Connection(":memory:")
     connection.execute(SCHEMA)
     return connection
 
 
 def apply(changeset, connection):
+    """Applies a changeset with apsw's SQLite, and fails at any conflict."""
+
     def conflict(reason, change):
         raise AssertionError(f"conflict {reason}: {change}")
 
@@ -54,6 +58,7 @@ def apply(changeset, connection):
 
 
 def expect(connection, expected, what):
+    """Asserts that the connection's tables hold the expected rows."""
     assert rows(connection) == expected, f"{what}: {rows(connection)}"
 
 
@@ -62,7 +67,10 @@ def main():
     loader.enable_load_extension(True)
     loader.load_extension(sys.argv[1])
     store = apsw.Connection(STORE, flags=FLAGS)
-    versions, states = [], []
+
+    # Make three versions, and keep the rows of each.
+    versions = []
+    states = []
     for sql in [SCHEMA, FIRST, SECOND]:
         store.execute(sql)
         versions.append(store.execute("SELECT maniac_head()").get)
@@ -72,22 +80,31 @@ def main():
     def changeset(n, m):
         return store.execute("SELECT maniac_changeset(?, ?)", (versions[n], versions[m])).get
 
-    first, second, both = changeset(0, 1), changeset(1, 2), changeset(0, 2)
+    first = changeset(0, 1)
+    second = changeset(1, 2)
+    both = changeset(0, 2)
     connection = plain()
+
+    # The changesets lead forward one by one.
     apply(first, connection)
     expect(connection, states[1], "the first")
     apply(second, connection)
     expect(connection, states[2], "the second after it")
+
+    # Inverted, they lead back.
     apply(apsw.Changeset.invert(second), connection)
     expect(connection, states[1], "the second undone")
     apply(apsw.Changeset.invert(first), connection)
     expect(connection, states[0], "both undone")
+
+    # Concatenated by SQLite, they do the same as the store's changeset of the whole range.
     apply(apsw.Changeset.concat(first, second), connection)
     expect(connection, states[2], "both in one")
     apply(apsw.Changeset.invert(both), connection)
     expect(connection, states[0], "the range undone")
     apply(both, connection)
     expect(connection, states[2], "the range")
+
     print("ok")
 
 

@@ -60,25 +60,30 @@ class Apsw:
 
 
 def answer(host, line):
+    """Carries out one line of input, and returns the text of its answer."""
     try:
         if line == ".fork":
             child = os.fork()
             if child:
-                os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+                _, status = os.waitpid(child, 0)
+                os._exit(os.waitstatus_to_exitcode(status))
             rows = []
         elif line.startswith(".open "):
-            host.open(line[6:])
+            host.open(line.removeprefix(".open "))
             rows = []
         else:
             rows = host.run(line)
     except Exception as error:
         return f"error {host.code(error)} {error}\n"
+
     lines = ["\t".join("NULL" if value is None else str(value) for value in row) for row in rows]
     return "".join(f"{line}\n" for line in [f"rows {len(lines)}", *lines])
 
 
 def main():
-    host = {"sqlite3": Sqlite3, "apsw": Apsw}[sys.argv[1]](sys.argv[2])
+    host_class = {"sqlite3": Sqlite3, "apsw": Apsw}[sys.argv[1]]
+    host = host_class(sys.argv[2])
+
     # Unbuffered reads: a child must not inherit lines that its parent has read ahead.
     for line in iter(lambda: sys.stdin.buffer.raw.readline().decode(), ""):
         sys.stdout.write(answer(host, line.rstrip("\n")))

@@ -6,9 +6,10 @@ import time
 
 import apsw
 
-first = apsw.Connection(":memory:")
-first.enable_load_extension(True)
-first.load_extension(sys.argv[1])
+loader = apsw.Connection(":memory:")
+loader.enable_load_extension(True)
+loader.load_extension(sys.argv[1])
+
 connection = apsw.Connection(sys.argv[2], flags=apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE)
 connection.set_busy_timeout(3_600_000)
 waiting = threading.Event()
@@ -25,11 +26,13 @@ def interrupt():
 done = threading.Event()
 thread = threading.Thread(target=interrupt)
 thread.start()
+
 try:
     waiting.set()
     connection.execute("INSERT INTO ledger VALUES ('interrupted', 1)").fetchall()
     print("it was written")
 except Exception as error:
     print(type(error).__name__)
+
 done.set()
 thread.join()

@@ -25,6 +25,7 @@ impl Answer {
         }
     }
 
+    /// Keeps only whether a call succeeded: a success becomes an answer without rows.
     pub fn of<T>(result: rusqlite::Result<T>) -> Answer {
         match result {
             Ok(_) => Answer::Rows(Vec::new()),
@@ -39,9 +40,13 @@ impl Answer {
 
 /// Runs one statement to its end.
 pub fn run(connection: &Connection, sql: &str) -> Answer {
-    query(connection, sql).map_or_else(|error| Answer::from_error(&error), Answer::Rows)
+    match query(connection, sql) {
+        Ok(rows) => Answer::Rows(rows),
+        Err(error) => Answer::from_error(&error),
+    }
 }
 
+/// Runs one statement to its end, and returns its first `MAX_ROWS` rows.
 pub fn query(connection: &Connection, sql: &str) -> rusqlite::Result<Vec<Vec<Value>>> {
     let mut statement = connection.prepare(sql)?;
     let columns = statement.column_count();

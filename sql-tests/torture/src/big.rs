@@ -27,27 +27,32 @@ struct Meanwhile {
     memory: AtomicU64,
 }
 
+/// Builds a database of this size, checks it, and fails if that took too much memory.
 pub fn run(gigabytes: u64) -> Result<(), String> {
     let directory = scratch();
-    let said = |error: rusqlite::Error| error.to_string();
-    let connection = Engine::Maniac.open(directory.path(), "big").map_err(said)?;
+    let to_message = |error: rusqlite::Error| error.to_string();
+    let connection = Engine::Maniac
+        .open(directory.path(), "big")
+        .map_err(to_message)?;
     connection
         .execute_batch(
             "PRAGMA cache_size = -2000; CREATE TABLE big(id INTEGER PRIMARY KEY, half INTEGER, filler BLOB); \
              CREATE TABLE small(id INTEGER PRIMARY KEY); SELECT maniac_branch_create('dev');",
         )
-        .map_err(said)?;
+        .map_err(to_message)?;
+
     let meanwhile = Meanwhile::default();
     std::thread::scope(|scope| {
         scope.spawn(|| watch(&meanwhile));
         let other = scope.spawn(|| keep_committing(directory.path(), &meanwhile));
         let outcome = grow(&connection, gigabytes, &meanwhile);
         meanwhile.over.store(true, SeqCst);
-        other.join().expect("no panic").map_err(said)?;
-        outcome.map_err(said)
+        other.join().expect("no panic").map_err(to_message)?;
+        outcome.map_err(to_message)
     })?;
+
     drop(connection);
-    look(directory.path(), gigabytes).map_err(said)?;
+    check_reopened(directory.path(), gigabytes).map_err(to_message)?;
     let memory = meanwhile.memory.load(SeqCst) >> 10;
     println!("memory that belongs to no file: at most {memory} MiB");
     if memory > MAX_MEMORY {
@@ -74,6 +79,7 @@ fn grow(connection: &Connection, gigabytes: u64, meanwhile: &Meanwhile) -> rusql
         assert!(commits > 0, "another branch keeps committing");
         Ok(())
     };
+
     let insert = format!(
         "INSERT INTO big WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) \
          SELECT i, i / 2, randomblob({FILLER}) FROM n"
@@ -86,6 +92,7 @@ fn grow(connection: &Connection, gigabytes: u64, meanwhile: &Meanwhile) -> rusql
     )
 }
 
+/// Commits on the branch `dev` until the run is over.
 fn keep_committing(directory: &Path, meanwhile: &Meanwhile) -> rusqlite::Result<()> {
     let connection = Connection::open(format!(
         "{}&branch=dev",
@@ -118,10 +125,12 @@ fn watch(meanwhile: &Meanwhile) {
     }
 }
 
-fn look(directory: &Path, gigabytes: u64) -> rusqlite::Result<()> {
+/// Opens the store again, and checks its rows, its size and its integrity.
+fn check_reopened(directory: &Path, gigabytes: u64) -> rusqlite::Result<()> {
     let start = Instant::now();
     let connection = Engine::Maniac.open(directory, "big")?;
     println!("opened again: {:.1?}", start.elapsed());
+
     let rows = (gigabytes * ROWS_PER_GIGABYTE) as i64;
     let sum: i64 =
         connection.query_row("SELECT sum(half - id / 2) FROM big", (), |row| row.get(0))?;

@@ -17,17 +17,21 @@ use crate::ledger::{BRANCHES, check, corruption};
 const WRITERS: [(&str, &str); 3] = [("main", "dev"), ("dev", "left"), ("left", "right")];
 /// Batches of a writer in a round lie this far apart from the next one's.
 const STRIDE: i64 = 1_000_000;
+const SIGKILL: i32 = 9;
 
 /// Acknowledged batches, each with its branch.
 pub type Acknowledged = BTreeSet<(String, i64)>;
 
+/// The settings of one round.
 pub struct Round<'a> {
     pub store: &'a Path,
     pub number: i64,
     /// The command that wraps the processes, or an empty list.
     pub wrapper: &'a [String],
     pub synchronous: &'a str,
+    /// As `Writer::large`.
     pub large: u64,
+    /// Roughly the longest time for which the processes work before the first is killed.
     pub longest: Duration,
     /// As `Writer::rekeys`.
     pub rekeys: u64,
@@ -56,11 +60,13 @@ impl Round<'_> {
                 ])
             })
             .collect();
+
         let (reader, _) = self.start(&["read", &store]);
         let mut others = vec![reader];
         if dice.below(2) == 0 {
             others.push(self.start(&["tend", &store, &self.number.to_string()]).0);
         }
+
         let longest = self.longest.as_micros() as u64;
         std::thread::sleep(Duration::from_micros(longest / 10 + dice.below(longest)));
         let ended: Vec<_> = others
@@ -73,27 +79,34 @@ impl Round<'_> {
                 .iter_mut()
                 .map(|(child, _)| child)
                 .chain(&mut others);
-            all.for_each(|child| child.kill().unwrap_or_default());
+            for child in all {
+                let _ = child.kill();
+            }
             panic!(
                 "round {}: a reader, or who tends the store, has ended: {status}",
                 self.number
             );
         }
+
         // Sometimes one dies before the others, who then meet what it left.
         if dice.below(2) == 0 {
             kill(&mut running[dice.below(3) as usize].0);
             std::thread::sleep(Duration::from_micros(dice.below(longest)));
         }
-        for (child, _) in running.iter_mut() {
+        for (child, _) in &mut running {
             kill(child);
         }
-        others.iter_mut().for_each(kill);
+        for child in &mut others {
+            kill(child);
+        }
+
         running
             .into_iter()
             .flat_map(|(_, lines)| lines.join().expect("lines are read"))
             .collect()
     }
 
+    /// Starts a worker, and a thread that collects the batches which the worker acknowledges.
     fn start(&self, arguments: &[&str]) -> (Child, JoinHandle<Acknowledged>) {
         let program = worker();
         let mut command = match self.wrapper.split_first() {
@@ -109,6 +122,7 @@ impl Round<'_> {
             .stdout(Stdio::piped())
             .spawn()
             .expect("the worker starts");
+
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         let lines = std::thread::spawn(move || {
             let mut seen = Acknowledged::new();
@@ -132,7 +146,7 @@ fn kill(child: &mut Child) {
         use std::os::unix::process::ExitStatusExt;
         assert_eq!(
             status.signal(),
-            Some(9),
+            Some(SIGKILL),
             "a process has ended by itself: {status}"
         );
         return;
@@ -144,21 +158,23 @@ fn kill(child: &mut Child) {
 /// All that was acknowledged is there, on every branch, and everything is whole. Gives the number
 /// of batches.
 pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize {
-    let found: Vec<_> = BRANCHES
+    let batches_by_branch: Vec<_> = BRANCHES
         .iter()
         .map(|branch| check(store, branch, what))
         .collect();
     assert_eq!(corruption(store), "", "{what}");
+
     for (branch, id) in acknowledged {
         let at = BRANCHES
             .iter()
             .position(|name| name == branch)
             .expect("a known branch");
         assert!(
-            found[at].all.contains(id),
+            batches_by_branch[at].all.contains(id),
             "{what}: batch {id} was acknowledged on {branch}, and is not there"
         );
     }
+
     // A transaction on two branches: on both, or on none.
     for (branch, other) in WRITERS {
         let at = |name| {
@@ -167,8 +183,8 @@ pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize
                 .position(|branch| *branch == name)
                 .expect("a known branch")
         };
-        let ours = &found[at(branch)];
-        let theirs = &found[at(other)];
+        let ours = &batches_by_branch[at(branch)];
+        let theirs = &batches_by_branch[at(other)];
         let writer = WRITERS
             .iter()
             .position(|(name, _)| *name == branch)
@@ -186,5 +202,9 @@ pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize
             "{what}: transactions on {branch} and {other}"
         );
     }
-    found.iter().map(|batches| batches.all.len()).sum()
+
+    batches_by_branch
+        .iter()
+        .map(|batches| batches.all.len())
+        .sum()
 }

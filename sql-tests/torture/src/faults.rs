@@ -25,6 +25,18 @@ pub const ALL: u64 = WRITES | SYNCS;
 /// Leaves out the calls of checkpoints in the background, which come at no fixed moment.
 pub const MAIN_THREAD: u64 = 16;
 
+/// The words of the control file, in the order that `faults/src/control.rs` describes.
+#[derive(Clone, Copy)]
+enum Word {
+    Seen = 0,
+    FailAt = 1,
+    Errno = 2,
+    Flags = 3,
+    Counted = 4,
+    Failed = 5,
+    SlowerMs = 6,
+}
+
 /// One store's shim: a control file, and, if wanted, a file of notes.
 pub struct Faults {
     store: PathBuf,
@@ -74,24 +86,22 @@ impl Faults {
             format!("FAULTS_STORE={}", self.store.display()),
             format!("FAULTS_CONTROL={}", self.control_path.display()),
         ];
-        wrapper.extend(
-            self.notes
-                .iter()
-                .map(|notes| format!("FAULTS_NOTES={}", notes.display())),
-        );
+        if let Some(notes) = &self.notes {
+            wrapper.push(format!("FAULTS_NOTES={}", notes.display()));
+        }
         wrapper
     }
 
-    fn set(&self, word: u64, value: u64) {
+    fn set(&self, word: Word, value: u64) {
         self.control
-            .write_all_at(&value.to_le_bytes(), 8 * word)
+            .write_all_at(&value.to_le_bytes(), 8 * word as u64)
             .expect("a word of the control file");
     }
 
-    fn get(&self, word: u64) -> u64 {
+    fn get(&self, word: Word) -> u64 {
         let mut bytes = [0; 8];
         self.control
-            .read_exact_at(&mut bytes, 8 * word)
+            .read_exact_at(&mut bytes, 8 * word as u64)
             .expect("a word of the control file");
         u64::from_le_bytes(bytes)
     }
@@ -99,37 +109,41 @@ impl Faults {
     /// From now on, the n-th of the counted calls fails.
     pub fn arm(&self, n: u64, counted: u64, fault: Fault) {
         self.count(counted);
-        self.set(2, fault.errno as u64);
-        self.set(3, u64::from(fault.persistent) | u64::from(fault.short) << 1);
-        self.set(1, n);
+        self.set(Word::Errno, fault.errno as u64);
+        self.set(
+            Word::Flags,
+            u64::from(fault.persistent) | u64::from(fault.short) << 1,
+        );
+        self.set(Word::FailAt, n);
     }
 
     /// From now on, such calls are counted, and none fails.
     pub fn count(&self, counted: u64) {
         self.disarm();
-        self.set(4, counted);
-        self.set(0, 0);
-        self.set(5, 0);
+        self.set(Word::Counted, counted);
+        self.set(Word::Seen, 0);
+        self.set(Word::Failed, 0);
     }
 
     /// From now on, each sync takes so many milliseconds longer.
     pub fn slow_down(&self, ms: u64) {
-        self.set(6, ms);
+        self.set(Word::SlowerMs, ms);
     }
 
+    /// From now on, no call fails, and no sync is slowed down.
     pub fn disarm(&self) {
         self.slow_down(0);
-        self.set(1, 0);
+        self.set(Word::FailAt, 0);
     }
 
     /// Calls counted since `count` or `arm`.
     pub fn seen(&self) -> u64 {
-        self.get(0)
+        self.get(Word::Seen)
     }
 
     /// Calls that failed since `arm`.
     pub fn failed(&self) -> u64 {
-        self.get(5)
+        self.get(Word::Failed)
     }
 }
 

@@ -33,6 +33,7 @@ pub struct Refusal {
 
 pub type Rows = Vec<Vec<String>>;
 
+/// A running host process. A piped one speaks the protocol that `hosts/host.py` describes.
 pub enum Host {
     CommandLine(Box<Session>),
     Piped {
@@ -53,7 +54,7 @@ impl Host {
     pub fn start_under(kind: HostKind, directory: &Path, wrapper: &[&str]) -> Host {
         let tools = Tools::find();
         let root = tools::workspace_root();
-        let (program, what) = match kind {
+        let (program, python_module) = match kind {
             HostKind::CommandLine => {
                 return Host::CommandLine(Box::new(Session::new(Kind::Sqlite, &tools, directory)));
             }
@@ -61,15 +62,16 @@ impl Host {
             HostKind::Apsw => (root.join(".venv/bin/python"), Some("apsw")),
             HostKind::Rust => (worker(), None),
         };
-        let mut command = Command::new(
-            wrapper
-                .first()
-                .map_or(program.as_path(), |wrapper| Path::new(wrapper)),
-        );
-        if let Some((_, rest)) = wrapper.split_first() {
-            command.args(rest).arg(&program);
-        }
-        match what {
+
+        let mut command = match wrapper.split_first() {
+            Some((first, rest)) => {
+                let mut command = Command::new(first);
+                command.args(rest).arg(&program);
+                command
+            }
+            None => Command::new(&program),
+        };
+        match python_module {
             Some(module) => command
                 .arg(root.join("sql-tests/torture/hosts/host.py"))
                 .arg(module),
@@ -80,6 +82,7 @@ impl Host {
             .current_dir(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
+
         let mut child = command
             .spawn()
             .unwrap_or_else(|error| panic!("{kind:?}: {error} (run `make setup`?)"));
@@ -154,6 +157,7 @@ impl Drop for Host {
     }
 }
 
+/// Reads one answer of a piped host: `rows N` and N lines, or `error CODE MESSAGE`.
 fn read_answer(output: &mut impl BufRead) -> Result<Rows, Refusal> {
     let mut line = || {
         let mut line = String::new();
@@ -163,6 +167,7 @@ fn read_answer(output: &mut impl BufRead) -> Result<Rows, Refusal> {
             Err(error) => Err(gone(&error.to_string())),
         }
     };
+
     let first = line()?;
     if let Some(count) = first.strip_prefix("rows ") {
         let count: usize = count.parse().expect("a number of rows");
@@ -170,6 +175,7 @@ fn read_answer(output: &mut impl BufRead) -> Result<Rows, Refusal> {
             .map(|_| Ok(line()?.split('\t').map(str::to_owned).collect()))
             .collect();
     }
+
     let mut words = first.splitn(3, ' ').skip(1);
     let code = words
         .next()
@@ -181,6 +187,7 @@ fn read_answer(output: &mut impl BufRead) -> Result<Rows, Refusal> {
     })
 }
 
+/// Returns the refusal of a host that no longer answers. Its code is -1.
 fn gone(message: &str) -> Refusal {
     Refusal {
         code: -1,

@@ -63,11 +63,12 @@ pub fn prepare(store: &Path) -> rusqlite::Result<()> {
          INSERT INTO accounts WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ACCOUNTS}) \
            SELECT i, {CENTS} FROM n; COMMIT;"
     ))?;
-    BRANCHES[1..].iter().try_for_each(|branch| {
+    for branch in &BRANCHES[1..] {
         connection.query_row("SELECT maniac_branch_create(?1, 'main')", [branch], |_| {
             Ok(())
-        })
-    })
+        })?;
+    }
+    Ok(())
 }
 
 /// What a writer does.
@@ -114,6 +115,7 @@ impl Writer<'_> {
             connection.pragma_update(Some(schema), "synchronous", self.synchronous)?;
             connection.pragma_update(Some(schema), "cache_size", 40)?;
         }
+
         for id in self.first.. {
             let twin = dice.below(3) == 0;
             let connection = if twin { &both } else { &alone };
@@ -126,6 +128,7 @@ impl Writer<'_> {
                 .iter()
                 .map(|schema| batch(schema, id, size, bytes, twin, &mut dice))
                 .collect();
+
             while let Err(error) =
                 connection.execute_batch(&format!("BEGIN IMMEDIATE; {sql} COMMIT;"))
             {
@@ -138,6 +141,8 @@ impl Writer<'_> {
                     connection.execute_batch("ROLLBACK")?;
                 }
             }
+
+            // The commit was acknowledged, so tell the test.
             let mut out = std::io::stdout().lock();
             let branches = if twin {
                 format!("{} {}", self.branch, self.other)
@@ -156,6 +161,8 @@ impl Writer<'_> {
     }
 }
 
+/// Returns the statements of one batch on one branch: `size` parts of `bytes` bytes, and a
+/// transfer.
 fn batch(schema: &str, id: i64, size: u64, bytes: u64, twin: bool, dice: &mut Dice) -> String {
     let from = 1 + dice.below(ACCOUNTS as u64);
     let to = 1 + dice.below(ACCOUNTS as u64);
@@ -249,6 +256,7 @@ pub fn check(store: &Path, branch: &str, what: &str) -> Batches {
             .query_row(sql, (), |row| row.get(0))
             .unwrap_or_else(|error| panic!("{what}, {branch}: {sql}: {error}"))
     };
+
     let integrity: String = connection
         .query_row("PRAGMA integrity_check", (), |row| row.get(0))
         .expect("a check gives a row");
@@ -267,6 +275,7 @@ pub fn check(store: &Path, branch: &str, what: &str) -> Batches {
     );
     let orphans = "SELECT count(*) FROM parts WHERE batch NOT IN (SELECT id FROM batches)";
     assert_eq!(number(orphans), 0, "{what}, {branch}: parts of no batch");
+
     let ids = |sql: &str| -> BTreeSet<i64> {
         let mut statement = connection.prepare(sql).expect("a statement");
         let rows = statement.query_map((), |row| row.get(0)).expect("rows");

@@ -56,6 +56,8 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
     let unsynced = unsynced(&notes);
     losses.unsynced = unsynced.len();
     let places = places(&notes);
+
+    // Take back every change of content that was not synced, newest first.
     for n in unsynced.iter().rev() {
         match &notes[*n] {
             Note::Write {
@@ -70,7 +72,8 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
             _ => (),
         }
     }
-    // Between all and nothing: disks differ.
+
+    // Let some of them come back. `kept` is a percentage between all and nothing: disks differ.
     let kept = dice.below(5) * 25;
     for n in &unsynced {
         match &notes[*n] {
@@ -93,6 +96,8 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
             _ => (),
         }
     }
+
+    // Undo about half of the renames that were not synced.
     for n in unsynced.iter().rev() {
         if let Note::Rename { from, to } = &notes[*n]
             && dice.below(2) == 0
@@ -107,10 +112,12 @@ pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount
             losses.lost += 1;
         }
     }
+
     forget_boot(&store.join("HEAD"), dice);
     losses
 }
 
+/// Writes bytes into a file, and then gives it `length`, if there is one.
 fn put(path: Option<&PathBuf>, offset: u64, bytes: &[u8], length: Option<u64>) {
     // A file that has lost its name since (a segment that came to nothing) is of no interest.
     let Some(file) = path.and_then(|path| File::options().write(true).open(path).ok()) else {
@@ -149,25 +156,25 @@ fn places(notes: &[Note]) -> HashMap<usize, PathBuf> {
 fn unsynced(notes: &[Note]) -> Vec<usize> {
     let places = places(notes);
     let mut synced: Vec<&Path> = Vec::new();
-    let mut found = Vec::new();
+    let mut unsynced_notes = Vec::new();
     for (n, note) in notes.iter().enumerate().rev() {
         let place = places.get(&n).map(PathBuf::as_path);
         match note {
             Note::Sync { .. } => synced.extend(place),
             Note::Rename { to, .. } => {
                 if !is_head(to) && !to.parent().is_some_and(|parent| synced.contains(&parent)) {
-                    found.push(n);
+                    unsynced_notes.push(n);
                 }
             }
             Note::Write { .. } | Note::Truncate { .. } => {
                 if place.is_some_and(|place| !is_head(place) && !synced.contains(&place)) {
-                    found.push(n);
+                    unsynced_notes.push(n);
                 }
             }
         }
     }
-    found.reverse();
-    found
+    unsynced_notes.reverse();
+    unsynced_notes
 }
 
 fn is_head(path: &Path) -> bool {
@@ -175,6 +182,7 @@ fn is_head(path: &Path) -> bool {
         .is_some_and(|name| name.to_string_lossy().starts_with("HEAD"))
 }
 
+/// Removes `HEAD`, or overwrites the identity of the boot in it.
 fn forget_boot(head: &Path, dice: &mut Dice) {
     if dice.below(2) == 0 {
         fs::remove_file(head).expect("a store that was open has one");
@@ -203,6 +211,7 @@ fn parse(bytes: &[u8]) -> Vec<Note> {
     notes
 }
 
+/// Parses the note at the start of `bytes`, and returns it with its length.
 fn parse_one(bytes: &[u8]) -> Option<(Note, usize)> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     let head = std::str::from_utf8(&bytes[..end]).expect("a note starts with text");
@@ -216,6 +225,7 @@ fn parse_one(bytes: &[u8]) -> Option<(Note, usize)> {
         ("S", [path]) => vec![*path],
         _ => panic!("no note: {head}"),
     };
+
     let mut at = end + 1;
     let mut parts = Vec::new();
     for length in lengths {
@@ -225,6 +235,7 @@ fn parse_one(bytes: &[u8]) -> Option<(Note, usize)> {
     if *bytes.get(at)? != b'\n' {
         panic!("a note without its end: {head}");
     }
+
     let path = |bytes: Vec<u8>| PathBuf::from(String::from_utf8(bytes).expect("our own paths"));
     let mut parts = parts.into_iter();
     let first = path(parts.next()?);

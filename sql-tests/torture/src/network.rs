@@ -10,22 +10,19 @@ pub struct Network {
     machines: usize,
 }
 
+/// Runs `ip` with arguments that are separated by spaces.
 fn ip(arguments: &str) -> Result<(), String> {
-    let ran = Command::new("ip")
+    let output = Command::new("ip")
         .args(arguments.split(' '))
         .output()
         .map_err(|error| error.to_string())?;
-    let error_message = || {
-        format!(
+    if !output.status.success() {
+        return Err(format!(
             "ip {arguments}: {}",
-            String::from_utf8_lossy(&ran.stderr).trim()
-        )
-    };
-    if ran.status.success() {
-        Ok(())
-    } else {
-        Err(error_message())
+            String::from_utf8_lossy(&output.stderr).trim()
+        ));
     }
+    Ok(())
 }
 
 /// Returns the MAC address of a machine.
@@ -43,10 +40,12 @@ impl Network {
             MADE.fetch_add(1, Ordering::Relaxed)
         );
         let network = Network { name, machines };
+
         let bridge = network.namespace(0);
         ip(&format!("netns add {bridge}"))?;
         ip(&format!("-n {bridge} link add bridge type bridge"))?;
         ip(&format!("-n {bridge} link set bridge up"))?;
+
         for n in 1..=machines {
             let namespace = network.namespace(n);
             ip(&format!("netns add {namespace}"))?;
@@ -64,6 +63,7 @@ impl Network {
                 Network::address(n)
             ))?;
         }
+
         network.heal()?;
         Ok(network)
     }
@@ -92,12 +92,16 @@ impl Network {
         self.route(from, to, 0xFF)
     }
 
+    /// Lets every machine reach every other one.
     pub fn heal(&self) -> Result<(), String> {
-        let pairs =
-            (1..=self.machines).flat_map(|from| (1..=self.machines).map(move |to| (from, to)));
-        pairs
-            .filter(|(from, to)| from != to)
-            .try_for_each(|(from, to)| self.route(from, to, to))
+        for from in 1..=self.machines {
+            for to in 1..=self.machines {
+                if from != to {
+                    self.route(from, to, to)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The processes that run on a machine, from the oldest to the newest.
@@ -116,15 +120,18 @@ impl Network {
 
     /// The bytes that have come to a machine.
     pub fn received(&self, machine: usize) -> u64 {
-        let read = [
+        let arguments = [
             "netns",
             "exec",
             &self.namespace(machine),
             "cat",
             "/sys/class/net/card/statistics/rx_bytes",
         ];
-        let read = Command::new("ip").args(read).output().expect("ip runs");
-        String::from_utf8_lossy(&read.stdout)
+        let output = Command::new("ip")
+            .args(arguments)
+            .output()
+            .expect("ip runs");
+        String::from_utf8_lossy(&output.stdout)
             .trim()
             .parse()
             .expect("a number")

@@ -8,12 +8,14 @@ use rusqlite::types::Value;
 use crate::answer::{self, Answer};
 use crate::engine::load_extension;
 
+/// Answers each line of standard input, until that ends.
 pub fn serve() -> Result<(), String> {
     load_extension().map_err(|error| error.to_string())?;
     let mut connection = Connection::open_in_memory().map_err(|error| error.to_string())?;
     connection
         .busy_timeout(std::time::Duration::ZERO)
         .map_err(|error| error.to_string())?;
+
     for line in std::io::stdin().lock().lines() {
         let line = line.map_err(|error| error.to_string())?;
         let answer = match line.strip_prefix(".open ") {
@@ -26,6 +28,7 @@ pub fn serve() -> Result<(), String> {
             },
             None => answer::run(&connection, &line),
         };
+
         let mut out = std::io::stdout().lock();
         out.write_all(lines(&answer).as_bytes())
             .and_then(|()| out.flush())

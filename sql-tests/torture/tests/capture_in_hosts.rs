@@ -69,6 +69,7 @@ fn every_host_leaves_the_same_changes_behind() {
         let directory = scratch();
         let mut host = Host::start(kind, directory.path());
         host.open("file:shop.maniac?vfs=maniac").unwrap();
+
         for sql in HISTORY {
             host.run(sql)
                 .unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}"));
@@ -80,18 +81,20 @@ fn every_host_leaves_the_same_changes_behind() {
                     .unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}"))
             })
             .collect();
+
+        // The first host's answers are the reference for the others.
         assert!(answers.iter().all(|rows| !rows.is_empty()), "{kind:?}");
         match &reported {
             None => reported = Some(answers),
             Some(reported) => {
                 for ((sql, reported), answer) in ASKED.iter().zip(reported).zip(&answers) {
-                    let first = reported
+                    let first_difference = reported
                         .iter()
                         .zip(answer)
                         .find(|(reported, answer)| reported != answer);
                     assert!(
                         reported == answer,
-                        "{kind:?}: {sql}: {} and {} rows, {first:?}",
+                        "{kind:?}: {sql}: {} and {} rows, {first_difference:?}",
                         reported.len(),
                         answer.len()
                     );
@@ -106,12 +109,14 @@ fn apsw_applies_inverts_and_joins_what_a_store_gives() {
     let directory = scratch();
     let tools = Tools::find();
     let root = tools::workspace_root();
+
     let output = Command::new(root.join(".venv/bin/python"))
         .arg(root.join("sql-tests/torture/hosts/changesets.py"))
         .arg(tools.sqlite_extension())
         .current_dir(directory.path())
         .output()
         .unwrap();
+
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
         "ok\n",

@@ -40,9 +40,12 @@ fn cluster(count: usize, directory: &Path) -> (Vec<Node>, Vec<Faults>) {
 fn normal_waits_for_no_disk() {
     let directory = scratch();
     let (mut nodes, disks) = cluster(5, directory.path());
-    for disk in disks.iter() {
+    for disk in &disks {
         disk.slow_down(15_000);
     }
+
+    // With NORMAL, commits do not wait for the slow disks. With FULL, the wait ends in an
+    // error.
     nodes[0].text(
         "PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0); INSERT INTO t VALUES (2, 0)",
     );
@@ -51,7 +54,11 @@ fn normal_waits_for_no_disk() {
         "PRAGMA synchronous = FULL; INSERT INTO t VALUES (3, 0)",
         "I/O error",
     );
-    disks.iter().for_each(Faults::disarm);
+
+    // Once the disks are fast again, all three rows arrive.
+    for disk in &disks {
+        disk.disarm();
+    }
     nodes[4].comes_to("SELECT count(*) = 4 FROM t");
 }
 
@@ -61,13 +68,16 @@ fn a_commit_is_one_write_and_one_fsync_on_each_node() {
     const COMMITS: u64 = 200;
     let directory = scratch();
     let (mut nodes, disks) = cluster(2, directory.path());
+
     for calls in [DATA, SYNCS] {
-        for disk in disks.iter() {
+        for disk in &disks {
             disk.count(calls);
         }
+
         for _ in 0..COMMITS {
             drop(nodes[0].text("INSERT INTO t(x) VALUES (1)"));
         }
+
         // The log preallocates space, now and then.
         let seen: Vec<u64> = disks.iter().map(Faults::seen).collect();
         assert!(
@@ -117,6 +127,7 @@ fn a_batch_goes_to_another_machine_before_the_last_is_answered_in_a_network() {
     nodes[2].comes_to("SELECT count(*) = 0 FROM t");
     nodes[2].text("PRAGMA maniac_read = linearizable; SELECT count(*) FROM t");
     nodes[2].signal("STOP");
+
     let before = network.received(3);
     let mut pause = pauses("a batch");
     for (bytes, total) in [(BYTES, BYTES), (BYTES / 3, BYTES + BYTES / 3)] {
@@ -125,6 +136,7 @@ fn a_batch_goes_to_another_machine_before_the_last_is_answered_in_a_network() {
             pause();
         }
     }
+
     // Without a pipeline, the second entry would follow a timeout, and the first would be sent twice.
     assert!(network.received(3) - before < 2 * BYTES);
     nodes[2].signal("CONT");
@@ -134,13 +146,13 @@ fn a_batch_goes_to_another_machine_before_the_last_is_answered_in_a_network() {
 fn entries_are_compressed_on_their_way_to_another_machine_in_a_network() {
     let directory = scratch();
     let (mut nodes, network) = far_apart(2, directory.path());
+
     let [random, regular] = ["randomblob(1000000)", "printf('%.1000000c', 'x')"].map(|value| {
         let before = network.received(2);
         nodes[0].text(&format!("INSERT INTO t(x) VALUES ({value})"));
         network.received(2) - before
     });
-    assert!(
-        random > 1_000_000 && regular < 100_000,
-        "{random} and {regular} bytes"
-    );
+
+    assert!(random > 1_000_000, "{random} and {regular} bytes");
+    assert!(regular < 100_000, "{random} and {regular} bytes");
 }

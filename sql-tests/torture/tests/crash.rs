@@ -23,24 +23,26 @@ fn rounds() -> u64 {
 #[test]
 fn acknowledged_commits_survive_on_every_branch() {
     let mut dice = Dice::new("crash", 7);
-    let mut begun = 0;
+    let mut rounds_done = 0;
     let mut batches = 0;
     let mut acknowledged_in_all = 0;
-    while begun < rounds() {
+
+    while rounds_done < rounds() {
         let directory = scratch();
         let store = directory.path().join("bank.maniac");
-        let encrypted = begun / ROUNDS_PER_STORE % 2 == 1;
+        let encrypted = rounds_done / ROUNDS_PER_STORE % 2 == 1;
         if encrypted {
             encrypt(&store).unwrap();
         }
         prepare(&store).unwrap();
+
         let mut acknowledged = Acknowledged::new();
-        let mut found = 0;
-        for _ in 0..ROUNDS_PER_STORE.min(rounds() - begun) {
+        let mut batches_found = 0;
+        for _ in 0..ROUNDS_PER_STORE.min(rounds() - rounds_done) {
             // What a killed process may lose does not depend on the level of durability: nothing.
             let round = Round {
                 store: &store,
-                number: begun as i64,
+                number: rounds_done as i64,
                 wrapper: &[],
                 synchronous: ["FULL", "NORMAL", "OFF"][dice.below(3) as usize],
                 large: 60,
@@ -51,12 +53,19 @@ fn acknowledged_commits_survive_on_every_branch() {
             if dice.below(6) == 0 {
                 std::fs::remove_file(store.join("HEAD")).unwrap();
             }
-            found = check_all(&store, &acknowledged, &format!("round {begun}"));
-            begun += 1;
+
+            batches_found = check_all(&store, &acknowledged, &format!("round {rounds_done}"));
+            rounds_done += 1;
         }
-        batches += found;
+        batches += batches_found;
         acknowledged_in_all += acknowledged.len();
     }
-    println!("{begun} rounds, {acknowledged_in_all} transactions acknowledged, {batches} found");
-    assert!(acknowledged_in_all as u64 > begun, "writers that write");
+
+    println!(
+        "{rounds_done} rounds, {acknowledged_in_all} transactions acknowledged, {batches} found"
+    );
+    assert!(
+        acknowledged_in_all as u64 > rounds_done,
+        "writers that write"
+    );
 }

@@ -71,12 +71,14 @@ fn expected(which: &[usize], done: usize) -> String {
     }
 }
 
+/// Returns the numbers in a table, in order and separated by commas.
 fn numbers(host: &mut Host, table: &str) -> String {
     host.value(&format!(
         "SELECT group_concat(n) FROM (SELECT n FROM {table} ORDER BY n)"
     ))
 }
 
+/// Asserts that the store is sound, and holds what the first `done` steps have written.
 fn check(host: &mut Host, done: usize, what: &str) {
     if done > 0 {
         assert_eq!(numbers(host, "main.log"), expected(IN_MAIN, done), "{what}");
@@ -121,13 +123,15 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
     let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
     faults.arm(n, counted, fault);
     let what = |done: usize| format!("call {n}, {fault:?}, step {done}");
-    let right = |error: &Refusal| match fault.errno {
+    let has_expected_code = |error: &Refusal| match fault.errno {
         ENOSPC => error.code == FULL,
         _ => error.code & 0xff == IOERR,
     };
+
+    // The fault may strike as early as the opening.
     let mut host = open(directory.path(), &wrapper, 0, level).unwrap_or_else(|error| {
         assert!(
-            right(&error) || error.code == CANTOPEN,
+            has_expected_code(&error) || error.code == CANTOPEN,
             "{}: {error:?}",
             what(0)
         );
@@ -135,6 +139,8 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
         open(directory.path(), &wrapper, 0, level)
             .unwrap_or_else(|error| panic!("{}, again: {error:?}", what(0)))
     });
+
+    // A step that fails leaves nothing behind, and succeeds when it is repeated.
     for (done, sql) in WORKLOAD.iter().enumerate() {
         if done == 5 {
             host.run(&format!("PRAGMA dev.synchronous = {level}"))
@@ -147,11 +153,12 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
         // An SQL function's errors have no codes, and say what happened.
         let by_function = sql.starts_with("SELECT") && error.message.contains("os error");
         assert!(
-            right(&error) || by_function,
+            has_expected_code(&error) || by_function,
             "{}: {error:?}, {reason}",
             what(done)
         );
         check(&mut host, done, &what(done));
+
         faults.disarm();
         if let Err(error) = step(&mut host, sql) {
             panic!(
@@ -161,10 +168,13 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
         }
         check(&mut host, done + 1, &what(done));
     }
+
     faults.disarm();
     check(&mut host, WORKLOAD.len(), &what(WORKLOAD.len()));
     let head = host.value("SELECT maniac_head()");
     drop(host);
+
+    // A new process finds the same, with `HEAD` and without.
     for without_head in [false, true] {
         if without_head {
             std::fs::remove_file(directory.path().join("shop.maniac/HEAD")).unwrap();
@@ -201,6 +211,7 @@ fn every_call(first: u64, encrypted: bool, counted: u64, fault: Fault, level: &s
     );
 }
 
+/// A step that meets a full disk fails as a whole, and can be repeated.
 #[test]
 fn a_full_disk() {
     every_call(
@@ -216,6 +227,7 @@ fn a_full_disk() {
     );
 }
 
+/// A step leaves nothing behind even if a write is cut short and all later ones fail.
 #[test]
 fn a_disk_that_stays_full_and_takes_the_half_of_a_write() {
     every_call(
@@ -231,6 +243,7 @@ fn a_disk_that_stays_full_and_takes_the_half_of_a_write() {
     );
 }
 
+/// A step that meets an I/O error, in a write or in a sync, fails as a whole and can be repeated.
 #[test]
 fn a_broken_disk() {
     every_call(
@@ -246,6 +259,7 @@ fn a_broken_disk() {
     );
 }
 
+/// A step leaves nothing behind even if every call after the first I/O error fails too.
 #[test]
 fn a_disk_that_breaks_for_a_while() {
     every_call(
@@ -261,6 +275,7 @@ fn a_disk_that_breaks_for_a_while() {
     );
 }
 
+/// An encrypted store survives an I/O error as a plain one does.
 #[test]
 fn a_broken_disk_below_an_encrypted_store() {
     every_call(

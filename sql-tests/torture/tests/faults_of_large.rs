@@ -5,7 +5,7 @@
 use maniac_sql_tests::dice::Dice;
 use maniac_torture::engine::scratch;
 use maniac_torture::faults::{DATA, EIO, ENOSPC, Fault, Faults, MAIN_THREAD, WRITES};
-use maniac_torture::host::{Host, HostKind};
+use maniac_torture::host::{Host, HostKind, Refusal};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 const FULL: i32 = 13;
@@ -16,6 +16,7 @@ const IOERR: i32 = 10;
 const OLD_ROWS: u32 = 6_000;
 const NEW_ROWS: u32 = 15_000;
 
+/// Returns a statement that inserts `count` rows whose text starts with `what`.
 fn rows(count: u32, what: &str) -> String {
     format!(
         "INSERT INTO t(x) WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count}) \
@@ -23,6 +24,7 @@ fn rows(count: u32, what: &str) -> String {
     )
 }
 
+/// Runs the large transaction. If it fails, rolls it back and returns the error's code.
 fn large_transaction(host: &mut Host, before_commit: impl FnOnce()) -> Result<(), i32> {
     let rewrite = format!(
         "UPDATE t SET x = 'new' || x WHERE id > {}",
@@ -34,19 +36,24 @@ fn large_transaction(host: &mut Host, before_commit: impl FnOnce()) -> Result<()
         rows(NEW_ROWS, "new"),
         rewrite,
     ];
-    let written = sql
-        .iter()
-        .try_for_each(|sql: &String| host.run(sql).map(drop));
-    written
-        .map(|()| before_commit())
-        .and_then(|()| host.run("COMMIT").map(drop))
-        .map_err(|error| {
-            // SQLite has rolled back by itself where the error left no choice.
-            let _ = host.run("ROLLBACK");
-            error.code
-        })
+    let run = || -> Result<(), Refusal> {
+        for statement in &sql {
+            host.run(statement)?;
+        }
+        before_commit();
+        host.run("COMMIT")?;
+        Ok(())
+    };
+
+    if let Err(error) = run() {
+        // SQLite has rolled back by itself where the error left no choice.
+        let _ = host.run("ROLLBACK");
+        return Err(error.code);
+    }
+    Ok(())
 }
 
+/// Asserts that the table is sound, and is entirely as before or as after the transaction.
 fn check(host: &mut Host, rows: u32, what: &str) {
     let beginning = if rows == OLD_ROWS { "old" } else { "new" };
     assert_eq!(
@@ -64,6 +71,7 @@ fn check(host: &mut Host, rows: u32, what: &str) {
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
 }
 
+/// Whichever of its writes fails, the transaction leaves nothing behind, and a later one succeeds.
 #[test]
 fn a_transaction_larger_than_memory() {
     let mut dice = Dice::new("faults_of_large", 5);
@@ -81,6 +89,7 @@ fn a_transaction_larger_than_memory() {
     host.run("CREATE TABLE t(id INTEGER PRIMARY KEY, x)")
         .unwrap();
     host.run(&rows(OLD_ROWS, "old")).unwrap();
+
     // Nothing fails: how many calls there are, on a scratch branch.
     host.value("SELECT maniac_branch_create('counted')");
     host.open(&format!("{STORE}&branch=counted")).unwrap();
@@ -102,6 +111,8 @@ fn a_transaction_larger_than_memory() {
         "a transaction larger than memory writes to files"
     );
     check(&mut host, OLD_ROWS + NEW_ROWS, "nothing failed");
+
+    // Let calls before the commit fail, spread over the whole transaction.
     host = connect();
     let parts = 12;
     for part in 0..parts {
@@ -120,18 +131,17 @@ fn a_transaction_larger_than_memory() {
             _ => calls / parts * part + dice.below(calls / parts),
         };
         let what = format!("call {n} of {calls}, {fault:?}");
+
         faults.arm(n, WRITES | MAIN_THREAD, fault);
         let code = large_transaction(&mut host, || ()).expect_err(&what);
         assert!(faults.failed() > 0, "{what}");
-        assert!(
-            if fault.errno == ENOSPC {
-                code == FULL
-            } else {
-                code & 0xff == IOERR
-            },
-            "{what}: {code}"
-        );
+        if fault.errno == ENOSPC {
+            assert_eq!(code, FULL, "{what}");
+        } else {
+            assert_eq!(code & 0xff, IOERR, "{what}: {code}");
+        }
         check(&mut host, OLD_ROWS, &what);
+
         faults.disarm();
         host.run("UPDATE t SET x = 'old' || x WHERE id = 1")
             .unwrap_or_else(|error| panic!("{what}, after: {error:?}"));
@@ -141,7 +151,9 @@ fn a_transaction_larger_than_memory() {
             check(&mut host, OLD_ROWS, &format!("{what}, opened again"));
         }
     }
-    // The number of a commit's calls depends on the checkpoints before it.
+
+    // Let calls of the commit fail, until it succeeds. Their number depends on the checkpoints
+    // before it.
     let fault = Fault {
         errno: ENOSPC,
         persistent: true,
@@ -151,15 +163,14 @@ fn a_transaction_larger_than_memory() {
     while let Err(code) =
         large_transaction(&mut host, || faults.arm(n, WRITES | MAIN_THREAD, fault))
     {
-        assert!(
-            code == FULL && faults.failed() > 0,
-            "call {n} of the commit: {code}"
-        );
+        assert_eq!(code, FULL, "call {n} of the commit");
+        assert!(faults.failed() > 0, "call {n} of the commit: {code}");
         faults.disarm();
         check(&mut host, OLD_ROWS, &format!("call {n} of the commit"));
         n *= 3;
     }
-    assert!(n > 9 && faults.failed() == 0);
+    assert!(n > 9);
+    assert_eq!(faults.failed(), 0);
     faults.disarm();
     check(&mut host, OLD_ROWS + NEW_ROWS, "in the end");
 }
@@ -179,10 +190,11 @@ fn gc_succeeds_without_space_for_a_checkpoint() {
     host.run(&rows(1000, "old")).unwrap();
     host.value("SELECT maniac_checkpoint()");
     host.value("SELECT maniac_retain(0)");
-    let first = directory
+    let first_segment = directory
         .path()
         .join("shop.maniac/log/0000000000000001.wals");
-    assert!(first.exists());
+    assert!(first_segment.exists());
+
     faults.arm(
         1,
         DATA,
@@ -192,8 +204,10 @@ fn gc_succeeds_without_space_for_a_checkpoint() {
             short: false,
         },
     );
+    // The call fails on the full disk, but has removed the old segment.
     host.run("SELECT maniac_gc()").unwrap_err();
-    assert!(!first.exists());
+    assert!(!first_segment.exists());
+
     faults.disarm();
     host.value("SELECT maniac_gc()");
     assert_eq!(host.value("SELECT count(*) FROM t"), "1000");

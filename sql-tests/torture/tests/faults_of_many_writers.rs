@@ -13,6 +13,8 @@ use maniac_torture::host::{Host, HostKind};
 /// The branch of each writer.
 const WRITERS: [&str; 5] = ["main", "main", "main", "dev", "dev"];
 const COMMITS: u64 = 24;
+const FULL: i32 = 13;
+const IOERR: i32 = 10;
 
 fn connect(directory: &Path, wrapper: &[&str], branch: &str, level: &str) -> Host {
     let mut host = Host::start_under(HostKind::Rust, directory, wrapper);
@@ -45,7 +47,7 @@ fn write(mut host: Host, first: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
         match host.run(&sql) {
             Ok(_) => done.insert(n),
             Err(error) => {
-                assert!(matches!(error.code & 0xff, 10 | 13), "{n}: {error:?}");
+                assert!(matches!(error.code & 0xff, IOERR | FULL), "{n}: {error:?}");
                 failed.insert(n)
             }
         };
@@ -53,6 +55,7 @@ fn write(mut host: Host, first: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
     (done, failed)
 }
 
+/// Asserts that a branch holds exactly the commits in `done`, each with both of its rows.
 fn check(directory: &Path, branch: &str, done: &BTreeSet<u64>, what: &str) {
     let mut host = connect(directory, &[], branch, "FULL");
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
@@ -61,16 +64,16 @@ fn check(directory: &Path, branch: &str, done: &BTreeSet<u64>, what: &str) {
         rows.iter().all(|row| row[1] == "2"),
         "{what}: a part of a commit on {branch}"
     );
-    let found: BTreeSet<u64> = rows.iter().map(|row| row[0].parse().unwrap()).collect();
+    let present: BTreeSet<u64> = rows.iter().map(|row| row[0].parse().unwrap()).collect();
     assert!(
-        done.is_subset(&found),
+        done.is_subset(&present),
         "{what}: lost on {branch}: {:?}",
-        done - &found
+        done - &present
     );
     assert!(
-        found.is_subset(done),
+        present.is_subset(done),
         "{what}: there on {branch}, and was refused: {:?}",
-        &found - done
+        &present - done
     );
 }
 
@@ -89,6 +92,8 @@ fn exactly_the_acknowledged_commits_survive() {
         host.value("SELECT maniac_branch_create('dev')");
         host.value("SELECT maniac_retain(0)");
         drop(host);
+
+        // All writers work at once, and one of their calls meets the fault.
         let fault = Fault {
             errno: if dice.below(2) == 0 { ENOSPC } else { EIO },
             persistent: dice.below(3) == 0,
@@ -111,6 +116,8 @@ fn exactly_the_acknowledged_commits_survive() {
                 .collect()
         });
         faults.disarm();
+
+        // Without the fault, every writer's commits succeed again.
         let mut done = BTreeMap::<&str, BTreeSet<u64>>::new();
         for ((branch, (acked, failed)), n) in WRITERS.iter().zip(outcomes).zip(0..) {
             let (again, failed_again) = write(
@@ -127,6 +134,7 @@ fn exactly_the_acknowledged_commits_survive() {
                 .or_default()
                 .extend(acked.into_iter().chain(again));
         }
+
         for without_head in [false, true] {
             if without_head {
                 std::fs::remove_file(directory.path().join("shop.maniac/HEAD")).unwrap();
@@ -141,6 +149,7 @@ fn exactly_the_acknowledged_commits_survive() {
             }
         }
     }
+
     println!("{acknowledged} commits acknowledged, {refused} refused");
     assert!(refused > 0, "faults are met");
 }

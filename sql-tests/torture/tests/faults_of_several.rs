@@ -33,6 +33,7 @@ const WAYS: &[(&str, &str)] = &[
     ("file::memory:", "PRAGMA a.synchronous = off"),
 ];
 
+/// Creates a store with four branches, and a plain database beside it.
 fn prepare(directory: &Path) {
     let mut host = Host::start(HostKind::Rust, directory);
     host.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -44,6 +45,7 @@ fn prepare(directory: &Path) {
     host.run("CREATE TABLE u(x)").unwrap();
 }
 
+/// Opens `first`, attaches three branches to it, and runs `before`.
 fn connect(directory: &Path, wrapper: &[&str], first: &str, before: &str) -> Host {
     let mut host = Host::start_under(HostKind::Rust, directory, wrapper);
     host.open(first).unwrap();
@@ -63,6 +65,8 @@ fn rows(host: &mut Host, schema: &str) -> String {
     ))
 }
 
+/// Writes `number` to two branches in one transaction. If that fails, returns the error's
+/// code.
 fn commit(host: &mut Host, number: u32) -> Result<(), i32> {
     let sql = [
         "BEGIN IMMEDIATE".to_string(),
@@ -70,13 +74,14 @@ fn commit(host: &mut Host, number: u32) -> Result<(), i32> {
         format!("INSERT INTO b.t VALUES ({number}, randomblob(9000))"),
         "COMMIT".to_string(),
     ];
-    sql.iter()
-        .try_for_each(|sql| host.run(sql).map(drop))
-        .map_err(|error| {
+    for statement in &sql {
+        if let Err(error) = host.run(statement) {
             // SQLite has rolled back by itself where the error left no choice.
             let _ = host.run("ROLLBACK");
-            error.code
-        })
+            return Err(error.code);
+        }
+    }
+    Ok(())
 }
 
 /// False when no call was left to fail.
@@ -88,25 +93,26 @@ fn run(way: (&str, &str), n: u64, fault: Fault) -> bool {
     let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
     let mut host = connect(directory.path(), &wrapper, way.0, way.1);
     commit(&mut host, 1).unwrap();
+
     faults.arm(n, ALL, fault);
     let outcome = commit(&mut host, 2);
     let failed = faults.failed() > 0;
     faults.disarm();
+
     let what = format!("{way:?}, call {n}, {fault:?}: {outcome:?}");
     let expected = match outcome {
         Ok(()) => "1,2",
         Err(code) => {
-            assert!(
-                if fault.errno == ENOSPC {
-                    code == FULL
-                } else {
-                    code & 0xff == IOERR
-                },
-                "{what}"
-            );
+            if fault.errno == ENOSPC {
+                assert_eq!(code, FULL, "{what}");
+            } else {
+                assert_eq!(code & 0xff, IOERR, "{what}");
+            }
             "1"
         }
     };
+
+    // Both branches agree with the outcome, in this process and in a new one.
     for round in 0..2 {
         assert_eq!(
             [rows(&mut host, "a"), rows(&mut host, "b")],
@@ -120,6 +126,8 @@ fn run(way: (&str, &str), n: u64, fault: Fault) -> bool {
             host = connect(directory.path(), &[], way.0, way.1);
         }
     }
+
+    // The next transaction succeeds.
     commit(&mut host, 3).unwrap_or_else(|code| panic!("{what}, afterwards: {code}"));
     assert_eq!(
         [rows(&mut host, "a"), rows(&mut host, "b")],

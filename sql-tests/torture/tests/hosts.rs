@@ -8,7 +8,9 @@ use maniac_torture::host::{Host, HostKind};
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 const BUSY: i32 = 5;
 const BUSY_SNAPSHOT: i32 = 517;
+const MISUSE: i32 = 21;
 
+/// Starts a host of each of these kinds, with the store open.
 fn hosts(directory: &std::path::Path, kinds: &[HostKind]) -> Vec<Host> {
     let start = |kind: &HostKind| {
         let mut host = Host::start(*kind, directory);
@@ -20,7 +22,7 @@ fn hosts(directory: &std::path::Path, kinds: &[HostKind]) -> Vec<Host> {
 }
 
 /// Whether an error has this code, or, where a host reports none, its message.
-fn is(error: &maniac_torture::host::Refusal, code: i32) -> bool {
+fn has_code(error: &maniac_torture::host::Refusal, code: i32) -> bool {
     error.code == code || (error.code == 0 && error.message.contains("database is locked"))
 }
 
@@ -32,6 +34,7 @@ fn what_one_host_writes_all_others_see() {
     hosts[0]
         .run("CREATE TABLE t(id INTEGER PRIMARY KEY, host INTEGER, x TEXT)")
         .unwrap();
+
     let mut rows = 0;
     for round in 0..120 {
         let writer = dice.below(hosts.len() as u64) as usize;
@@ -42,12 +45,15 @@ fn what_one_host_writes_all_others_see() {
             ))
             .unwrap_or_else(|error| panic!("round {round}, host {writer}: {error:?}"));
         rows += 2;
+
         let reader = dice.below(hosts.len() as u64) as usize;
         assert_eq!(
             hosts[reader].value("SELECT count(*) FROM t"),
             rows.to_string(),
             "round {round}, host {reader}"
         );
+
+        // Now and then, a host is killed and replaced.
         if dice.below(20) == 0 {
             let killed = dice.below(hosts.len() as u64) as usize;
             hosts[killed].kill();
@@ -56,6 +62,7 @@ fn what_one_host_writes_all_others_see() {
             hosts[killed].open(STORE).unwrap();
         }
     }
+
     for host in &mut hosts {
         assert_eq!(host.value("PRAGMA integrity_check"), "ok");
         assert_eq!(host.value("SELECT count(*) FROM t"), rows.to_string());
@@ -70,6 +77,7 @@ fn a_long_reader_sees_one_version_and_may_not_write_afterwards() {
         hosts[1].run("DROP TABLE IF EXISTS t").unwrap();
         hosts[1].run("CREATE TABLE t(x)").unwrap();
         hosts[1].run("INSERT INTO t VALUES (1)").unwrap();
+
         hosts[0].run("BEGIN").unwrap();
         assert_eq!(hosts[0].value("SELECT sum(x) FROM t"), "1");
         for x in 2..40 {
@@ -82,15 +90,17 @@ fn a_long_reader_sees_one_version_and_may_not_write_afterwards() {
                 "{reader:?} after {x}"
             );
         }
+
         // At once, and not after a timeout: waiting would not help.
         hosts[0].run("PRAGMA busy_timeout = 60000").unwrap();
         let error = hosts[0].run("INSERT INTO t VALUES (0)").unwrap_err();
-        assert!(is(&error, BUSY_SNAPSHOT), "{reader:?}: {error:?}");
+        assert!(has_code(&error, BUSY_SNAPSHOT), "{reader:?}: {error:?}");
         assert_eq!(
             hosts[0].value("SELECT sum(x) FROM t"),
             "1",
             "{reader:?} still reads its version"
         );
+
         hosts[0].run("ROLLBACK").unwrap();
         hosts[0].run("INSERT INTO t VALUES (1000)").unwrap();
         assert_eq!(hosts[0].value("SELECT sum(x) FROM t"), "1780", "{reader:?}");
@@ -106,8 +116,12 @@ fn a_busy_timeout_makes_a_writer_wait_for_its_turn() {
         hosts[1].run("CREATE TABLE t(x)").unwrap();
         hosts[1].run("BEGIN IMMEDIATE").unwrap();
         hosts[1].run("INSERT INTO t VALUES (1)").unwrap();
+
+        // Without a timeout, the second writer is refused.
         let error = hosts[0].run("BEGIN IMMEDIATE").unwrap_err();
-        assert!(is(&error, BUSY), "{waiting:?}: {error:?}");
+        assert!(has_code(&error, BUSY), "{waiting:?}: {error:?}");
+
+        // With one, it waits for the commit.
         hosts[0].run("PRAGMA busy_timeout = 60000").unwrap();
         let [mut first, mut second] = <[Host; 2]>::try_from(hosts).ok().expect("two");
         let waiter = std::thread::spawn(move || {
@@ -119,6 +133,7 @@ fn a_busy_timeout_makes_a_writer_wait_for_its_turn() {
         });
         std::thread::sleep(std::time::Duration::from_millis(150));
         second.run("COMMIT").unwrap();
+
         assert_eq!(
             waiter.join().unwrap(),
             "1",
@@ -136,22 +151,24 @@ fn a_child_of_a_fork_gets_an_error_and_harms_no_other_process() {
         hosts[1].run("CREATE TABLE IF NOT EXISTS t(x)").unwrap();
         hosts[0].run("BEGIN IMMEDIATE").unwrap();
         hosts[0].run("INSERT INTO t VALUES (1)").unwrap();
+
         // From here on a child answers, and its parent only waits.
         hosts[0].run(".fork").unwrap();
         for sql in ["COMMIT", "SELECT * FROM t", "INSERT INTO t VALUES (2)"] {
             let error = hosts[0].run(sql).expect_err(sql);
-            assert_eq!(error.code & 0xff, 21, "{kind:?}, {sql}: {error:?}");
+            assert_eq!(error.code & 0xff, MISUSE, "{kind:?}, {sql}: {error:?}");
         }
         let reason = hosts[0].value("SELECT maniac_last_error()");
         assert!(
             reason.contains("before this process forked; open it again"),
             "{kind:?}: {reason}"
         );
+
         // The parent's transaction is still open: the child may not release its lock, not even when
         // it closes.
         hosts[0].open(STORE).unwrap();
         let error = hosts[1].run("BEGIN IMMEDIATE").unwrap_err();
-        assert!(is(&error, BUSY), "{kind:?}: {error:?}");
+        assert!(has_code(&error, BUSY), "{kind:?}: {error:?}");
         assert_eq!(
             hosts[0].value("SELECT count(*) FROM t"),
             "0",
@@ -172,17 +189,21 @@ fn a_child_that_outlives_its_parent_keeps_no_lock() {
         hosts[0].run("BEGIN IMMEDIATE").unwrap();
         hosts[0].run("INSERT INTO t VALUES (1)").unwrap();
         hosts[0].run(".fork").unwrap();
+
         let error = hosts[1].run("BEGIN IMMEDIATE").unwrap_err();
         assert!(
-            is(&error, BUSY),
+            has_code(&error, BUSY),
             "{kind:?}, while the parent lives: {error:?}"
         );
+
+        // The lock ends with the parent.
         hosts[0].kill();
         hosts[1]
             .run("BEGIN IMMEDIATE")
             .unwrap_or_else(|error| panic!("{kind:?}: {error:?}"));
         hosts[1].run("INSERT INTO t VALUES (2)").unwrap();
         hosts[1].run("COMMIT").unwrap();
+
         // The child is there, and works with a connection of its own.
         assert!(hosts[0].run("COMMIT").is_err(), "{kind:?}");
         hosts[0].open(STORE).unwrap();
@@ -200,6 +221,7 @@ fn a_child_that_outlives_its_parent_keeps_no_lock() {
 #[test]
 fn pragmas_of_database_layers() {
     let directory = scratch();
+    // The expected answer is the first value, "" for no row, or "?" for any answer.
     let django = [
         ("PRAGMA journal_mode = wal", "wal"),
         ("PRAGMA synchronous = normal", ""),
@@ -241,6 +263,7 @@ fn pragmas_of_database_layers() {
         ("PRAGMA optimize", ""),
         ("PRAGMA auto_vacuum", "0"),
     ];
+
     for kind in HostKind::ALL {
         let mut host = hosts(directory.path(), &[kind]).remove(0);
         for (sql, expected) in [&django[..], &active_record, &alchemy].concat() {

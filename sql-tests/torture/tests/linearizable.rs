@@ -91,6 +91,7 @@ fn the_checker_detects_violations() {
     let is_fine = |first, second| {
         check_operations_timeout(&history(first, second), TIMEOUT) == CheckResult::Ok
     };
+
     assert_eq!(
         [is_fine(0, 0), is_fine(0, 1), is_fine(1, 1), is_fine(1, 0)],
         [true, true, true, false]
@@ -126,6 +127,7 @@ fn the_checker_detects_old_reads() {
         operation(0, write(2), 20, 30),
     ];
     let bound = READ_BOUND.as_nanos() as i64;
+
     assert!(!is_too_old(&done, bound + 30, [1, 0, 0]));
     assert!(!is_too_old(&done, bound + 31, [2, 0, 0]));
     assert!(is_too_old(&done, bound + 31, [1, 0, 0]));
@@ -141,6 +143,7 @@ struct History {
     refused: Mutex<Vec<i64>>,
     /// The start and the result of each read at the default level.
     bounded_reads: Mutex<Vec<(i64, Registers)>>,
+    /// The last value that was written. Each write has a value of its own.
     last: AtomicI64,
     ends: AtomicBool,
 }
@@ -220,6 +223,7 @@ impl History {
             {
                 continue;
             }
+
             let call = self.now();
             let done = |transaction| {
                 self.done
@@ -227,6 +231,8 @@ impl History {
                     .unwrap()
                     .push(operation(client, transaction, call, self.now()))
             };
+
+            // A linearizable read.
             if dice.chance(40) {
                 if let Ok(rows) = session.run(READ) {
                     done(Transaction {
@@ -237,6 +243,8 @@ impl History {
                 }
                 continue;
             }
+
+            // A local read, which may show any state since the last linearizable one began.
             if has_read > 0 && dice.chance(40) {
                 if let Ok(read) = read_one_by_one(session) {
                     let transaction = Transaction {
@@ -255,6 +263,8 @@ impl History {
                 let _ = session.run("ROLLBACK");
                 continue;
             }
+
+            // A write, alone or in a transaction that reads first.
             let value = self.last.fetch_add(1, Ordering::Relaxed) + 1;
             let register = dice.below(3) as usize;
             let mut transaction = Transaction {
@@ -280,6 +290,7 @@ impl History {
                     }
                 }
             };
+
             match outcome {
                 Ok(_) => done(transaction),
                 Err(error) if is_refused(session, &error) => {
@@ -304,6 +315,33 @@ fn signal(name: &str, processes: &[u32]) {
         maniac_sql_tests::process::signal(name, *process);
     }
 }
+
+/// What happens to one machine for one round.
+#[derive(Clone, Copy, PartialEq)]
+enum Mishap {
+    KillAll,
+    KillOldest,
+    Freeze,
+    /// What it sends to one other machine is lost.
+    CutOneLink,
+    SlowDisk,
+    FullDisk,
+    /// All that it sends is lost.
+    Mute,
+    /// All that it sends, and all that is sent to it, is lost.
+    Isolate,
+}
+
+const MISHAPS: [Mishap; 8] = [
+    Mishap::KillAll,
+    Mishap::KillOldest,
+    Mishap::Freeze,
+    Mishap::CutOneLink,
+    Mishap::SlowDisk,
+    Mishap::FullDisk,
+    Mishap::Mute,
+    Mishap::Isolate,
+];
 
 #[test]
 fn every_history_is_linearizable_in_a_network() {
@@ -331,6 +369,8 @@ fn every_history_is_linearizable_in_a_network() {
         node.address = format!("{}:{PORT}", Network::address(n));
         node
     };
+
+    // Form the cluster.
     let settings = r#", "timeout": "1500 ms", "tls_cert": "by-ca.pem", "tls_key": "by-ca.key", "tls_ca": "ca.pem""#;
     let mut nodes: Vec<Node> = (1..=NODES).map(node).collect();
     let tables = "CREATE TABLE r(k INTEGER PRIMARY KEY, v); INSERT INTO r VALUES (0, 0), (1, 0), (2, 0); \
@@ -357,6 +397,7 @@ fn every_history_is_linearizable_in_a_network() {
         }
     }
 
+    // Let the clients work while one mishap follows the other.
     let history = History {
         start: Instant::now(),
         done: Mutex::default(),
@@ -378,7 +419,7 @@ fn every_history_is_linearizable_in_a_network() {
             scope.spawn(|| history.read_bounded(&mut reader.session));
         }
         let _ends = SetOnDrop(&history.ends);
-        let mut faults = Vec::new();
+        let mut mishaps = Vec::new();
         for _ in 0..rounds {
             let one = 1 + dice.below(3) as usize;
             let other = 1 + dice.below(2) as usize;
@@ -388,17 +429,18 @@ fn every_history_is_linearizable_in_a_network() {
             let length = Duration::from_millis(200 + dice.below(max_ms));
             let processes = network.processes(one);
             // Each once, before any comes again.
-            if faults.is_empty() {
-                faults.extend(0..8);
+            if mishaps.is_empty() {
+                mishaps.extend(MISHAPS);
             }
-            let fault = faults.swap_remove(dice.below(faults.len() as u64) as usize);
-            match fault {
-                0 => signal("KILL", &processes),
-                1 => signal("KILL", &processes[..1]),
-                2 => signal("STOP", &processes),
-                3 => network.cut(one, other).unwrap(),
-                4 => disks[one - 1].slow_down(dice.below(1000)),
-                5 => disks[one - 1].arm(
+            let mishap = mishaps.swap_remove(dice.below(mishaps.len() as u64) as usize);
+
+            match mishap {
+                Mishap::KillAll => signal("KILL", &processes),
+                Mishap::KillOldest => signal("KILL", &processes[..1]),
+                Mishap::Freeze => signal("STOP", &processes),
+                Mishap::CutOneLink => network.cut(one, other).unwrap(),
+                Mishap::SlowDisk => disks[one - 1].slow_down(dice.below(1000)),
+                Mishap::FullDisk => disks[one - 1].arm(
                     1,
                     WRITES,
                     Fault {
@@ -407,18 +449,21 @@ fn every_history_is_linearizable_in_a_network() {
                         short: true,
                     },
                 ),
-                _ => (1..=NODES).filter(|n| *n != one).for_each(|n| {
-                    network.cut(one, n).unwrap();
-                    if fault == 7 {
-                        network.cut(n, one).unwrap();
+                Mishap::Mute | Mishap::Isolate => {
+                    for n in (1..=NODES).filter(|n| *n != one) {
+                        network.cut(one, n).unwrap();
+                        if mishap == Mishap::Isolate {
+                            network.cut(n, one).unwrap();
+                        }
                     }
-                }),
+                }
             }
             sleep(length);
             let mut pause = pauses("a write to the full disk");
-            while fault == 5 && disks[one - 1].failed() == 0 {
+            while mishap == Mishap::FullDisk && disks[one - 1].failed() == 0 {
                 pause();
             }
+
             signal("CONT", &processes);
             network.heal().unwrap();
             disks[one - 1].disarm();
@@ -433,6 +478,7 @@ fn every_history_is_linearizable_in_a_network() {
             }
             sleep(Duration::from_millis(dice.below(2000)));
         }
+
         let mut pause = pauses("enough of a history");
         while history.done.lock().unwrap().len() <= 20 * rounds {
             pause();
@@ -456,10 +502,13 @@ fn every_history_is_linearizable_in_a_network() {
         )
         .unwrap()
     };
+
     let refused = history.refused.into_inner().unwrap();
-    for value in refused.iter() {
+    for value in &refused {
         assert_eq!(counts(*value), 0, "write {value} was refused, and counts");
     }
+
+    // A write without an answer belongs to the history if the trigger has logged it.
     let mut done = history.done.into_inner().unwrap();
     let open = history.open.into_inner().unwrap();
     let acknowledged = done.len();
@@ -474,6 +523,7 @@ fn every_history_is_linearizable_in_a_network() {
         open.len(),
         done.len() - acknowledged
     );
+
     assert_eq!(check_operations_timeout(&done, TIMEOUT), CheckResult::Ok);
     let bounded_reads = history.bounded_reads.into_inner().unwrap();
     assert!(!bounded_reads.is_empty());

@@ -28,52 +28,61 @@ fn rounds() -> u64 {
 /// Rounds with one level of durability; gives what was acknowledged and what was lost.
 fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
     let mut dice = Dice::new("lost_writes", seed);
-    let mut begun = 0;
-    let mut in_all = 0;
+    let mut rounds_done = 0;
+    let mut acknowledged_in_all = 0;
     let mut lost = 0;
-    while begun < rounds() || ((in_all == 0 || lost == 0) && begun < rounds() + MAX_EXTRA_ROUNDS) {
+    while rounds_done < rounds()
+        || ((acknowledged_in_all == 0 || lost == 0) && rounds_done < rounds() + MAX_EXTRA_ROUNDS)
+    {
         let directory = scratch();
         let store = directory.path().join("bank.maniac");
-        if begun / ROUNDS_PER_STORE % 2 == 1 {
+        if rounds_done / ROUNDS_PER_STORE % 2 == 1 {
             encrypt(&store).unwrap();
         }
         prepare(&store).unwrap();
+
         let mut acknowledged = Acknowledged::new();
-        for _ in 0..rounds().saturating_sub(begun).clamp(1, ROUNDS_PER_STORE) {
+        for _ in 0..rounds()
+            .saturating_sub(rounds_done)
+            .clamp(1, ROUNDS_PER_STORE)
+        {
             let faults =
                 Faults::new(directory.path(), "bank.maniac").taking_notes(directory.path());
             let round = Round {
                 store: &store,
-                number: begun as i64,
+                number: rounds_done as i64,
                 wrapper: &faults.wrapper(),
                 synchronous,
                 large: 12,
                 longest: Duration::from_millis(300),
                 rekeys: 0,
             };
-            let now = round.run(&mut dice);
-            in_all += now.len();
+
+            let acknowledged_now = round.run(&mut dice);
+            acknowledged_in_all += acknowledged_now.len();
             lost += stop(&store, faults.notes(), &mut dice).lost;
             // On a busy machine a round may end before anything was written.
             if faults.notes().exists() {
                 std::fs::remove_file(faults.notes()).unwrap();
             }
+
             if synchronous == "FULL" {
-                acknowledged.extend(now);
+                acknowledged.extend(acknowledged_now);
             }
             check_all(
                 &store,
                 &acknowledged,
-                &format!("round {begun}, {synchronous}"),
+                &format!("round {rounds_done}, {synchronous}"),
             );
             nothing_is_left_over(&store);
-            begun += 1;
+            rounds_done += 1;
         }
     }
+
     println!(
-        "{begun} rounds with {synchronous}: {in_all} transactions acknowledged, {lost} pieces lost"
+        "{rounds_done} rounds with {synchronous}: {acknowledged_in_all} transactions acknowledged, {lost} pieces lost"
     );
-    (in_all, lost)
+    (acknowledged_in_all, lost)
 }
 
 /// What a large transaction had begun to write into a segment of its own is gone.
@@ -87,6 +96,7 @@ fn nothing_is_left_over(store: &Path) {
 #[test]
 fn full_commits_survive_a_power_loss() {
     let (acknowledged, lost) = stop_again_and_again("FULL", 11);
+
     assert!(
         acknowledged > 0 && lost > 0,
         "a machine that loses nothing proves nothing"
@@ -97,6 +107,7 @@ fn full_commits_survive_a_power_loss() {
 fn normal_and_off_lose_only_whole_commits() {
     for (synchronous, seed) in [("NORMAL", 12), ("OFF", 13)] {
         let (_, lost) = stop_again_and_again(synchronous, seed);
+
         assert!(lost > 0, "a machine that loses nothing proves nothing");
     }
 }

@@ -51,12 +51,18 @@ fn wait_for_idle_stores(directory: &std::path::Path) {
             .map(|entry| entry.path())
     };
     let mut pause = maniac_sql_tests::cluster::pauses("idle stores to be closed");
-    while entries("/proc/self/fd").any(|link| {
-        link.read_link()
-            .is_ok_and(|file| file.starts_with(&directory))
-    }) || entries("/proc/self/task")
-        .any(|task| std::fs::read(task.join("comm")).is_ok_and(|name| name.starts_with(b"maniac")))
-    {
+    let has_open_file = || {
+        entries("/proc/self/fd").any(|link| {
+            link.read_link()
+                .is_ok_and(|file| file.starts_with(&directory))
+        })
+    };
+    let has_thread = || {
+        entries("/proc/self/task").any(|task| {
+            std::fs::read(task.join("comm")).is_ok_and(|name| name.starts_with(b"maniac"))
+        })
+    };
+    while has_open_file() || has_thread() {
         pause();
     }
 }
@@ -97,6 +103,7 @@ fn nothing_is_left_of_stores_that_were_closed() {
     let directory = scratch();
     std::fs::write(directory.path().join("key"), "ab".repeat(32)).unwrap();
     maniac_torture::engine::load_extension().unwrap();
+
     let mut after = Vec::new();
     for n in 0..stores {
         use_store(directory.path(), n).unwrap();
@@ -107,6 +114,7 @@ fn nothing_is_left_of_stores_that_were_closed() {
             after.push(Used::now());
         }
     }
+
     println!("after a third of {stores} stores, and after all: {after:?}");
     let before = after[0];
     let now = after[1];

@@ -15,6 +15,8 @@ use maniac_torture::host::{Host, HostKind, Refusal};
 const WRITERS: usize = 16;
 const ACCOUNTS: u64 = 10;
 const SUM: &str = "1000";
+const BUSY: i32 = 5;
+const BUSY_SNAPSHOT: i32 = 517;
 
 fn rounds() -> u64 {
     std::env::var("MANIAC_ROUNDS").map_or(2, |rounds| {
@@ -30,6 +32,7 @@ fn connect(directory: &Path, timeout: u32) -> Host {
     host
 }
 
+/// Creates the accounts and the ledger, and returns the host that did so.
 fn bank(directory: &Path) -> Host {
     let mut host = connect(directory, 60_000);
     host.run("CREATE TABLE accounts(id INTEGER PRIMARY KEY, cents INTEGER)")
@@ -96,6 +99,8 @@ fn the_sum_is_constant_and_no_writer_starves() {
             .map(|host| host.lock().unwrap().process_id())
             .collect();
         let kills = dice.below(4).max((round == 0).into());
+
+        // The writers transfer, a reader watches the sum, and some writers are killed.
         let over = AtomicBool::new(false);
         let acknowledged: Vec<u64> = std::thread::scope(|scope| {
             let writers: Vec<_> = hosts
@@ -137,6 +142,8 @@ fn the_sum_is_constant_and_no_writer_starves() {
             reader.join().unwrap();
             ended.into_iter().map(Result::unwrap).collect()
         });
+
+        // Each writer that survived was served.
         let served = acknowledged
             .iter()
             .filter(|transfers| **transfers == count)
@@ -146,6 +153,8 @@ fn the_sum_is_constant_and_no_writer_starves() {
             served as u64 >= WRITERS as u64 - kills,
             "round {round}: a writer that lives does all of its work"
         );
+
+        // Every acknowledged transfer is in the ledger, except those that were rolled back.
         let mut check = connect(directory.path(), 60_000);
         assert_eq!(
             check.value("SELECT sum(cents) FROM accounts"),
@@ -183,6 +192,7 @@ fn waiting_writers_are_queued_and_served() {
         .run("CREATE TABLE served(n INTEGER PRIMARY KEY, writer UNIQUE)")
         .unwrap();
     first.run("BEGIN IMMEDIATE").unwrap();
+
     std::thread::scope(|scope| {
         for writer in 0..8 {
             let mut host = connect(directory.path(), 60_000);
@@ -196,6 +206,7 @@ fn waiting_writers_are_queued_and_served() {
         }
         first.run("COMMIT").unwrap();
     });
+
     assert_eq!(queued(directory.path()), 0);
     assert_eq!(first.value("SELECT count(*) FROM served"), "8");
 }
@@ -206,23 +217,21 @@ fn without_a_timeout_busy_comes_at_once_and_leaves_no_trace() {
     let mut holder = bank(directory.path());
     holder.run("BEGIN IMMEDIATE").unwrap();
     let mut hasty = connect(directory.path(), 0);
+
     for sql in ["BEGIN IMMEDIATE", "INSERT INTO ledger VALUES ('hasty', 1)"] {
-        assert_eq!(hasty.run(sql).unwrap_err().code & 0xff, 5, "{sql}");
+        assert_eq!(hasty.run(sql).unwrap_err().code & 0xff, BUSY, "{sql}");
     }
     assert_eq!(queued(directory.path()), 0);
     holder.run("COMMIT").unwrap();
     hasty.run("INSERT INTO ledger VALUES ('hasty', 1)").unwrap();
+
     // One whose timeout ends stays away as well.
     holder.run("BEGIN IMMEDIATE").unwrap();
     let mut patient = connect(directory.path(), 30);
-    assert_eq!(
-        patient
-            .run("INSERT INTO ledger VALUES ('patient', 1)")
-            .unwrap_err()
-            .code
-            & 0xff,
-        5
-    );
+    let refusal = patient
+        .run("INSERT INTO ledger VALUES ('patient', 1)")
+        .unwrap_err();
+    assert_eq!(refusal.code & 0xff, BUSY);
     holder.run("COMMIT").unwrap();
     hasty.run("INSERT INTO ledger VALUES ('hasty', 2)").unwrap();
     hasty.run("INSERT INTO ledger VALUES ('hasty', 3)").unwrap();
@@ -248,7 +257,7 @@ fn slowly_polling_writers_do_not_starve() {
         poller.run("PRAGMA busy_timeout = 0")?;
         for _ in 0..300 {
             match poller.run("BEGIN IMMEDIATE") {
-                Err(refusal) if refusal.code & 0xff == 5 => {
+                Err(refusal) if refusal.code & 0xff == BUSY => {
                     std::thread::sleep(Duration::from_millis(200))
                 }
                 outcome => return outcome.map(drop),
@@ -277,6 +286,7 @@ fn poll_beside_queued_writers(begin: impl Fn(&mut Host) -> Result<(), Refusal>) 
                 }
             });
         }
+
         let mut poller = Host::start(HostKind::Rust, directory.path());
         poller.open("file::memory:").unwrap();
         poller
@@ -302,14 +312,11 @@ fn reading_first_makes_stale() {
     one.run("BEGIN").unwrap();
     one.value("SELECT count(*) FROM ledger");
     other.run("INSERT INTO ledger VALUES ('other', 1)").unwrap();
-    assert_eq!(
-        one.run("INSERT INTO ledger VALUES ('one', 1)")
-            .unwrap_err()
-            .code,
-        517,
-        "SQLITE_BUSY_SNAPSHOT"
-    );
+
+    let refusal = one.run("INSERT INTO ledger VALUES ('one', 1)").unwrap_err();
+    assert_eq!(refusal.code, BUSY_SNAPSHOT);
     one.run("ROLLBACK").unwrap();
+
     one.run("BEGIN IMMEDIATE").unwrap();
     assert_eq!(one.value("SELECT count(*) FROM ledger"), "1");
     one.run("INSERT INTO ledger VALUES ('one', 1)").unwrap();
@@ -322,6 +329,7 @@ fn an_interrupt_ends_the_wait() {
     let directory = scratch();
     let mut holder = bank(directory.path());
     holder.run("BEGIN IMMEDIATE").unwrap();
+
     let root = workspace_root();
     let output = Command::new(root.join(".venv/bin/python"))
         .arg(root.join("sql-tests/torture/hosts/interrupt.py"))
@@ -330,9 +338,10 @@ fn an_interrupt_ends_the_wait() {
         .current_dir(directory.path())
         .output()
         .unwrap();
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
+
+    let exception = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(
-        told.trim(),
+        exception.trim(),
         "InterruptError",
         "{}",
         String::from_utf8_lossy(&output.stderr)

@@ -19,14 +19,15 @@ fn a_store_answers_as_a_plain_file_does() {
     let cases = number("MANIAC_CASES", 12);
     let steps = number("MANIAC_STEPS", 250);
     println!("oracle: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
+
     let mut done = 0;
     let mut errors = 0;
     for seed in first..first + cases {
-        match run_case(seed, steps) {
-            Ok(stats) => (done, errors) = (done + stats.steps, errors + stats.errors),
-            Err(difference) => panic!("{difference}"),
-        }
+        let stats = run_case(seed, steps).unwrap_or_else(|difference| panic!("{difference}"));
+        done += stats.steps;
+        errors += stats.errors;
     }
+
     println!("{done} steps, {errors} of them with errors");
     assert!(
         errors > 0 && errors < done / 2,

@@ -20,11 +20,11 @@ fn retained_versions_never_change() {
     let cases = number("MANIAC_CASES", 3);
     let steps = number("MANIAC_STEPS", 300);
     println!("past: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
+
     let mut done = 0;
     for seed in first..first + cases {
-        done += run_past(seed, steps)
-            .unwrap_or_else(|difference| panic!("{difference}"))
-            .steps;
+        let stats = run_past(seed, steps).unwrap_or_else(|difference| panic!("{difference}"));
+        done += stats.steps;
     }
     println!("{done} steps");
 }

@@ -29,11 +29,13 @@ fn wrappers(store: &Path) -> Vec<(&'static str, Vec<String>)> {
     ]
     .map(String::from)
     .to_vec();
-    let works = |wrapper: &[String], unless: &str| {
+
+    // Keep the wrappers under which the store's lock file is indeed not writable.
+    let works = |wrapper: &[String], file: &str| {
         let mut command = Command::new(&wrapper[0]);
         command
             .args(&wrapper[1..])
-            .args(["test", "!", "-w", unless])
+            .args(["test", "!", "-w", file])
             .stderr(Stdio::null());
         command.status().is_ok_and(|status| status.success())
     };
@@ -90,6 +92,7 @@ fn reads_only(host: &mut Host, uri: &str, rows: u32, what: &str) {
         "{what}"
     );
     assert_eq!(host.value("PRAGMA integrity_check"), "ok", "{what}");
+
     for sql in [
         "INSERT INTO t VALUES (0)",
         "CREATE TABLE u(x)",
@@ -115,6 +118,7 @@ fn a_reader_follows_a_live_writer_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = store(directory.path());
     let mut rows = 3;
+
     for (what, wrapper) in wrappers(&directory.path().join("shop.maniac")) {
         println!("tested with: {what}");
         let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
@@ -122,6 +126,9 @@ fn a_reader_follows_a_live_writer_in_a_namespace() {
             let what = format!("{what}, {kind:?}");
             let mut reader = Host::start_under(kind, directory.path(), &wrapper);
             reads_only(&mut reader, "file:shop.maniac?vfs=maniac", rows, &what);
+
+            // A transaction reads one version while the writer continues, and the next one sees its
+            // rows.
             reader.run("BEGIN").unwrap();
             assert_eq!(
                 reader.value("SELECT count(*) FROM t"),
@@ -158,6 +165,7 @@ fn a_reader_needs_no_writer_in_a_namespace() {
     let directory = tempfile::tempdir().unwrap();
     drop(store(directory.path()));
     let head = directory.path().join("shop.maniac/HEAD");
+
     for without_head in [false, true] {
         if without_head {
             std::fs::remove_file(&head).unwrap();
@@ -171,6 +179,7 @@ fn a_reader_needs_no_writer_in_a_namespace() {
             }
         }
     }
+
     assert!(!head.exists(), "a reader has written");
 }
 
@@ -196,11 +205,15 @@ fn a_reader_without_a_head_file_follows_later_writers_in_a_namespace() {
                 if without_head {
                     std::fs::remove_file(copy.join("HEAD")).unwrap();
                 }
+
+                // The reader starts first, on a copy of the store that has no writer.
                 let (what, wrapper) = wrappers(&copy).remove(way);
                 let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
                 let what = format!("{what}, {kind:?}, HEAD missing: {without_head}");
                 let mut reader = Host::start_under(kind, &copied, &wrapper);
                 reads_only(&mut reader, "file:shop.maniac?vfs=maniac", 3, &what);
+
+                // It then sees each commit, and a new branch, of a writer that starts later.
                 let mut writer = Host::start(HostKind::Rust, &copied);
                 writer.open("file:shop.maniac?vfs=maniac").unwrap();
                 for rows in 4..20 {

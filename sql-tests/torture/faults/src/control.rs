@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+/// The control file, in the layout of the table above.
 #[repr(C)]
 struct Words {
     seen: AtomicU64,
@@ -32,6 +33,7 @@ const PERSISTENT: u64 = 1;
 const SHORT: u64 = 2;
 const MAIN_THREAD: u64 = 16;
 
+/// A kind of call. Its value is its bit in `Words::counted`.
 #[derive(Clone, Copy)]
 pub enum Call {
     Write = 1,
@@ -40,6 +42,8 @@ pub enum Call {
     Rename = 8,
 }
 
+/// How a call is to fail: with this error number, or, if `short`, by writing half of its
+/// bytes.
 pub struct Fault {
     pub errno: c_int,
     pub short: bool,
@@ -53,6 +57,7 @@ pub fn store() -> Option<&'static Path> {
         .as_deref()
 }
 
+/// Maps the control file at the first call. Returns `None` if there is none.
 fn words() -> Option<&'static Words> {
     static WORDS: OnceLock<Option<usize>> = OnceLock::new();
     let address = WORDS.get_or_init(|| {
@@ -84,23 +89,27 @@ pub fn next(call: Call) -> Option<Fault> {
             words.slower_ms.load(SeqCst),
         ));
     }
+
     let counted = words.counted.load(SeqCst);
     // SAFETY: neither call has arguments, or can fail.
     let is_main_thread = || unsafe { libc::gettid() == libc::getpid() };
     if counted & call as u64 == 0 || (counted & MAIN_THREAD != 0 && !is_main_thread()) {
         return None;
     }
+
     let number = words.seen.fetch_add(1, SeqCst) + 1;
     let fail_at = words.fail_at.load(SeqCst);
     let flags = words.flags.load(SeqCst);
     let fails =
         fail_at != 0 && (number == fail_at || (number > fail_at && flags & PERSISTENT != 0));
-    fails.then(|| {
-        words.failed.fetch_add(1, SeqCst);
-        // Only the first one is cut short: a disk that is full takes nothing more.
-        Fault {
-            errno: words.errno.load(SeqCst) as c_int,
-            short: flags & SHORT != 0 && number == fail_at,
-        }
+    if !fails {
+        return None;
+    }
+
+    words.failed.fetch_add(1, SeqCst);
+    // Only the first one is cut short: a disk that is full takes nothing more.
+    Some(Fault {
+        errno: words.errno.load(SeqCst) as c_int,
+        short: flags & SHORT != 0 && number == fail_at,
     })
 }

@@ -38,6 +38,7 @@ unsafe fn path_of<'a>(path: *const c_char) -> &'a Path {
     ))
 }
 
+/// Sets `errno`, and returns what a failed system call returns.
 fn fail(errno: c_int) -> c_int {
     // SAFETY: the address is this thread's own.
     unsafe { *libc::__errno_location() = errno };
@@ -60,6 +61,7 @@ unsafe fn write_at(fd: c_int, bytes: *const c_void, count: usize, offset: Option
     let Some(path) = watched(fd) else {
         return write(count);
     };
+
     let mut count = count;
     match control::next(Call::Write) {
         // A full disk takes what fits; the rest of the bytes meets the error at the next call.
@@ -67,15 +69,16 @@ unsafe fn write_at(fd: c_int, bytes: *const c_void, count: usize, offset: Option
         Some(fault) => return fail(fault.errno) as isize,
         None => (),
     }
+
     let _guard = notes::lock();
     // SAFETY: a descriptor that cannot seek gives an error, and has no place in a store.
     let at = offset.unwrap_or_else(|| unsafe { libc::lseek(fd, 0, libc::SEEK_CUR) });
     let before = notes::bytes_of(fd, at as u64, count);
     let length = notes::length_of(fd);
-    let done = write(count);
-    if done > 0 {
+    let written = write(count);
+    if written > 0 {
         // SAFETY: the caller's buffer has `count` bytes.
-        let now = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), done as usize) };
+        let now = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), written as usize) };
         notes::add(&Note::Write {
             path: &path,
             offset: at as u64,
@@ -84,7 +87,7 @@ unsafe fn write_at(fd: c_int, bytes: *const c_void, count: usize, offset: Option
             now,
         });
     }
-    done
+    written
 }
 
 /// # Safety
@@ -130,12 +133,13 @@ fn sync(fd: c_int, call: libc::c_long) -> c_int {
     if let Some(fault) = control::next(Call::Sync) {
         return fail(fault.errno);
     }
+
     let _guard = notes::lock();
-    let done = sync();
-    if done == 0 {
+    let status = sync();
+    if status == 0 {
         notes::add(&Note::Sync { path: &path });
     }
-    done
+    status
 }
 
 #[unsafe(no_mangle)]
@@ -157,11 +161,12 @@ fn truncate(fd: c_int, to: i64) -> c_int {
     if let Some(fault) = control::next(Call::Truncate) {
         return fail(fault.errno);
     }
+
     let _guard = notes::lock();
     let length = notes::length_of(fd);
     let before = notes::bytes_of(fd, to as u64, length.saturating_sub(to as u64) as usize);
-    let done = truncate();
-    if done == 0 {
+    let status = truncate();
+    if status == 0 {
         notes::add(&Note::Truncate {
             path: &path,
             length,
@@ -169,7 +174,7 @@ fn truncate(fd: c_int, to: i64) -> c_int {
             before: &before,
         });
     }
-    done
+    status
 }
 
 #[unsafe(no_mangle)]
@@ -196,11 +201,12 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
     if let Some(fault) = control::next(Call::Rename) {
         return fail(fault.errno);
     }
+
     let _guard = notes::lock();
     notes::keep_replaced(new);
-    let done = rename();
-    if done == 0 {
+    let status = rename();
+    if status == 0 {
         notes::add(&Note::Rename { from: old, to: new });
     }
-    done
+    status
 }

@@ -23,6 +23,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
+/// One change of a file, or one sync. `length` is the file's length before the change.
 pub enum Note<'a> {
     Write {
         path: &'a Path,
@@ -46,6 +47,7 @@ pub enum Note<'a> {
     },
 }
 
+/// Opens the file of notes at the first call. Returns `None` if no notes are being taken.
 fn file() -> Option<&'static File> {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
     let open = || {
@@ -63,7 +65,11 @@ fn file() -> Option<&'static File> {
 
 /// While it lives only its holder changes a file: other threads wait for the mutex, other processes
 /// for the file's lock.
-pub struct Guard(#[allow(dead_code)] MutexGuard<'static, ()>, Option<c_int>);
+pub struct Guard {
+    _threads: MutexGuard<'static, ()>,
+    /// The descriptor of the file of notes, if notes are being taken.
+    locked_fd: Option<c_int>,
+}
 
 pub fn lock() -> Guard {
     static THREADS: Mutex<()> = Mutex::new(());
@@ -76,18 +82,22 @@ pub fn lock() -> Guard {
         // process sends signals here.
         unsafe { libc::flock(fd, libc::LOCK_EX) };
     }
-    Guard(threads, fd)
+    Guard {
+        _threads: threads,
+        locked_fd: fd,
+    }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if let Some(fd) = self.1 {
+        if let Some(fd) = self.locked_fd {
             // SAFETY: an open descriptor.
             unsafe { libc::flock(fd, libc::LOCK_UN) };
         }
     }
 }
 
+/// Returns the length of an open file, or 0 if it cannot be had.
 pub fn length_of(fd: c_int) -> u64 {
     // SAFETY: all zeroes is a `stat`, and the call fills it.
     unsafe {
@@ -126,6 +136,7 @@ pub fn keep_replaced(path: &Path) {
     let _ = std::fs::hard_link(path, kept);
 }
 
+/// Appends a note, and then raises the count at the start of the file to include it.
 pub fn add(note: &Note<'_>) {
     let Some(file) = file() else { return };
     let name = |path: &Path| path.as_os_str().as_bytes().to_vec();
@@ -171,12 +182,14 @@ pub fn add(note: &Note<'_>) {
             (format!("S {}", path.len()), [path, Vec::new(), Vec::new()])
         }
     };
+
     let mut bytes = head.into_bytes();
     bytes.push(b'\n');
-    for part in parts.iter() {
+    for part in &parts {
         bytes.extend_from_slice(part);
     }
     bytes.push(b'\n');
+
     let mut counted = [0; COUNT];
     // Zero, or nothing at all, where no note was ever finished.
     let _ = std::os::unix::fs::FileExt::read_at(file, &mut counted, 0);

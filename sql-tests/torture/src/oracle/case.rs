@@ -45,13 +45,13 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
     let mut pairs = open(&settings, directory.path());
     let mut history: Vec<(usize, Step)> = Vec::new();
     let mut stats = CaseStats::default();
-    let failed = |history: &[(usize, Step)], what: String| {
+    let describe_failure = |history: &[(usize, Step)], what: String| {
         let mut text = format!(
             "seed {seed}, {settings:?}, step {}: {what}\nlast steps:\n",
             history.len()
         );
         let from = history.len().saturating_sub(25);
-        for (at, step) in history[from..].iter() {
+        for (at, step) in &history[from..] {
             writeln!(text, "  {at}: {step:?}").expect("text grows");
         }
         text
@@ -70,6 +70,7 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
             .open(directory.path(), "main")
             .expect("the store opens")
     });
+
     for n in 0..steps {
         let step = match beginning.next() {
             Some(sql) => Step::Sql(sql.replacen("TABLE", "TABLE IF NOT EXISTS", 1)),
@@ -81,12 +82,14 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
                 Step::random(&mut dice, &settings)
             }
         };
+
+        // Both engines take the step, and must answer the same.
         history.push((at, step.clone()));
         let (stock, maniac) =
             pairs[at].both(|connection| step.run(connection, &settings, directory.path()));
         stats.steps += 1;
         stats.errors += u64::from(stock.iter().any(Answer::is_error));
-        same(&stock, &maniac).map_err(|what| failed(&history, what))?;
+        same(&stock, &maniac).map_err(|what| describe_failure(&history, what))?;
         // A backup into the database removes most tables, and the later steps would mostly fail.
         if matches!(step, Step::BackupIn { .. }) && !stock.iter().any(Answer::is_error) {
             beginning = Statements {
@@ -96,20 +99,24 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
             .beginning()
             .into_iter();
         }
+
         let (stock, maniac) = pairs[at].both(|connection| counters(connection));
-        same(&[stock], &[maniac]).map_err(|what| failed(&history, format!("counters: {what}")))?;
-        if let Some(collector) = collector
-            .as_ref()
-            .filter(|_| n % COLLECT_EVERY == COLLECT_EVERY - 1)
+        same(&[stock], &[maniac])
+            .map_err(|what| describe_failure(&history, format!("counters: {what}")))?;
+
+        if let Some(collector) = &collector
+            && n % COLLECT_EVERY == COLLECT_EVERY - 1
         {
             let collected =
                 collector.query_row("SELECT maniac_retain(0), maniac_gc()", (), |_| Ok(()));
-            collected.map_err(|error| failed(&history, format!("maniac_gc: {error}")))?;
+            collected.map_err(|error| describe_failure(&history, format!("maniac_gc: {error}")))?;
         }
         if n % LOOK_EVERY == LOOK_EVERY - 1 {
-            look(&mut pairs, &settings).map_err(|what| failed(&history, what))?;
+            look(&mut pairs, &settings).map_err(|what| describe_failure(&history, what))?;
         }
     }
+
+    // Close everything, and compare what new connections see.
     for pair in &mut pairs {
         let rollback = |connection: &mut Connection| run(connection, "ROLLBACK");
         pair.both(rollback);
@@ -117,15 +124,19 @@ pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
     drop((pairs, collector));
     let mut pairs = open(&settings, directory.path());
     look(&mut pairs, &settings)
-        .map_err(|what| failed(&history, format!("after opening again: {what}")))?;
+        .map_err(|what| describe_failure(&history, format!("after opening again: {what}")))?;
     let (_, maniac) = pairs[0].both(|connection| run(connection, "PRAGMA integrity_check"));
     let ok = Answer::Rows(vec![vec!["ok".to_string().into()]]);
     if maniac != ok {
-        return Err(failed(&history, format!("integrity_check: {maniac:?}")));
+        return Err(describe_failure(
+            &history,
+            format!("integrity_check: {maniac:?}"),
+        ));
     }
     Ok(stats)
 }
 
+/// Opens as many connections to each engine as the settings ask for.
 fn open(settings: &Settings, directory: &Path) -> Vec<Pair> {
     let open = |engine: Engine| {
         let connection = engine.open(directory, "main").expect("the database opens");
@@ -164,12 +175,11 @@ fn open(settings: &Settings, directory: &Path) -> Vec<Pair> {
                     .expect("WAL mode");
                 // Switching to WAL has written a plain file's first page; a store's comes with its
                 // first transaction.
-                let empty = format!("SELECT count(*) FROM {database}.sqlite_schema");
-                if connection
-                    .query_row(&empty, (), |row| row.get::<_, i64>(0))
-                    .expect("a count")
-                    == 0
-                {
+                let sql = format!("SELECT count(*) FROM {database}.sqlite_schema");
+                let objects: i64 = connection
+                    .query_row(&sql, (), |row| row.get(0))
+                    .expect("a count");
+                if objects == 0 {
                     connection
                         .execute_batch(&format!("PRAGMA {database}.user_version = 1"))
                         .expect("a first page");
@@ -205,6 +215,7 @@ fn look(pairs: &mut [Pair], settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
+/// Fails with the first answer in which the engines differ.
 pub(super) fn same(stock: &[Answer], maniac: &[Answer]) -> Result<(), String> {
     match stock
         .iter()

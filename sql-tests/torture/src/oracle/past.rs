@@ -40,7 +40,9 @@ struct Case<'a> {
     settings: Settings,
     dice: Dice,
     lines: Vec<Line>,
+    /// How many names of branches and tags were used up.
     made: u64,
+    /// The index of the line, and the version, of each tag.
     tags: BTreeMap<String, (usize, i64)>,
     /// So many versions are kept, once that was said.
     retained: Option<i64>,
@@ -74,7 +76,8 @@ pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
         kept_from: 0,
         stats: CaseStats::default(),
     };
-    let failed = |n: u64, what: String| format!("seed {seed}, step {n}: {what}");
+
+    let describe_failure = |n: u64, what: String| format!("seed {seed}, step {n}: {what}");
     let first = case.line("main", None);
     case.lines.push(first);
     let beginning = Statements {
@@ -83,16 +86,19 @@ pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
     }
     .beginning();
     for sql in beginning {
-        case.statement(0, &sql).map_err(|what| failed(0, what))?;
+        case.statement(0, &sql)
+            .map_err(|what| describe_failure(0, what))?;
     }
+
     for n in 1..=steps {
-        case.step().map_err(|what| failed(n, what))?;
+        case.step().map_err(|what| describe_failure(n, what))?;
         case.forget();
         case.stats.steps += 1;
     }
+
     for (line, version) in case.all() {
         case.look(line, version)
-            .map_err(|what| failed(steps, format!("at the end: {what}")))?;
+            .map_err(|what| describe_failure(steps, format!("at the end: {what}")))?;
     }
     Ok(case.stats)
 }
@@ -165,6 +171,7 @@ impl Case<'_> {
         self.lines.iter().enumerate().flat_map(of).collect()
     }
 
+    /// Takes one random step: an operation on the store, a comparison, or a statement.
     fn step(&mut self) -> Result<(), String> {
         let n = self.dice.below(self.lines.len() as u64) as usize;
         let all = self.all();
@@ -216,12 +223,15 @@ impl Case<'_> {
         }
     }
 
+    /// Runs a statement on a branch and on its plain file, which is copied if a version came of
+    /// it.
     fn statement(&mut self, n: usize, sql: &str) -> Result<(), String> {
         let line = &mut self.lines[n];
         let stock = run(&line.stock, sql);
         let maniac = run(&line.maniac, sql);
         self.stats.errors += u64::from(stock.is_error());
         same(&[stock], &[maniac]).map_err(|what| format!("{sql} on {}: {what}", line.name))?;
+
         if line.stock.is_autocommit() {
             let version = number(&line.maniac, "SELECT maniac_head()");
             if line
@@ -262,6 +272,7 @@ impl Case<'_> {
             || self.tags.values().any(|tag| *tag == (line, version))
     }
 
+    /// Creates a branch at a version. That may fail only if the version need not be kept.
     fn branch(&mut self, from: usize, version: i64) -> Result<(), String> {
         self.made += 1;
         let name = format!("b{}", self.made);
@@ -297,6 +308,7 @@ impl Case<'_> {
         Ok(())
     }
 
+    /// Tags a version. That may fail only if the version need not be kept.
     fn tag(&mut self, line: usize, version: i64) -> Result<(), String> {
         self.made += 1;
         let name = format!("t{}", self.made);
@@ -332,15 +344,15 @@ impl Case<'_> {
             Err(_) if !self.is_kept(n, version) => return Ok(()),
             Err(error) => return Err(format!("{what}: {error}")),
         };
-        if let Some(then) = line
-            .changes
-            .get(&version)
-            .filter(|_| version > self.kept_from)
+
+        if let Some(then) = line.changes.get(&version)
+            && version > self.kept_from
         {
             let now = self.ask(&line.name, &changes_of(version))?;
             same(std::slice::from_ref(then), &now)
                 .map_err(|difference| format!("changes of {what}: {difference}"))?;
         }
+
         let stock = Connection::open(&line.past[&version]).expect("the copy opens");
         same(&content(&stock, "main"), &content(&maniac, "main"))
             .map_err(|difference| format!("{what}: {difference}"))

@@ -5,6 +5,7 @@ use maniac_sql_tests::dice::Dice;
 
 use super::settings::Settings;
 
+/// A generator of statements.
 pub struct Statements<'a> {
     pub dice: &'a mut Dice,
     pub settings: &'a Settings,
@@ -65,6 +66,7 @@ impl Statements<'_> {
         }
     }
 
+    /// Returns a statement of any kind.
     pub fn next(&mut self) -> String {
         match self.below(100) {
             0..=19 => self.insert(),
@@ -277,6 +279,7 @@ impl Statements<'_> {
         }
     }
 
+    /// Returns definitions of the columns b, c and d.
     fn columns(&mut self) -> [&'static str; 3] {
         let b = self.pick(&[
             "b TEXT",
@@ -301,6 +304,7 @@ impl Statements<'_> {
         [b, c, d]
     }
 
+    /// Returns the definition of a table with rowids.
     fn row_table(&mut self, name: &str) -> String {
         let [b, c, d] = self.columns();
         let key = "a INTEGER PRIMARY KEY";
@@ -314,6 +318,7 @@ impl Statements<'_> {
         format!("CREATE TABLE {name}({a}, {b}, {c}, {d})")
     }
 
+    /// Returns the definition of a WITHOUT ROWID table.
     fn key_table(&mut self, name: &str) -> String {
         let [b, c, d] = self.columns();
         let a = self.pick(&["a INTEGER", "a", "a TEXT"]);
@@ -351,6 +356,7 @@ impl Statements<'_> {
         }
     }
 
+    /// Returns a statement on the R-tree.
     fn boxes(&mut self) -> String {
         let id = self.below(80);
         let at = self.below(500);

@@ -166,9 +166,8 @@ fn between(connection: &Connection, select: &str, rows: u64, statement: &str) ->
         let mut prepared = connection.prepare(select)?;
         let mut cursor = prepared.query(())?;
         let mut seen = 0;
-        let mut ran = false;
         loop {
-            if seen == rows && !std::mem::replace(&mut ran, true) {
+            if seen == rows {
                 answers.push(answer::run(connection, statement));
             }
             let Some(row) = cursor.next()? else { break };
@@ -241,8 +240,11 @@ fn backup_out(
     let mut answers = Vec::new();
     let copied = {
         let mut to = Connection::open(&path).expect("a new plain file");
-        let between =
-            || answers.extend(statement.map(|statement| answer::run(connection, statement)));
+        let between = || {
+            if let Some(statement) = statement {
+                answers.push(answer::run(connection, statement));
+            }
+        };
         copy(connection, &mut to, pages, between)
     };
     answers.push(copied);
@@ -288,6 +290,7 @@ fn whole(path: &Path) -> Vec<Answer> {
     super::compare::content(&connection, "main")
 }
 
+/// Removes a store, or a plain database with the files beside it.
 fn remove(path: &Path) {
     let _ = std::fs::remove_dir_all(path);
     for suffix in ["", "-wal", "-shm", "-journal"] {
