@@ -50,6 +50,7 @@ struct Fixture {
     directory: tempfile::TempDir,
     /// A hash of the tables on `main`.
     content: String,
+    /// The inverse of the changeset of `CHANGES`, and that changeset itself.
     valid: [Vec<u8>; 2],
 }
 
@@ -79,6 +80,7 @@ impl Fixture {
         open(directory.path(), "main").text(&format!(
             "PRAGMA foreign_keys = OFF; BEGIN; {SCHEMA} COMMIT; BEGIN; {CHANGES} COMMIT;"
         ));
+
         let mut session = open(directory.path(), "main");
         let rows = session
             .run("SELECT maniac_changeset(1, 2)")
@@ -95,6 +97,8 @@ impl Fixture {
         }
     }
 
+    /// Applies a changeset in a transaction that is rolled back, or on a branch that is
+    /// dropped.
     fn try_one(&mut self, changeset: &[u8], policy: &str, on_branch: bool) {
         if !on_branch {
             self.session.text("BEGIN IMMEDIATE");
@@ -106,6 +110,7 @@ impl Fixture {
             );
             return;
         }
+
         // As a transaction of its own, on a branch of its own.
         self.session.text("SELECT maniac_branch_create('tried')");
         let mut tried = open(self.directory.path(), "tried");
@@ -116,6 +121,8 @@ impl Fixture {
     }
 }
 
+/// Calls `maniac_apply`, and asserts that the database is sound afterwards, and that a
+/// refusal has changed nothing.
 fn run(session: &mut Session, before: &str, changeset: &[u8], policy: &str) {
     let head = session.text("SELECT maniac_head()");
     let literal = maniac_sql_tests::Value::Blob(changeset.to_vec());
@@ -136,6 +143,7 @@ fn run(session: &mut Session, before: &str, changeset: &[u8], policy: &str) {
         }
         Err(failure) => panic!("{failure}"),
     }
+
     assert_eq!(session.text("PRAGMA integrity_check"), "ok");
     assert_eq!(session.text("PRAGMA foreign_keys"), "1");
     assert_eq!(
@@ -157,11 +165,13 @@ fn scramble(changeset: &[u8], input: &mut Input<'_>) -> Vec<u8> {
             out.extend_from_slice(bytes);
             continue;
         };
+
         match input.byte() % 8 {
             0 => (),
-            1 => [bytes, bytes]
-                .iter()
-                .for_each(|bytes| out.extend_from_slice(bytes)),
+            1 => {
+                out.extend_from_slice(bytes);
+                out.extend_from_slice(bytes);
+            }
             2..=4 => {
                 // The operation and its flag, then the records.
                 out.extend_from_slice(&bytes[..2]);
@@ -175,6 +185,7 @@ fn scramble(changeset: &[u8], input: &mut Input<'_>) -> Vec<u8> {
     out
 }
 
+/// Copies a record, and replaces about one in four of its defined fields by another value.
 fn push_edited(out: &mut Vec<u8>, record: Record<'_>, input: &mut Input<'_>) {
     for field in record.fields() {
         let which = input.byte();
@@ -212,5 +223,6 @@ pub fn apply(data: &[u8]) {
         }
         changeset
     };
+
     fixture.try_one(&changeset, policy, how / 6 % 8 == 0);
 }

@@ -18,6 +18,8 @@ pub fn record(data: &[u8]) {
             );
         }
     }
+
+    // A block of rows must read the record in the same way.
     let mut block = RowBlock::new(BLOCK_FIELDS);
     let in_block = block.push(1, data, 0..data.len());
     assert_eq!(
@@ -35,12 +37,14 @@ pub fn record(data: &[u8]) {
         sources: (0..BLOCK_FIELDS).map(source).collect(),
     };
     let rows = block.rows(&layout, data);
-    for n in (0..BLOCK_FIELDS).filter(|_| in_block.is_ok()) {
-        assert_eq!(
-            rows.value(0, n),
-            layout.value(n, 1, data, &fields),
-            "a value alone and in a block"
-        );
+    if in_block.is_ok() {
+        for n in 0..BLOCK_FIELDS {
+            assert_eq!(
+                rows.value(0, n),
+                layout.value(n, 1, data, &fields),
+                "a value alone and in a block"
+            );
+        }
     }
 }
 
@@ -56,6 +60,7 @@ pub fn changeset(data: &[u8]) {
         crate::edit::Input(rest).apply(&mut bytes);
         bytes
     };
+
     let mut reader = Reader::new(&bytes);
     let mut items = 0;
     while let Some(item) = reader.next() {
@@ -75,14 +80,16 @@ pub fn changeset(data: &[u8]) {
             "each item takes a byte at least"
         );
     }
-    if let Ok(there) = invert(&bytes) {
-        let back = invert(&there).expect("what was made here is valid");
+
+    if let Ok(inverted) = invert(&bytes) {
+        let back = invert(&inverted).expect("what was made here is valid");
         assert_eq!(
             invert(&back).as_ref(),
-            Ok(&there),
+            Ok(&inverted),
             "twice the other way round is the same"
         );
     }
+
     let mut group = Group::new();
     if group.add(&bytes).is_ok() {
         // The same again may contradict what is there; then it is refused.
@@ -91,6 +98,7 @@ pub fn changeset(data: &[u8]) {
     }
 }
 
+/// Returns a changeset with an insert, a delete and an update.
 fn valid() -> Vec<u8> {
     let table = TableHeader {
         name: "t",
@@ -98,11 +106,12 @@ fn valid() -> Vec<u8> {
     };
     let row = |n: i64, text: &str| {
         let mut out = Vec::new();
-        for value in [Value::Integer(n), Value::text(text), Value::Real(0.5)].iter() {
-            push_value(&mut out, value);
+        for value in [Value::Integer(n), Value::text(text), Value::Real(0.5)] {
+            push_value(&mut out, &value);
         }
         out
     };
+
     let mut writer = Writer::new();
     writer.table(&table);
     writer.whole_row(Op::Insert, &row(1, "inserted"));

@@ -11,6 +11,15 @@ use maniac_store::{KeyChoice, OpenOptions, Retention, Store, StoreError};
 use crate::edit::Input;
 use crate::log::{commit, create, encrypted_key};
 
+// The first byte of an input says how to treat the store. Its lowest two bits choose a manifest.
+/// The manifest's copy beside the packs is edited too.
+const EDIT_COPY: u8 = 0x04;
+/// With either of these bits, the checksum of an edited file is made right again.
+const REPAIR_CHECKSUM: u8 = 0x30;
+const USE_ENCRYPTED: u8 = 0x40;
+/// In the encrypted store, the packs are edited instead of a manifest.
+const EDIT_PACKS: u8 = 0x80;
+
 /// The files of a small store, whose log has lost its beginning: two checkpoints, a branch, one
 /// that was dropped, and a tag. The second one is encrypted.
 static VALID: LazyLock<[Files; 2]> = LazyLock::new(|| {
@@ -22,6 +31,7 @@ static VALID: LazyLock<[Files; 2]> = LazyLock::new(|| {
         .map(valid)
 });
 
+/// The contents of a store's files, by their paths in the store.
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
 fn valid(key: &KeyChoice) -> Files {
@@ -55,6 +65,7 @@ fn valid(key: &KeyChoice) -> Files {
         .expect("disk space for a checkpoint");
     commit(&store, &[BranchId::MAIN], 4);
     drop(store);
+
     let mut files = Vec::new();
     for folder in ["", "log", "catalog", "chunks"] {
         for file in fs::read_dir(directory.path().join(folder)).expect("a directory of the store") {
@@ -78,7 +89,7 @@ pub fn catalog(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else {
         return;
     };
-    let is_encrypted = how & 0x40 != 0;
+    let is_encrypted = how & USE_ENCRYPTED != 0;
     let mut files = VALID[usize::from(is_encrypted)].clone();
     let is_manifest = |name: &Path| {
         name.extension()
@@ -93,14 +104,15 @@ pub fn catalog(data: &[u8]) {
         .file_name()
         .expect("a file")
         .to_owned();
+
     for (name, bytes) in &mut files {
         // Its copy beside the packs is edited alike, or is sound.
-        let is_edited =
-            name.file_name() == Some(&*edited) && (how & 4 != 0 || name.starts_with("catalog"));
+        let is_edited = name.file_name() == Some(&*edited)
+            && (how & EDIT_COPY != 0 || name.starts_with("catalog"));
         let is_pack = name
             .extension()
             .is_some_and(|extension| extension == "pack");
-        let is_edited = if is_encrypted && how & 0x80 != 0 {
+        let is_edited = if is_encrypted && how & EDIT_PACKS != 0 {
             is_pack
         } else {
             is_edited && is_manifest(name)
@@ -109,11 +121,14 @@ pub fn catalog(data: &[u8]) {
             continue;
         }
         let _ = Input(rest).apply(bytes);
-        if let Some(end) = bytes.len().checked_sub(8).filter(|_| how & 0x30 != 0) {
+        if how & REPAIR_CHECKSUM != 0
+            && let Some(end) = bytes.len().checked_sub(8)
+        {
             let sum = checksum(&bytes[..end]).to_le_bytes();
             bytes[end..].copy_from_slice(&sum);
         }
     }
+
     let directory = tempfile::tempdir().expect("a scratch directory");
     for (name, bytes) in &files {
         let path = directory.path().join(name);
@@ -130,6 +145,8 @@ pub fn catalog(data: &[u8]) {
     ) else {
         return;
     };
+
+    // Any of the following may fail, but none may panic.
     let read = || -> Result<(), StoreError> {
         let heads = store
             .refs()

@@ -8,6 +8,7 @@
 pub struct Input<'a>(pub &'a [u8]);
 
 impl Input<'_> {
+    /// Takes one byte.
     pub fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else {
             return 0;
@@ -16,6 +17,7 @@ impl Input<'_> {
         *first
     }
 
+    /// Takes four bytes, and makes a number below `limit` of them.
     pub fn below(&mut self, limit: usize) -> usize {
         let bytes: [u8; 4] = std::array::from_fn(|_| self.byte());
         u32::from_le_bytes(bytes) as usize % limit.max(1)
@@ -50,6 +52,7 @@ impl Input<'_> {
     }
 }
 
+/// Writes `new` at `offset`, as far as it fits.
 fn overwrite(bytes: &mut [u8], offset: usize, new: &[u8]) {
     for (old, new) in bytes.iter_mut().skip(offset).zip(new) {
         *old = *new;

@@ -16,15 +16,27 @@ use crate::edit::Input;
 const SEGMENT: &str = "log/0000000000000001.wals";
 const SEGMENT_HEADER: usize = 64;
 
+// Flags in the first byte of an input.
+/// The checksums of the edited file are made right again.
+const REPAIR_CHECKSUMS: u8 = 0x10;
+/// The store gets its `HEAD` file.
+const WITH_HEAD: u8 = 0x20;
+
+/// The contents of a store's files.
+#[derive(Clone)]
+struct Files {
+    segment: Vec<u8>,
+    head: Vec<u8>,
+    /// Empty unless the store is encrypted.
+    key: Vec<u8>,
+}
+
 /// The files of a small store: some transactions on two branches, one of them on both at once, a
 /// branch that was renamed and one that was dropped.
-static VALID: LazyLock<(Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
-    let (segment, head, _) = small_store(&KeyChoice::None);
-    (segment, head)
-});
+static VALID: LazyLock<Files> = LazyLock::new(|| small_store(&KeyChoice::None));
 
 /// The same of an encrypted store, and its `KEY`.
-static ENCRYPTED: LazyLock<(Vec<u8>, Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
+static ENCRYPTED: LazyLock<Files> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let key = directory.path().join("key");
     fs::write(&key, [7; 32]).expect("disk space for a key");
@@ -41,7 +53,7 @@ pub(crate) fn encrypted_key() -> GivenKey {
     }
 }
 
-fn small_store(key: &KeyChoice) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
+fn small_store(key: &KeyChoice) -> Files {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let path = directory.path().join("s.maniac");
     let store = create(&path, key);
@@ -65,13 +77,18 @@ fn small_store(key: &KeyChoice) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
         .expect("it has no children");
     commit(&store, &[dev], 5);
     drop(store);
+
     let read = |name| fs::read(path.join(name)).expect("a store's file");
     let key = if matches!(key, KeyChoice::None) {
         Vec::new()
     } else {
         read("KEY")
     };
-    (read(SEGMENT), read("HEAD"), key)
+    Files {
+        segment: read(SEGMENT),
+        head: read("HEAD"),
+        key,
+    }
 }
 
 pub(crate) fn create(path: &Path, key: &KeyChoice) -> Arc<Store> {
@@ -82,6 +99,7 @@ pub(crate) fn create(path: &Path, key: &KeyChoice) -> Arc<Store> {
     Store::open_with(path, options, key).expect("a new store")
 }
 
+/// Commits three pages to each of the branches, in one transaction.
 pub(crate) fn commit(store: &Arc<Store>, branches: &[BranchId], fill: u8) {
     let transactions: Vec<_> = branches
         .iter()
@@ -99,6 +117,7 @@ pub(crate) fn commit(store: &Arc<Store>, branches: &[BranchId], fill: u8) {
             (transaction, lock, changed)
         })
         .collect();
+
     let payload = Payload {
         schema: b"schema".to_vec(),
         changeset: b"changeset".to_vec(),
@@ -124,7 +143,9 @@ pub fn log(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else {
         return;
     };
-    let (mut segment, head) = VALID.clone();
+    let Files {
+        mut segment, head, ..
+    } = VALID.clone();
     match how % 16 {
         0 => segment = rest.to_vec(),
         1 => {
@@ -133,17 +154,19 @@ pub fn log(data: &[u8]) {
         }
         _ => drop(Input(rest).apply(&mut segment)),
     }
-    if how & 0x10 != 0 {
+    if how & REPAIR_CHECKSUMS != 0 {
         repair_checksums(&mut segment);
     }
+
     let directory = tempfile::tempdir().expect("a scratch directory");
     let path = directory.path();
     fs::create_dir(path.join("log"))
         .and_then(|()| fs::write(path.join(SEGMENT), &segment))
         .expect("disk space for a log");
-    if how & 0x20 != 0 {
+    if how & WITH_HEAD != 0 {
         fs::write(path.join("HEAD"), &head).expect("disk space for a head");
     }
+
     if let Ok(store) = Store::open(path, OpenOptions::default()) {
         let _ = read(&store);
         write(&store, path);
@@ -155,28 +178,36 @@ pub fn encrypted(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else {
         return;
     };
-    let (mut segment, head, mut key) = ENCRYPTED.clone();
+    let Files {
+        mut segment,
+        head,
+        mut key,
+    } = ENCRYPTED.clone();
     if how & 1 == 0 {
         let _ = Input(rest).apply(&mut segment);
-        if how & 0x10 != 0 {
+        if how & REPAIR_CHECKSUMS != 0 {
             repair_checksums(&mut segment);
         }
     } else {
         let _ = Input(rest).apply(&mut key);
-        if let Some(end) = key.len().checked_sub(8).filter(|_| how & 0x10 != 0) {
+        if how & REPAIR_CHECKSUMS != 0
+            && let Some(end) = key.len().checked_sub(8)
+        {
             let sum = checksum(&key[..end]).to_le_bytes();
             key[end..].copy_from_slice(&sum);
         }
     }
+
     let directory = tempfile::tempdir().expect("a scratch directory");
     let path = directory.path();
     fs::create_dir(path.join("log"))
         .and_then(|()| fs::write(path.join(SEGMENT), &segment))
         .expect("disk space for a log");
     fs::write(path.join("KEY"), &key).expect("disk space for a key");
-    if how & 0x20 != 0 {
+    if how & WITH_HEAD != 0 {
         fs::write(path.join("HEAD"), &head).expect("disk space for a head");
     }
+
     if let Ok(store) = Store::open_on_with(
         Arc::new(Os),
         path,
@@ -197,6 +228,7 @@ fn repair_checksums(segment: &mut [u8]) {
     }
     let sum = checksum(&segment[..56]).to_le_bytes();
     segment[56..64].copy_from_slice(&sum);
+
     let mut at = SEGMENT_HEADER;
     while at + 96 < segment.len() {
         let entry = &mut segment[at..];
@@ -213,6 +245,7 @@ fn repair_checksums(segment: &mut [u8]) {
     }
 }
 
+/// Reads up to 64 pages of every version of every branch.
 fn read(store: &Arc<Store>) -> Result<(), StoreError> {
     for branch in store.refs().branches()? {
         for entry in store.entries(branch.id, Version(0))? {
@@ -245,9 +278,13 @@ fn write(store: &Arc<Store>, path: &Path) {
     };
     let mut transaction = Transaction::new(base);
     let written = lock.acquire().is_ok() && transaction.write(PageNo(1), &[0xab; 512]).is_ok();
-    let (true, Ok(changed)) = (written, transaction.changed()) else {
+    let Ok(changed) = transaction.changed() else {
         return;
     };
+    if !written {
+        return;
+    }
+
     let payload = Payload::default();
     let commit = Commit {
         transaction: &transaction,

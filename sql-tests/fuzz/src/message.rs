@@ -35,6 +35,7 @@ pub fn message(data: &[u8]) {
     maniac_raft::fuzz_messages(&bytes);
 }
 
+/// Encodes a membership entry with this note.
 fn entry(note: &[u8]) -> Vec<u8> {
     let draft = Draft {
         kind: EntryKind::Membership,

@@ -23,6 +23,7 @@ const FOOTER: usize = 32;
 type Valid = ([Vec<u8>; 3], Root);
 static VALID: LazyLock<[Valid; 2]> = LazyLock::new(|| [Method::Lz4, Method::Zstd].map(valid));
 
+/// Writes the packs of a database with one method of compression.
 fn valid(method: Method) -> Valid {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let samples: Vec<u8> = (1..=PAGES)
@@ -31,6 +32,7 @@ fn valid(method: Method) -> Valid {
     let dictionary = Dictionary::train(&samples, PAGE, PAGES).expect("pages that are alike");
     Writer::write_dictionary(&open(directory.path(), []), 1, &dictionary)
         .expect("disk space for a pack");
+
     let mut root = Root::EMPTY;
     for (number, every, other) in [(2, 1, 0), (3, 40, 1)] {
         let packs = open(directory.path(), 1..number);
@@ -83,10 +85,12 @@ pub fn pack(data: &[u8]) {
     if how & 0x10 != 0 {
         repair_checksums(bytes);
     }
+
     let directory = tempfile::tempdir().expect("a scratch directory");
     for (number, bytes) in (1..).zip(&all) {
         fs::write(pack_path(directory.path(), number), bytes).expect("disk space for a pack");
     }
+
     let packs = open(directory.path(), 1..4);
     for no in 1..=PAGES {
         if let Ok(Some(page)) = packs.page(&root, PageNo(no)) {
@@ -125,6 +129,7 @@ fn repair_checksums(bytes: &mut [u8]) {
             fix_checksum(&mut bytes[at..at + length]);
         }
     }
+
     let (items, footer) = bytes.split_at_mut(items);
     let names = u64::from_le_bytes(footer[8..16].try_into().expect("eight bytes")) as usize;
     if let Some(start) = names

@@ -40,6 +40,7 @@ pub fn database(data: &[u8]) {
     let valid = Pages(VALID.to_vec());
     let edited = Pages(bytes);
     read(&edited);
+
     let mut dirty: Vec<PageNo> = touched
         .iter()
         .map(|offset| PageNo((offset / PAGE) as u32 + 1))
@@ -53,6 +54,7 @@ pub fn database(data: &[u8]) {
     dirty.retain(|no| no.0 <= edited.page_count());
     dirty.sort_unstable();
     dirty.dedup();
+
     for (old, new) in [(&valid, &edited), (&edited, &valid)] {
         if let Ok(mut tracker) = Tracker::new(old)
             && let Ok(captured) = tracker.capture(old, new, &dirty)
@@ -63,6 +65,7 @@ pub fn database(data: &[u8]) {
     }
 }
 
+/// Decodes every value that can be reached.
 fn read(pages: &Pages) {
     let (Ok(Some(db)), Ok(schema)) = (Database::open(pages), Schema::read(pages)) else {
         return;
@@ -73,7 +76,9 @@ fn read(pages: &Pages) {
         };
         let mut seen = 0;
         while let Ok(Some(row)) = rows.next() {
-            row.values().for_each(drop);
+            for value in row.values() {
+                drop(value);
+            }
             seen += 1;
             assert!(
                 seen <= pages.0.len(),

@@ -33,6 +33,7 @@ fn input(seed: u64) -> Vec<u8> {
     (0..length).map(|_| next(&mut state) as u8).collect()
 }
 
+/// Runs a target on `inputs` seeded inputs, and prints the seed of one that makes it panic.
 fn try_many(name: &str, inputs: u64, target: impl Fn(&[u8])) {
     let first = number("MANIAC_SEED", 1);
     let inputs = number("MANIAC_INPUTS", inputs);
