@@ -11,6 +11,7 @@ use crate::common::{at, close, commit, commit_on, last_segment, open, open_at};
 use maniac_base::{BranchId, Version};
 use maniac_store::{Commit, Durability, Payload, Store, StoreError, Transaction};
 
+/// Returns the sorted names in a directory.
 fn names(directory: &Path) -> Vec<String> {
     let mut names: Vec<_> = std::fs::read_dir(directory)
         .unwrap()
@@ -20,6 +21,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
+/// Backs a store up, and asserts that the progress never exceeds the total.
 fn backup(store: &std::sync::Arc<Store>, target: &Path) -> Result<Version, StoreError> {
     store.backup().create(target, &mut |done, all| {
         assert!(done <= all, "{done} of {all}");
@@ -37,9 +39,8 @@ fn a_backup_has_all_branches_versions_and_segments() {
         // A transaction that is larger than a segment has one to itself.
         let count = if n == 50 { 131_000 } else { 3 };
         let pages: Vec<_> = (1..=count).map(|page| (page, n)).collect();
-        let base = store
-            .snapshot(if n % 2 == 0 { dev } else { BranchId::MAIN }, store.head())
-            .unwrap();
+        let branch = if n % 2 == 0 { dev } else { BranchId::MAIN };
+        let base = store.snapshot(branch, store.head()).unwrap();
         commit_on(base, &pages, Durability::Off).unwrap();
     }
     assert!(
@@ -47,7 +48,10 @@ fn a_backup_has_all_branches_versions_and_segments() {
         "the log has several segments"
     );
     let target = dir.path().join("b.maniac");
-    assert_eq!(backup(&store, &target).unwrap(), store.head());
+
+    let version = backup(&store, &target).unwrap();
+
+    assert_eq!(version, store.head());
     assert_eq!(names(dir.path()), ["b.maniac", "s.maniac"]);
     let copy = open_at(&target).unwrap();
     assert_eq!(copy.id(), store.id());
@@ -61,20 +65,15 @@ fn a_backup_has_all_branches_versions_and_segments() {
             );
         }
     }
+
     // The store and its backup are independent.
-    assert_eq!(
-        commit(&copy, dev, &[(1, 200)]).unwrap(),
-        Version(store.head().0 + 1)
-    );
+    let committed = commit(&copy, dev, &[(1, 200)]).unwrap();
+    assert_eq!(committed, Version(store.head().0 + 1));
     commit(&store, dev, &[(1, 201)]).unwrap();
-    assert_eq!(
-        (
-            at(&copy, dev, copy.head().0)[0],
-            at(&store, dev, store.head().0)[0]
-        ),
-        (200, 201)
-    );
+    assert_eq!(at(&copy, dev, copy.head().0)[0], 200);
+    assert_eq!(at(&store, dev, store.head().0)[0], 201);
     close(copy);
+
     // The backup is complete without its `HEAD` file too.
     std::fs::remove_file(target.join("HEAD")).unwrap();
     assert_eq!(at(&open_at(&target).unwrap(), dev, store.head().0)[0], 200);
@@ -87,6 +86,7 @@ fn a_backup_cut_short_leaves_nothing() {
     for n in 1..=5 {
         commit(&store, BranchId::MAIN, &[(1, n)]).unwrap();
     }
+
     for pieces in 0..5 {
         let mut left = pieces;
         let stopped = store
@@ -95,6 +95,7 @@ fn a_backup_cut_short_leaves_nothing() {
                 left -= 1;
                 left >= 0
             });
+
         assert!(
             matches!(stopped, Err(StoreError::Interrupted { .. })),
             "{stopped:?}"
@@ -112,6 +113,7 @@ fn a_corrupt_store_is_not_backed_up() {
     }
     let log = last_segment(&dir.path().join("s.maniac"));
     let good = std::fs::read(&log).unwrap();
+
     for byte in (64 + 120..2000).step_by(97) {
         let mut bytes = good.clone();
         bytes[byte] ^= 8;
@@ -121,9 +123,11 @@ fn a_corrupt_store_is_not_backed_up() {
             0,
         )
         .unwrap();
+
         let error = backup(&store, &dir.path().join("b.maniac"))
             .expect_err("a byte was flipped")
             .to_string();
+
         assert!(error.contains("is corrupt at byte"), "byte {byte}: {error}");
         assert_eq!(names(dir.path()), ["s.maniac"]);
     }
@@ -140,6 +144,7 @@ fn an_existing_target_is_not_overwritten() {
     std::fs::write(place("full/mine"), "").unwrap();
     std::fs::create_dir(place("empty")).unwrap();
     std::os::unix::fs::symlink(place("empty"), place("link")).unwrap();
+
     for (name, reason) in [
         ("file", "a file or link already exists"),
         ("full", "not empty"),
@@ -152,11 +157,14 @@ fn an_existing_target_is_not_overwritten() {
         let error = backup(&store, &place(name)).expect_err(name).to_string();
         assert!(error.contains(reason), "{name}: {error}");
     }
+
     assert_eq!(
         names(dir.path()),
         ["empty", "file", "full", "link", "s.maniac"]
     );
     assert_eq!(names(&place("full")), ["mine"]);
+
+    // An empty directory may be the target.
     assert_eq!(backup(&store, &place("empty")).unwrap(), Version(1));
     assert_eq!(
         at(&open_at(&place("empty")).unwrap(), BranchId::MAIN, 1),
@@ -172,6 +180,7 @@ fn backups_during_writes_are_consistent() {
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
     let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for n in 1..=200_u8 {
@@ -204,10 +213,11 @@ fn backups_during_writes_are_consistent() {
                     .unwrap();
             }
         });
-        let mut made = 0;
-        while !writer.is_finished() || made < 3 {
+
+        let mut backups = 0;
+        while !writer.is_finished() || backups < 3 {
             let before = store.head();
-            let target = dir.path().join(format!("b{made}.maniac"));
+            let target = dir.path().join(format!("b{backups}.maniac"));
             let version = backup(&store, &target).unwrap();
             assert!(version >= before, "{version} is older than {before}");
             let copy = open_at(&target).unwrap();
@@ -215,9 +225,9 @@ fn backups_during_writes_are_consistent() {
             assert_eq!(
                 at(&copy, BranchId::MAIN, version.0),
                 at(&copy, dev, version.0),
-                "backup {made}"
+                "backup {backups}"
             );
-            made += 1;
+            backups += 1;
         }
     });
 }

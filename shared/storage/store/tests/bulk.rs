@@ -38,6 +38,7 @@ fn open(world: &Arc<World>, path: &str, key: Option<&GivenKey>) -> Arc<Store> {
     Store::open_on_with(Sim::process(world, 0), Path::new(path), options, key).unwrap()
 }
 
+/// Commits so many pages to `main`, each filled with `byte`.
 fn fill(store: &Arc<Store>, pages: u32, byte: u8) -> Version {
     commit(
         store,
@@ -47,10 +48,12 @@ fn fill(store: &Arc<Store>, pages: u32, byte: u8) -> Version {
     .unwrap()
 }
 
+/// Returns the fill of each page at the head of `main`.
 fn head(store: &Arc<Store>) -> Vec<u8> {
     fills(&store.newest_snapshot(BranchId::MAIN).unwrap().1).unwrap()
 }
 
+/// Commits a transaction.
 fn finish(store: &Arc<Store>, mut transaction: Transaction) -> Version {
     let mut lock = store.write_lock(transaction.base().branch()).unwrap();
     lock.acquire().unwrap();
@@ -87,15 +90,18 @@ fn pack_bytes(store: &Store) -> u64 {
 #[test]
 fn the_pages_are_stored_once() {
     let store = open(&World::new(1), PATH, None);
+
     fill(&store, 1000, 7);
     store.garbage_collector().collect().unwrap();
+
     let entry = store
         .entries(BranchId::MAIN, Version(0))
         .unwrap()
         .last()
         .unwrap()
         .unwrap();
-    assert!(entry.bytes < 512 && pack_bytes(&store) < 1000 * 600);
+    assert!(entry.bytes < 512);
+    assert!(pack_bytes(&store) < 1000 * 600);
     assert_eq!(head(&store), [7; 1000]);
 }
 
@@ -113,23 +119,23 @@ fn every_version_equals_a_model() {
             .unwrap();
         let mut versions = vec![(BranchId::MAIN, fill(&store, 70, 1), vec![1; 70])];
         store.refs().create_branch("dev", "main", None).unwrap();
+
         let mut open_transactions = [None, None];
         for _ in 0..40 {
+            // Continue the branch's open transaction, or begin one.
             let branch = BranchId(world.below(2) as u32);
-            let (mut transaction, mut model) = open_transactions[branch.0 as usize]
-                .take()
-                .unwrap_or_else(|| {
-                    let model = versions
+            let (mut transaction, mut model) = match open_transactions[branch.0 as usize].take() {
+                Some(open_transaction) => open_transaction,
+                None => {
+                    let (_, _, newest) = versions
                         .iter()
                         .rfind(|(of, ..)| *of == branch)
-                        .unwrap_or(&versions[0])
-                        .2
-                        .clone();
-                    (
-                        Transaction::new(store.appender().snapshot_to_write(branch).unwrap()),
-                        model,
-                    )
-                });
+                        .unwrap_or(&versions[0]);
+                    let base = store.appender().snapshot_to_write(branch).unwrap();
+                    (Transaction::new(base), newest.clone())
+                }
+            };
+
             let first = world.below(model.len().min(200) as u64 + 9) as usize;
             let byte = world.below(5) as u8;
             for index in (first..)
@@ -142,12 +148,15 @@ fn every_version_equals_a_model() {
                 model.resize(model.len().max(index + 1), 0);
                 model[index] = byte;
             }
+
             assert_eq!(
                 Vec::from_iter(
                     (1..=model.len()).map(|no| transaction.page(PageNo(no as u32)).unwrap()[9])
                 ),
                 model
             );
+
+            // Roll it back, truncate and commit it, or leave it open.
             match world.below(8) {
                 0 => drop(transaction),
                 1..4 => {
@@ -163,6 +172,8 @@ fn every_version_equals_a_model() {
                 _ => (),
             }
         }
+
+        // The writer, the reader and a backup all show every version as the model has it.
         store
             .disk()
             .create_directory(Path::new("/backups"))
@@ -197,6 +208,7 @@ fn a_kill_or_a_power_loss_at_any_call_leaves_all_or_nothing() {
                 if !before.is_empty() {
                     fill(&open(), 12, 1);
                 }
+
                 let chances = Chances {
                     last_call: Some((call, last)),
                     ..Chances::default()
@@ -204,15 +216,17 @@ fn a_kill_or_a_power_loss_at_any_call_leaves_all_or_nothing() {
                 let is_acknowledged = !world
                     .run(chances, vec![Box::new(|_| _ = fill(&open(), 30, 2))])
                     .killed[0];
+
                 let store = open();
                 store.appender().publish_abandoned(BranchId::MAIN).unwrap();
                 let pages = head(&store);
                 assert!(
-                    pages == [2; 30] || pages == before && !is_acknowledged,
+                    pages == [2; 30] || (pages == before && !is_acknowledged),
                     "{last:?}, call {call}"
                 );
                 assert_eq!(store.fsck().check().unwrap(), []);
                 outcomes.insert((pages, is_acknowledged));
+
                 // The next transaction must not take the abandoned tree, and nothing of that stays.
                 fill(&open(), 30, 3);
                 assert_eq!(head(&store), [3; 30]);
@@ -244,6 +258,7 @@ fn an_interrupted_pruning_leaves_no_gap() {
             .settings()
             .set_retention(Retention::Versions(0))
             .unwrap();
+
         let chances = Chances {
             last_call: Some((call, Last::OfProcess)),
             ..Chances::default()
@@ -254,6 +269,7 @@ fn an_interrupted_pruning_leaves_no_gap() {
                 vec![Box::new(|_| _ = open().garbage_collector().collect())],
             )
             .killed[0];
+
         let store = open();
         store
             .rebuilder()
@@ -277,26 +293,22 @@ fn a_transaction_goes_through_the_log_after_a_key_rotation() {
     for no in 1..=30 {
         transaction.write(PageNo(no), &[2; 512]).unwrap();
     }
+
     store.key_rotation().rekey(&key(2).key).unwrap();
     finish(&store, transaction);
     store.garbage_collector().collect().unwrap();
+
     let store = open(&world, PATH, Some(&key(2)));
+    let last_entry = store
+        .entries(BranchId::MAIN, old)
+        .unwrap()
+        .last()
+        .unwrap()
+        .unwrap();
+    assert_eq!(last_entry.pages.len(), 30);
     assert_eq!(
-        store
-            .entries(BranchId::MAIN, old)
-            .unwrap()
-            .last()
-            .unwrap()
-            .unwrap()
-            .pages
-            .len(),
-        30
+        fills(&store.snapshot(BranchId::MAIN, old).unwrap()).unwrap(),
+        [1; 30]
     );
-    assert_eq!(
-        (
-            fills(&store.snapshot(BranchId::MAIN, old).unwrap()).unwrap(),
-            head(&store)
-        ),
-        (vec![1; 30], vec![2; 30])
-    );
+    assert_eq!(head(&store), [2; 30]);
 }

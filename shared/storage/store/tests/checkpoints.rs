@@ -118,11 +118,12 @@ fn may_be_gone<T>(result: Result<T, StoreError>, may: bool) -> Option<T> {
     }
 }
 
+/// Asserts that a branch's entries and retained versions are those of the model.
 fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
     for from in [line.versions[0].0, line.versions[0].0.max(kept.from)] {
-        let Some(from) = Some(from).filter(|from| *from <= store.head()) else {
+        if from > store.head() {
             continue;
-        };
+        }
         let entries = store
             .entries(line.id, from)
             .unwrap()
@@ -144,6 +145,7 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
             "the stream of {} from {from} on",
             line.name
         );
+
         // The branch's transactions may be readable even if others of that time are pruned.
         let transactions = store
             .entries(line.id, from)
@@ -157,6 +159,8 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
             line.name
         );
     }
+
+    // Every version that is still there has the model's pages.
     let head = line.versions.last().unwrap().0;
     let is_kept = |version: Version| {
         let tagged = kept
@@ -165,7 +169,7 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
             .any(|(_, branch, at)| (*branch, *at) == (line.id, version));
         version >= kept.from || version == head || tagged
     };
-    let mut there = Vec::new();
+    let mut readable = Vec::new();
     for (version, fills) in &line.versions {
         let Some(snapshot) = may_be_gone(store.snapshot(line.id, *version), !is_kept(*version))
         else {
@@ -195,10 +199,11 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
                 line.name
             );
         }
-        there.push((version, fills, snapshot));
+        readable.push((version, fills, snapshot));
     }
+
     // Two versions differ only in the pages that `differing_pages` reports.
-    for ((a, one, before), (b, other, after)) in there.iter().zip(there.iter().rev()) {
+    for ((a, one, before), (b, other, after)) in readable.iter().zip(readable.iter().rev()) {
         let differing = before.differing_pages(after).unwrap();
         for no in 1..=after.page_count() {
             let same = one.get(&no).copied().unwrap_or(0) == other.get(&no).copied().unwrap_or(0);
@@ -251,6 +256,7 @@ fn shrink(store: &Arc<Store>, branch: BranchId, pages: u32) -> Version {
         .unwrap()[0]
 }
 
+/// Opens a store whose segments end after 1,000 bytes.
 fn small(path: &Path) -> Arc<Store> {
     let limits = Limits {
         segment_bytes: 1000,
@@ -267,6 +273,7 @@ fn small(path: &Path) -> Arc<Store> {
     .unwrap()
 }
 
+/// Takes the steps on a store and on the model, and compares the two.
 fn run(path: &Path, steps: Vec<Step>) {
     let mut store = small(path);
     let main = Line {
@@ -276,8 +283,9 @@ fn run(path: &Path, steps: Vec<Step>) {
     };
     let mut lines = vec![main];
     let mut kept = Kept::default();
-    let mut made = 0;
+    let mut names_used = 0;
     let mut has_shrunk = false;
+
     for step in steps {
         match step {
             Step::Commit { branch, mut pages } => {
@@ -307,8 +315,8 @@ fn run(path: &Path, steps: Vec<Step>) {
             Step::Branch { from, back } => {
                 let line = &lines[from % lines.len()];
                 let at = line.versions[line.versions.len().saturating_sub(1 + usize::from(back))].0;
-                made += 1;
-                let name = format!("b{made}");
+                names_used += 1;
+                let name = format!("b{names_used}");
                 let created =
                     store
                         .refs()
@@ -371,8 +379,8 @@ fn run(path: &Path, steps: Vec<Step>) {
             Step::Tag { branch, back } => {
                 let line = &lines[branch % lines.len()];
                 let at = line.versions[line.versions.len().saturating_sub(1 + usize::from(back))].0;
-                made += 1;
-                let name = format!("t{made}");
+                names_used += 1;
+                let name = format!("t{names_used}");
                 let tagged = store
                     .refs()
                     .create_tag(&name, line.id, Some(VersionRef::Version(at)));
@@ -388,6 +396,8 @@ fn run(path: &Path, steps: Vec<Step>) {
                 }
             }
         }
+
+        // After each step, the branches and tags are those of the model.
         for line in &lines {
             let branch = store.refs().branch_by_id(line.id).unwrap();
             let (head, fills) = line.versions.last().unwrap();
@@ -415,14 +425,16 @@ fn run(path: &Path, steps: Vec<Step>) {
             kept.tags.iter().cloned().collect()
         );
     }
+
     let check = |store: &Arc<Store>| {
-        for line in lines.iter() {
+        for line in &lines {
             assert_shows(store, line, &kept);
         }
         assert_merges(store, &lines);
         assert_eq!(store.fsck().check().unwrap(), []);
     };
     check(&store);
+
     // Another opener sees the same.
     drop(store);
     check(&small(path));
@@ -474,12 +486,14 @@ fn an_opener_reads_what_follows_the_checkpoint() {
         commit(&store, BranchId::MAIN, &[(1 + n % 7, n as u8)]).unwrap();
     }
     let before = store.status().unwrap();
-    let made = store.checkpointer().run().unwrap().unwrap();
-    assert_eq!(made.version, Version(200));
+
+    let checkpoint = store.checkpointer().run().unwrap().unwrap();
+    assert_eq!(checkpoint.version, Version(200));
     let head = at(&store, BranchId::MAIN, 200);
     let path = store.path().to_owned();
     drop(store);
     let store = open_at(&path).unwrap();
+
     let after = store.status().unwrap();
     assert!(
         after.index_bytes < before.index_bytes / 10,
@@ -498,9 +512,11 @@ fn snapshots_outlive_a_checkpoint() {
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
     let old = store.snapshot(BranchId::MAIN, Version(1)).unwrap();
+
     store.checkpointer().run().unwrap().unwrap();
     commit(&store, BranchId::MAIN, &[(2, 2)]).unwrap();
     store.checkpointer().run().unwrap().unwrap();
+
     assert_eq!(fills(&old).unwrap(), [1, 1]);
     let new = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
     assert_eq!(fills(&new).unwrap(), [1, 2]);
@@ -522,6 +538,7 @@ fn version_refs_resolve_alike_with_and_without_a_checkpoint() {
                 .map(|entry| entry.unwrap().time_ms),
         );
     }
+
     let resolve = |store: &Arc<Store>| {
         let at = |version_ref| {
             store
@@ -551,6 +568,7 @@ fn version_refs_resolve_alike_with_and_without_a_checkpoint() {
         "{:?}",
         before.0[0]
     );
+
     store.checkpointer().run().unwrap().unwrap();
     assert_eq!(resolve(&store), before);
     let path = store.path().to_owned();
@@ -569,16 +587,15 @@ fn a_corrupt_manifest_is_skipped() {
     store.checkpointer().run().unwrap().unwrap();
     let path = store.path().to_owned();
     drop(store);
+
     for file in std::fs::read_dir(path.join("catalog")).unwrap() {
         let file = file.unwrap().path();
         let mut bytes = std::fs::read(&file).unwrap();
         bytes[30] ^= 1;
         std::fs::write(&file, bytes).unwrap();
         let store = open_at(&path).unwrap();
-        assert_eq!(
-            (at(&store, BranchId::MAIN, 1), at(&store, BranchId::MAIN, 2)),
-            (vec![1], vec![2])
-        );
+        assert_eq!(at(&store, BranchId::MAIN, 1), [1]);
+        assert_eq!(at(&store, BranchId::MAIN, 2), [2]);
     }
 }
 
@@ -616,8 +633,9 @@ fn unreferenced_history_is_pruned() {
         }
         store.checkpointer().run().unwrap().unwrap();
     }
-    let all = (at(&store, BranchId::MAIN, 1), at(&store, BranchId::MAIN, 4));
-    assert_eq!(all, (vec![1], vec![4, 2, 3, 4]));
+    assert_eq!(at(&store, BranchId::MAIN, 1), [1]);
+    assert_eq!(at(&store, BranchId::MAIN, 4), [4, 2, 3, 4]);
+
     // An open snapshot stays readable, and a long-idle reader catches up.
     let reader = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
     let other =
@@ -629,26 +647,24 @@ fn unreferenced_history_is_pruned() {
     store.checkpointer().run().unwrap().unwrap();
     commit(&store, BranchId::MAIN, &[(1, 10)]).unwrap();
     store.checkpointer().run().unwrap().unwrap();
-    assert_eq!(
-        (
-            names(&path.join("log")).len(),
-            names(&path.join("catalog")).len()
-        ),
-        (1, 1)
-    );
+    assert_eq!(names(&path.join("log")).len(), 1);
+    assert_eq!(names(&path.join("catalog")).len(), 1);
     assert_eq!(fills(&reader).unwrap(), [2, 2]);
     let heads = |store: &Arc<Store>| at(store, BranchId::MAIN, store.head().0);
     assert_eq!(heads(&other), [10, 2, 3, 4, 5, 6, 7, 8, 9]);
     commit(&other, BranchId::MAIN, &[(9, 11)]).unwrap();
     assert_eq!(heads(&store), [10, 2, 3, 4, 5, 6, 7, 8, 11]);
+
+    // For every opener, an untagged version is gone and the tagged one stays.
     for store in [store, other, small(&path)] {
         let error = store
             .snapshot(BranchId::MAIN, Version(3))
             .map(|_| ())
             .unwrap_err()
             .to_string();
+        assert!(error.contains("version 3 of"), "{error}");
         assert!(
-            error.contains("version 3 of") && error.contains("the oldest retained version is 12"),
+            error.contains("the oldest retained version is 12"),
             "{error}"
         );
         let error = store
@@ -662,11 +678,11 @@ fn unreferenced_history_is_pruned() {
             .refs()
             .resolve(BranchId::MAIN, VersionRef::parse("four").unwrap())
             .unwrap();
-        assert_eq!(
-            (tagged, at(&store, BranchId::MAIN, tagged.0)),
-            (Version(4), vec![4, 2, 3, 4])
-        );
+        assert_eq!(tagged, Version(4));
+        assert_eq!(at(&store, BranchId::MAIN, tagged.0), [4, 2, 3, 4]);
     }
+
+    // Without its tag, that version goes too.
     let store = small(&path);
     store.refs().drop_tag("four").unwrap();
     store.checkpointer().run().unwrap().unwrap();
@@ -688,6 +704,7 @@ fn overwritten_pages_take_no_space() {
         .settings()
         .set_retention(Retention::Versions(0))
         .unwrap();
+
     let pages: Vec<u32> = (1..=4000).collect();
     let fill = |n: u32, fill: u32| (n, (fill % 251 + 1) as u8);
     commit(
@@ -696,6 +713,7 @@ fn overwritten_pages_take_no_space() {
         &pages.iter().map(|n| fill(*n, *n)).collect::<Vec<_>>(),
     )
     .unwrap();
+
     for round in 0..60 {
         let changed: Vec<(u32, u8)> = (0..100)
             .map(|n| fill(1 + (round * 700 + n * 39) % 4000, round + n))
@@ -703,6 +721,7 @@ fn overwritten_pages_take_no_space() {
         commit(&store, BranchId::MAIN, &changed).unwrap();
         store.checkpointer().run().unwrap().unwrap();
     }
+
     let plain = 4000 * 512;
     assert!(
         size(&path) < plain * 13 / 10 + (300 << 10),
@@ -722,7 +741,7 @@ fn checkpoints_during_writes_are_consistent() {
         .set_retention(Retention::Versions(5))
         .unwrap();
     let commits = 3_000u32;
-    let made = AtomicU32::new(0);
+    let checkpoints = AtomicU32::new(0);
     let write = || {
         let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
         for n in 1..=commits {
@@ -732,16 +751,18 @@ fn checkpoints_during_writes_are_consistent() {
                 commit(&store, dev, &[(7, (n / 100) as u8)]).unwrap();
             }
             eventually("a checkpoint for each 500 commits", || {
-                made.load(SeqCst) >= n / 500
+                checkpoints.load(SeqCst) >= n / 500
             });
         }
     };
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(write);
         while !writer.is_finished() {
-            made.fetch_add(store.checkpointer().run().unwrap().is_some().into(), SeqCst);
+            checkpoints.fetch_add(store.checkpointer().run().unwrap().is_some().into(), SeqCst);
         }
     });
+
     let check = |store: &Arc<Store>| {
         let main = store.refs().branch("main").unwrap();
         let dev = store.refs().branch("dev").unwrap();
@@ -772,6 +793,7 @@ fn a_database_that_shrinks_keeps_its_past() {
     let full = commit(&store, BranchId::MAIN, &pages).unwrap();
     let before = at(&store, BranchId::MAIN, full.0);
     store.checkpointer().run().unwrap().unwrap();
+
     shrink(&store, BranchId::MAIN, 10);
     store
         .refs()
@@ -787,6 +809,7 @@ fn a_database_that_shrinks_keeps_its_past() {
         .set_retention(Retention::Versions(0))
         .unwrap();
     store.garbage_collector().collect().unwrap();
+
     assert_eq!(store.fsck().check().unwrap(), []);
     assert_eq!(at(&store, BranchId::MAIN, full.0), before);
     assert_eq!(at(&store, branch.id, store.head().0)[1..], before[1..]);
@@ -801,9 +824,10 @@ fn an_idle_branch_opens_at_its_own_version() {
     let branch = store.refs().create_branch("dev", "main", None).unwrap().id;
     let idle = commit(&store, branch, &[(1, 1)]).unwrap();
     for fill in 0..9 {
-        assert!(commit(&store, BranchId::MAIN, &[(2, fill)]).is_ok());
+        commit(&store, BranchId::MAIN, &[(2, fill)]).unwrap();
     }
     let kept = store.head();
+
     store
         .settings()
         .set_retention(Retention::Versions(0))
@@ -815,6 +839,7 @@ fn an_idle_branch_opens_at_its_own_version() {
         .unwrap();
     let newer = commit(&store, branch, &[(1, 2)]).unwrap();
     store.checkpointer().run().unwrap().unwrap();
+
     assert!(matches!(
         store
             .snapshot(BranchId::MAIN, Version(kept.0 - 1))
@@ -828,6 +853,8 @@ fn an_idle_branch_opens_at_its_own_version() {
         .map(|entry| entry.unwrap().version)
         .collect();
     assert_eq!(after, [newer]);
+
+    // It can still be tagged, and then outlasts the retention.
     store
         .refs()
         .create_tag("rested", branch, Some(VersionRef::Version(idle)))
@@ -850,9 +877,11 @@ fn a_store_that_retains_nothing_is_closed_without_its_log() {
         let store = small(&dir.path().join("s.maniac"));
         store.settings().set_retention(retention).unwrap();
         for fill in 1..20 {
-            assert!(commit(&store, BranchId::MAIN, &[(fill, fill as u8)]).is_ok())
+            commit(&store, BranchId::MAIN, &[(fill, fill as u8)]).unwrap();
         }
+
         store.checkpointer().run_before_close();
+
         assert_eq!(
             store.status().unwrap().log_bytes > 1000,
             is_left,
@@ -894,6 +923,7 @@ fn the_log_before_the_last_checkpoint_is_pruned_too() {
     for fill in 1..=100_u8 {
         commit(&store, BranchId::MAIN, &[(fill.into(), fill + 1)]).unwrap();
     }
+
     assert!(store.status().unwrap().log_bytes > 200_000);
     store.checkpointer().run_before_close();
     assert!(store.status().unwrap().log_bytes < 100_000);
@@ -909,6 +939,7 @@ fn pages_that_a_growing_database_leaves_out_are_zeroes() {
         if has_checkpoint {
             store.checkpointer().run().unwrap().unwrap();
         }
+
         commit(&store, BranchId::MAIN, &[(3, 8)]).unwrap();
         assert_eq!(
             at(&store, BranchId::MAIN, 3),
@@ -930,9 +961,10 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     ))
     .unwrap();
     commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
-    for store in [&node, &other].iter() {
+    for store in [&node, &other] {
         assert!(store.checkpointer().run().unwrap().is_some());
     }
+
     let old = node.snapshot(BranchId::MAIN, Version(1)).unwrap();
     node.log()
         .replica()
@@ -947,11 +979,10 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
                 .unwrap(),
         )
         .unwrap();
+
     let new = node.snapshot(BranchId::MAIN, Version(2)).unwrap();
-    assert_eq!(
-        (fills(&old).unwrap(), fills(&new).unwrap()),
-        (vec![1, 1], vec![1, 2])
-    );
+    assert_eq!(fills(&old).unwrap(), [1, 1]);
+    assert_eq!(fills(&new).unwrap(), [1, 2]);
     assert!(old.differing_pages(&new).unwrap().contains(&PageNo(2)));
 }
 
@@ -962,10 +993,12 @@ fn what_a_transaction_changes_does_not_depend_on_later_commits() {
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     let mut transaction =
         maniac_store::Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
+
     commit(&store, BranchId::MAIN, &[(1, 2)]).unwrap();
     let newest = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
     transaction
         .write(PageNo(1), &newest.page(PageNo(1)).unwrap())
         .unwrap();
+
     assert_eq!(transaction.changed().unwrap(), [PageNo(1)]);
 }

@@ -14,11 +14,10 @@ fn a_snapshot_shows_its_version() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     for n in 1..=40 {
-        assert_eq!(
-            commit(&store, BranchId::MAIN, &[(1, n), (u32::from(n) + 1, n)]).unwrap(),
-            Version(u64::from(n))
-        );
+        let version = commit(&store, BranchId::MAIN, &[(1, n), (u32::from(n) + 1, n)]).unwrap();
+        assert_eq!(version, Version(u64::from(n)));
     }
+
     for n in 1..=40 {
         let mut expected: Vec<u8> = vec![n];
         expected.extend(1..=n);
@@ -31,6 +30,7 @@ fn branches_share_the_past_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 1), (3, 1)]).unwrap();
+
     let dev = store.refs().create_branch("dev", "main", None).unwrap();
     commit(&store, dev.id, &[(2, 20)]).unwrap();
     commit(&store, BranchId::MAIN, &[(3, 30)]).unwrap();
@@ -39,6 +39,7 @@ fn branches_share_the_past_and_nothing_else() {
         .create_branch("deep", "dev", Some(VersionRef::Version(Version(2))))
         .unwrap();
     commit(&store, deep.id, &[(1, 9)]).unwrap();
+
     let head = store.head().0;
     assert_eq!(at(&store, BranchId::MAIN, head), [1, 1, 30]);
     assert_eq!(at(&store, dev.id, head), [1, 20, 1]);
@@ -53,7 +54,9 @@ fn a_stale_base_is_refused() {
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     let old = store.snapshot(BranchId::MAIN, Version(1)).unwrap();
     commit(&store, BranchId::MAIN, &[(1, 2)]).unwrap();
+
     let error = commit_on(old, &[(1, 3)], Durability::Full).unwrap_err();
+
     assert!(
         matches!(
             error,
@@ -75,9 +78,11 @@ fn one_writer_a_branch() {
     let dev = store.refs().create_branch("dev", "main", None).unwrap();
     let mut first = store.write_lock(BranchId::MAIN).unwrap();
     let mut second = store.write_lock(BranchId::MAIN).unwrap();
+
     first.acquire().unwrap();
     assert!(matches!(second.acquire(), Err(StoreError::Busy { .. })));
     store.write_lock(dev.id).unwrap().acquire().unwrap();
+
     first.release();
     second.acquire().unwrap();
 }
@@ -86,6 +91,7 @@ fn one_writer_a_branch() {
 fn a_store_opens_again_with_and_without_its_head() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
+
     for round in 0..6_u8 {
         let store = open(&dir);
         assert_eq!(store.head(), Version(u64::from(round)));
@@ -95,6 +101,7 @@ fn a_store_opens_again_with_and_without_its_head() {
             std::fs::remove_file(path.join("HEAD")).unwrap();
         }
     }
+
     assert_eq!(at(&open(&dir), BranchId::MAIN, 4), [3, 7]);
 }
 
@@ -108,9 +115,11 @@ fn large_entries_and_many_segments() {
     // A later large transaction is written to a temporary segment and then renamed.
     commit(&store, BranchId::MAIN, &big[..5000]).unwrap();
     commit(&store, BranchId::MAIN, &[(5, 99), (6, 98)]).unwrap();
+
     close(store);
     std::fs::remove_file(dir.path().join("s.maniac/HEAD")).unwrap();
     let store = open(&dir);
+
     let expected: Vec<u8> = big
         .iter()
         .map(|(no, fill)| if *no == 5 { 99 } else { *fill })
@@ -120,12 +129,10 @@ fn large_entries_and_many_segments() {
         at(&store, BranchId::MAIN, 3) == big.iter().map(|(_, fill)| *fill).collect::<Vec<u8>>()
     );
     assert_eq!(at(&store, BranchId::MAIN, 4)[3..7], [4, 99, 98, 7]);
-    assert!(
-        std::fs::read_dir(dir.path().join("s.maniac/log"))
-            .unwrap()
-            .count()
-            >= 2
-    );
+    let segments = std::fs::read_dir(dir.path().join("s.maniac/log"))
+        .unwrap()
+        .count();
+    assert!(segments >= 2);
 }
 
 #[test]
@@ -134,10 +141,12 @@ fn pages_that_come_back_are_no_change() {
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 2)]).unwrap();
     let mut transaction = Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
+
     transaction.write(PageNo(2), &[9; 512]).unwrap();
     transaction.write(PageNo(3), &[9; 512]).unwrap();
     transaction.write(PageNo(2), &[2; 512]).unwrap();
     transaction.truncate(2);
+
     assert_eq!(transaction.changed().unwrap(), []);
     assert!(transaction.is_empty());
 }
@@ -147,6 +156,7 @@ fn a_database_that_shrank_can_grow_again() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 2), (3, 3), (4, 4)]).unwrap();
+
     let mut lock = store.write_lock(BranchId::MAIN).unwrap();
     lock.acquire().unwrap();
     let mut transaction = Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
@@ -163,7 +173,9 @@ fn a_database_that_shrank_can_grow_again() {
         .commit(&[shrink], Durability::Full, &mut |_, _| ())
         .unwrap();
     lock.release();
+
     assert_eq!(at(&store, BranchId::MAIN, 2), [1, 2]);
+
     commit(&store, BranchId::MAIN, &[(4, 5)]).unwrap();
     assert_eq!(at(&store, BranchId::MAIN, 3)[3], 5);
 }
@@ -176,12 +188,14 @@ fn waiting_ends_with_a_commit() {
         let store = store.clone();
         move || store.wait(Version(0), None).unwrap()
     });
+
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     assert_eq!(waiter.join().unwrap(), Version(1));
-    let never = store
+
+    let after_timeout = store
         .wait(Version(1), Some(std::time::Duration::from_millis(10)))
         .unwrap();
-    assert_eq!(never, Version(1));
+    assert_eq!(after_timeout, Version(1));
 }
 
 #[test]
@@ -211,6 +225,7 @@ fn small_changes_take_few_bytes_and_every_version_reads_back() {
             .unwrap();
         pages.push(page);
     }
+
     for (n, page) in pages.iter().enumerate() {
         let snapshot = store
             .snapshot(BranchId::MAIN, Version(n as u64 + 1))
@@ -221,13 +236,13 @@ fn small_changes_take_few_bytes_and_every_version_reads_back() {
             n + 1
         );
     }
+
     let sizes: Vec<u64> = store
         .entries(BranchId::MAIN, Version(0))
         .unwrap()
         .map(|entry| entry.unwrap().bytes)
         .collect();
-    assert!(
-        sizes[1] < 200 && sizes.iter().filter(|size| **size > 512).count() < 10,
-        "{sizes:?}"
-    );
+    let whole_pages = sizes.iter().filter(|size| **size > 512).count();
+    assert!(sizes[1] < 200, "{sizes:?}");
+    assert!(whole_pages < 10, "{sizes:?}");
 }

@@ -12,6 +12,7 @@ use crate::common::{at, commit, fills};
 use maniac_base::{BranchId, Version};
 use maniac_store::{FsckIssue, KeyChoice, Limits, OpenOptions, Retention, Store, fsck};
 
+/// Opens a store whose segments end after 1,000 bytes.
 fn small(path: &Path) -> Arc<Store> {
     let limits = Limits {
         segment_bytes: 1000,
@@ -48,8 +49,10 @@ fn store(dir: &tempfile::TempDir, retention: Retention) -> PathBuf {
     path
 }
 
+/// The fills of the pages at the head of that store.
 const LAST: [u8; 9] = [9, 2, 3, 4, 5, 6, 7, 8, 9];
 
+/// Returns the sorted paths in one directory of a store.
 fn files(path: &Path, dir: &str) -> Vec<PathBuf> {
     let files = std::fs::read_dir(path.join(dir))
         .unwrap()
@@ -59,13 +62,14 @@ fn files(path: &Path, dir: &str) -> Vec<PathBuf> {
     files
 }
 
+/// Flips one bit of the byte at an offset.
 fn flip(file: &Path, at: usize) {
     let mut bytes = std::fs::read(file).unwrap();
     bytes[at] ^= 0x40;
     std::fs::write(file, bytes).unwrap();
 }
 
-fn look(path: &Path) -> Vec<FsckIssue> {
+fn issues_of(path: &Path) -> Vec<FsckIssue> {
     fsck(path, OpenOptions::default(), &KeyChoice::None).unwrap()
 }
 
@@ -73,7 +77,9 @@ fn look(path: &Path) -> Vec<FsckIssue> {
 fn an_intact_store_has_no_issues() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(2));
-    assert_eq!(look(&path), []);
+
+    assert_eq!(issues_of(&path), []);
+
     // Concurrent writes cause no issues either.
     let store = small(&path);
     std::thread::scope(|scope| {
@@ -86,7 +92,7 @@ fn an_intact_store_has_no_issues() {
             }
         });
         while !writer.is_finished() {
-            assert_eq!(look(&path), []);
+            assert_eq!(issues_of(&path), []);
         }
     });
 }
@@ -105,13 +111,14 @@ fn each_changed_byte_is_found_where_it_is() {
             let step = (sound.len() / 40).max(1) | 1;
             for at in (0..sound.len()).step_by(step) {
                 flip(&file, at);
-                let found = look(&path);
+                let issues = issues_of(&path);
                 std::fs::write(&file, &sound).unwrap();
+
                 let name = file.strip_prefix(&path).unwrap();
-                let named = found.iter().find(|issue| issue.file == name);
+                let named = issues.iter().find(|issue| issue.file == name);
                 // Unreferenced bytes are not checked, and a torn tail is not corruption.
-                let matters = named.is_some() || found.is_empty();
-                assert!(matters, "byte {at} of {}: {found:?}", name.display());
+                let matters = named.is_some() || issues.is_empty();
+                assert!(matters, "byte {at} of {}: {issues:?}", name.display());
                 assert!(named.is_none_or(|issue| {
                     issue.offset.is_none_or(|offset| offset <= at as u64 + 4096)
                 }));
@@ -124,7 +131,8 @@ fn each_changed_byte_is_found_where_it_is() {
             }
         }
     }
-    assert_eq!(look(&path), []);
+
+    assert_eq!(issues_of(&path), []);
 }
 
 #[test]
@@ -132,30 +140,35 @@ fn a_corrupt_entry_is_reported_with_its_version() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::default());
     let first = &files(&path, "log")[0];
+
     flip(first, 64 + 20);
-    let found = look(&path);
-    assert_eq!(found[0].offset, Some(64), "{found:?}");
-    assert_eq!(found[0].reason, "an entry is corrupt: version 1 is lost");
+    let issues = issues_of(&path);
+
+    assert_eq!(issues[0].offset, Some(64), "{issues:?}");
+    assert_eq!(issues[0].reason, "an entry is corrupt: version 1 is lost");
 }
 
 #[test]
 fn a_lost_catalog_comes_back() {
-    for by_itself in [true, false] {
+    for by_checkpoint in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let path = store(&dir, Retention::Versions(2));
         let catalog = files(&path, "catalog");
+
         std::fs::remove_dir_all(path.join("catalog")).unwrap();
         let store = small(&path);
+
         assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);
-        if by_itself {
+        if by_checkpoint {
             store.checkpointer().run().unwrap().unwrap();
         } else {
             assert_eq!(store.rebuilder().rebuild().unwrap(), catalog.len())
         }
+
         assert_eq!(store.refs().tags().unwrap()[0].version, Version(5));
         assert_eq!(at(&store, BranchId::MAIN, 5), [4, 2, 3, 4]);
         drop(store);
-        assert_eq!(look(&path), []);
+        assert_eq!(issues_of(&path), []);
     }
 }
 
@@ -174,18 +187,17 @@ fn a_corrupt_manifest_is_replaced_by_its_copy() {
     );
     for file in manifests {
         flip(&file, 30);
-        let found = look(&path);
-        assert!(
-            found.len() == 1 && found[0].reason.contains("maniac_rebuild()"),
-            "{found:?}"
-        );
+        let issues = issues_of(&path);
+        assert_eq!(issues.len(), 1, "{issues:?}");
+        assert!(issues[0].reason.contains("maniac_rebuild()"), "{issues:?}");
+
         let store = small(&path);
         assert_eq!(
             fills(&store.snapshot(BranchId::MAIN, store.head()).unwrap()).unwrap(),
             LAST
         );
         assert_eq!(store.rebuilder().rebuild().unwrap(), 1);
-        assert_eq!(look(&path), []);
+        assert_eq!(issues_of(&path), []);
     }
 }
 
@@ -196,14 +208,13 @@ fn a_corrupt_pack_is_rebuilt_from_the_log() {
     for at_byte in [20, 80] {
         let pack = files(&path, "chunks").pop().unwrap();
         flip(&pack, at_byte);
-        assert!(look(&path)[0].file.starts_with("chunks"));
+        assert!(issues_of(&path)[0].file.starts_with("chunks"));
+
         let store = small(&path);
         assert!(store.rebuilder().rebuild().unwrap() > 0);
         assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);
-        assert_eq!(
-            (at(&store, BranchId::MAIN, 3), store.fsck().check().unwrap()),
-            (vec![2, 2], vec![])
-        );
+        assert_eq!(at(&store, BranchId::MAIN, 3), [2, 2]);
+        assert_eq!(store.fsck().check().unwrap(), []);
     }
 }
 
@@ -217,26 +228,29 @@ fn unrecoverable_corruption_is_reported() {
         .find(|file| file.extension().unwrap() == "pack")
         .unwrap();
     // Some bytes of a pack are unreferenced, so search for one that matters.
-    let found = (64..).step_by(100).find_map(|byte| {
+    let mut byte = 64;
+    let issues = loop {
         flip(&pack, byte);
-        let found = look(&path);
-        if found.is_empty() {
-            flip(&pack, byte);
+        let issues = issues_of(&path);
+        if !issues.is_empty() {
+            break issues;
         }
-        (!found.is_empty()).then_some(found)
-    });
-    let found = found.unwrap();
+        flip(&pack, byte);
+        byte += 100;
+    };
+
     assert!(
-        found[0].reason.contains(": page ") && found[0].reason.contains(" of branch \"main\""),
-        "{found:?}"
+        issues[0].reason.contains(": page ") && issues[0].reason.contains(" of branch \"main\""),
+        "{issues:?}"
     );
+
     let error = small(&path).rebuilder().rebuild().unwrap_err().to_string();
     assert!(
-        error.contains("that cannot be repaired") && error.contains(&found[0].reason),
+        error.contains("that cannot be repaired") && error.contains(&issues[0].reason),
         "{error}"
     );
     // It has removed nothing.
-    assert_eq!(look(&path), found);
+    assert_eq!(issues_of(&path), issues);
 }
 
 #[test]
@@ -244,16 +258,14 @@ fn a_dry_run_lists_the_garbage() {
     let dir = tempfile::tempdir().unwrap();
     let path = store(&dir, Retention::Versions(0));
     let store = small(&path);
+
     let reported = store.garbage_collector().dry_run().unwrap();
-    assert_eq!(
-        (
-            store.garbage_collector().dry_run().unwrap(),
-            store.fsck().check().unwrap()
-        ),
-        (reported.clone(), vec![])
-    );
-    let went = store.garbage_collector().collect().unwrap();
-    assert!(reported.bytes > 0 && !reported.files.is_empty());
+    assert_eq!(store.garbage_collector().dry_run().unwrap(), reported);
+    assert_eq!(store.fsck().check().unwrap(), []);
+
+    let removed = store.garbage_collector().collect().unwrap();
+    assert!(reported.bytes > 0);
+    assert!(!reported.files.is_empty());
     let log = |files: &[PathBuf]| {
         files
             .iter()
@@ -261,7 +273,8 @@ fn a_dry_run_lists_the_garbage() {
             .cloned()
             .collect::<Vec<_>>()
     };
-    assert_eq!(log(&reported.files), log(&went.files));
+    assert_eq!(log(&reported.files), log(&removed.files));
+
     assert_eq!(
         (
             store.garbage_collector().dry_run().unwrap().files,

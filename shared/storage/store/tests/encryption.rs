@@ -23,6 +23,8 @@ const MARKS: [&[u8]; 7] = [
     b"/key",
 ];
 
+/// A directory with two key files, and the place of a store that is encrypted with the
+/// first.
 struct Fixture {
     dir: tempfile::TempDir,
 }
@@ -82,37 +84,39 @@ impl Fixture {
 
 /// All that a store shows, or the first error.
 fn read_all(store: &Arc<Store>) -> Result<Vec<Vec<u8>>, String> {
-    let visible = |error: StoreError| error.to_string();
+    let to_message = |error: StoreError| error.to_string();
     let mut all = Vec::new();
-    for branch in store.refs().branches().map_err(visible)? {
+    for branch in store.refs().branches().map_err(to_message)? {
         all.push(branch.name.clone().into_bytes());
         for version in 1..=store.head().0 {
             if let Ok(snapshot) = store.snapshot(branch.id, Version(version)) {
                 all.push(fills(&snapshot)?);
             }
         }
-        for entry in store.entries(branch.id, Version(0)).map_err(visible)? {
-            let entry = entry.map_err(visible)?;
+        for entry in store.entries(branch.id, Version(0)).map_err(to_message)? {
+            let entry = entry.map_err(to_message)?;
             all.push([entry.schema, entry.changeset].concat());
         }
     }
     Ok(all)
 }
 
+/// Returns the sorted paths of all files below a directory.
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
         if path.is_dir() {
-            found.extend(files(&path))
+            paths.extend(files(&path))
         } else {
-            found.push(path)
+            paths.push(path)
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
+/// Returns all files below a directory, with their bytes.
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files(dir)
         .into_iter()
@@ -126,6 +130,14 @@ fn copy_all(from: &Path, to: &Path) {
         std::fs::create_dir_all(place.parent().unwrap()).unwrap();
         std::fs::write(place, bytes).unwrap();
     }
+}
+
+/// Whether eight bytes in a row are the same and not zero. The pages of these tests repeat one
+/// letter, so that would be a piece of a page in the clear.
+fn has_plain_page(bytes: &[u8]) -> bool {
+    bytes
+        .windows(8)
+        .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]))
 }
 
 /// A copy of a closed encrypted store, without its `HEAD`.
@@ -155,18 +167,21 @@ fn only_its_key_opens_a_store() {
         error
     };
     let id = MasterKey::parse(&[7; 32]).unwrap().id().to_string();
+
     let error = refused(&KeyChoice::None);
     assert!(
-        error.contains(&format!("is encrypted with key {id}")) && error.contains("keyfile="),
+        error.contains(&format!("is encrypted with key {id}")),
         "{error}"
     );
+    assert!(error.contains("keyfile="), "{error}");
+
     let error = refused(&fixture.other_key());
-    assert!(
-        error.contains(&id) && error.contains("other gave key"),
-        "{error}"
-    );
+    assert!(error.contains(&id), "{error}");
+    assert!(error.contains("other gave key"), "{error}");
+
     let error = refused(&KeyChoice::File("/nowhere/key".into()));
     assert!(error.contains("/nowhere/key cannot be read"), "{error}");
+
     assert_eq!(
         at(&fixture.open(), BranchId::MAIN, 6),
         [b'G', b'B', b'E', b'F']
@@ -186,18 +201,18 @@ fn a_plain_store_takes_no_key() {
     )
     .unwrap();
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
+
     // Also where the process has it open.
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
     assert!(
         error.contains("is not encrypted, but the key file"),
         "{error}"
     );
-    assert!(
-        store
-            .key_rotation()
-            .rekey(&MasterKey::parse(&[1; 32]).unwrap())
-            .is_err()
-    );
+    let rekeyed = store
+        .key_rotation()
+        .rekey(&MasterKey::parse(&[1; 32]).unwrap());
+    assert!(rekeyed.is_err());
+
     drop(store);
     let before = contents(&fixture.path());
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
@@ -213,6 +228,7 @@ fn a_process_that_has_a_store_open_has_its_key() {
     let fixture = Fixture::new();
     let store = fixture.open();
     let again = |key: &KeyChoice| Store::open_with(&fixture.path(), OpenOptions::default(), key);
+
     assert!(Arc::ptr_eq(&again(&KeyChoice::None).unwrap(), &store));
     assert!(Arc::ptr_eq(&again(&fixture.key()).unwrap(), &store));
     assert!(again(&fixture.other_key()).is_err());
@@ -222,6 +238,7 @@ fn a_process_that_has_a_store_open_has_its_key() {
 fn nothing_is_in_the_clear() {
     let fixture = Fixture::new();
     fixture.fill();
+
     for (path, bytes) in contents(&fixture.path()) {
         for mark in MARKS {
             assert!(
@@ -230,11 +247,7 @@ fn nothing_is_in_the_clear() {
                 path.display()
             );
         }
-        // A page is 512 times the same letter.
-        let runs = bytes
-            .windows(8)
-            .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
-        assert!(!runs, "a page in {}", path.display());
+        assert!(!has_plain_page(&bytes), "a page in {}", path.display());
     }
 }
 
@@ -252,6 +265,7 @@ fn the_same_content_is_never_encrypted_alike() {
         drop(store);
         std::fs::read(last_segment(&path)).unwrap()
     };
+
     let one = segment("one");
     let other = segment("two");
     let pieces = |bytes: &[u8]| -> Vec<[u8; 16]> {
@@ -262,6 +276,7 @@ fn the_same_content_is_never_encrypted_alike() {
             .filter(|piece: &[u8; 16]| piece.iter().filter(|byte| **byte != 0).count() > 12)
             .collect()
     };
+
     let mut all = [pieces(&one), pieces(&other)].concat();
     assert!(all.len() > 100);
     all.sort();
@@ -275,6 +290,7 @@ fn any_changed_byte_is_noticed_and_named() {
     let fixture = Fixture::new();
     fixture.fill();
     let whole = read_all(&fixture.open()).unwrap();
+
     for file in ["KEY", "log/0000000000000001.wals"] {
         let bytes = std::fs::read(fixture.path().join(file)).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -284,6 +300,7 @@ fn any_changed_byte_is_noticed_and_named() {
             let mut changed = bytes.clone();
             changed[place] ^= 0x04;
             std::fs::write(to.join(file), &changed).unwrap();
+
             let read = fixture
                 .open_at(&to)
                 .map_err(|error| error.to_string())
@@ -295,6 +312,7 @@ fn any_changed_byte_is_noticed_and_named() {
             std::fs::remove_dir_all(&to).unwrap();
         }
     }
+
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
 }
 
@@ -307,6 +325,7 @@ fn tampering_is_detected_despite_valid_checksums() {
     drop(store);
     let path = last_segment(&fixture.path());
     let bytes = std::fs::read(&path).unwrap();
+
     // Header of the segment; header, list and checksum of the entry; a page, its tag, its checksum.
     let entry = 64;
     let frame = 64 + 128 + 8 + 8;
@@ -327,6 +346,7 @@ fn tampering_is_detected_despite_valid_checksums() {
     };
     assert_eq!(repaired(bytes.clone()), bytes, "the places are right");
     let parts = body..body + 6 + 16 + 4 + 16;
+
     // Time, branch, nonce and tag of the head; the page, its tag; the changesets.
     for place in (entry + 40..entry + 52)
         .chain(entry + 96..entry + 128)
@@ -369,7 +389,8 @@ fn misplaced_data_is_reported() {
     let store = fixture.open_at(&other).unwrap();
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
     drop(store);
-    let with = |from: &Path, file: &str| {
+
+    let error_with_file_of = |from: &Path, file: &str| {
         let to = copy_of(&fixture, "swapped");
         std::fs::copy(from.join(file), to.join(file)).unwrap();
         let error = fixture
@@ -380,13 +401,18 @@ fn misplaced_data_is_reported() {
         std::fs::remove_dir_all(&to).unwrap();
         error.unwrap_or_else(|| panic!("{file} of another store"))
     };
+
     let log = "log/0000000000000001.wals";
-    assert!(with(&plain, log).contains("is not encrypted, and its store is encrypted"));
     assert!(
-        with(&other, log).contains("KEY is corrupt at byte 8: the file belongs to another store")
+        error_with_file_of(&plain, log).contains("is not encrypted, and its store is encrypted")
     );
     assert!(
-        with(&other, "KEY").contains("KEY is corrupt at byte 8: the file belongs to another store")
+        error_with_file_of(&other, log)
+            .contains("KEY is corrupt at byte 8: the file belongs to another store")
+    );
+    assert!(
+        error_with_file_of(&other, "KEY")
+            .contains("KEY is corrupt at byte 8: the file belongs to another store")
     );
 
     let without = copy_of(&fixture, "without");
@@ -394,10 +420,8 @@ fn misplaced_data_is_reported() {
     for key in [fixture.key(), KeyChoice::None] {
         let opened = Store::open_with(&without, OpenOptions::default(), &key);
         let error = opened.err().unwrap().to_string();
-        assert!(
-            error.contains("KEY is corrupt") && error.contains("missing"),
-            "{error}"
-        );
+        assert!(error.contains("KEY is corrupt"), "{error}");
+        assert!(error.contains("missing"), "{error}");
     }
 }
 
@@ -412,12 +436,13 @@ fn checkpoints_are_encrypted() {
         .create_tag("secret-tag", BranchId::MAIN, None)
         .unwrap();
     let whole = read_all(&store).unwrap();
-    assert_eq!(
-        store.checkpointer().run().unwrap().unwrap().version,
-        Version(7)
-    );
+
+    let checkpoint = store.checkpointer().run().unwrap().unwrap();
+    assert_eq!(checkpoint.version, Version(7));
     drop(store);
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
+
+    // No file shows names, structure or pages.
     for (path, bytes) in contents(&fixture.path()) {
         for mark in MARKS
             .into_iter()
@@ -429,11 +454,10 @@ fn checkpoints_are_encrypted() {
                 path.display()
             );
         }
-        let runs = bytes
-            .windows(8)
-            .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
-        assert!(!runs, "a page in {}", path.display());
+        assert!(!has_plain_page(&bytes), "a page in {}", path.display());
     }
+
+    // Change the checkpoint's files byte by byte.
     let mut refused = 0;
     let mut passed_over = 0;
     let rest: Vec<PathBuf> = ["chunks", "catalog"]
@@ -471,10 +495,9 @@ fn checkpoints_are_encrypted() {
         }
         std::fs::write(&file, &bytes).unwrap();
     }
-    assert!(
-        refused > 300 && passed_over > 100,
-        "{refused} {passed_over}"
-    );
+    assert!(refused > 300, "{refused} {passed_over}");
+    assert!(passed_over > 100, "{refused} {passed_over}");
+
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
 }
 
@@ -487,7 +510,8 @@ fn a_pack_of_another_history_is_not_taken() {
     commit(&store, BranchId::MAIN, &[(1, b'A'), (2, b'A')]).unwrap();
     drop(store);
     let other = copy_of(&fixture, "other-history");
-    let should_continue = |path: &Path, fill: u8| {
+
+    let continue_history = |path: &Path, fill: u8| {
         let store = fixture.open_at(path).unwrap();
         commit(&store, BranchId::MAIN, &[(1, fill), (2, fill)]).unwrap();
         store.checkpointer().run().unwrap().unwrap();
@@ -495,19 +519,20 @@ fn a_pack_of_another_history_is_not_taken() {
         assert_eq!(files.len(), 3, "a pack, a manifest and its copy");
         files
     };
-    let ours = should_continue(&fixture.path(), b'B');
-    let theirs = should_continue(&other, b'C');
+    let ours = continue_history(&fixture.path(), b'B');
+    let theirs = continue_history(&other, b'C');
+
     for (from, to) in theirs.iter().zip(&ours) {
-        let own = std::fs::read(to).unwrap();
+        let original = std::fs::read(to).unwrap();
         let foreign = std::fs::read(from).unwrap();
-        assert_eq!(own.len(), foreign.len());
+        assert_eq!(original.len(), foreign.len());
         std::fs::write(to, foreign).unwrap();
         let read = fixture
             .open_at(&fixture.path())
             .map(|store| at(&store, BranchId::MAIN, 2));
         // The log has what the checkpoint has.
         assert_eq!(read.unwrap(), *b"BB");
-        std::fs::write(to, own).unwrap();
+        std::fs::write(to, original).unwrap();
     }
 }
 
@@ -522,6 +547,7 @@ fn older_files_and_those_of_other_stores_are_noticed() {
         commit(&store, BranchId::MAIN, &[(1, fill), (2, fill)]).unwrap();
         store.checkpointer().run().unwrap().unwrap();
     }
+
     let older = fixture.dir.path().join("older");
     copy_all(&fixture.path(), &older);
     let store = fixture.open();
@@ -529,11 +555,12 @@ fn older_files_and_those_of_other_stores_are_noticed() {
     drop(store);
     let now: Vec<u8> = at(&fixture.open(), BranchId::MAIN, 2);
     assert_eq!(now, b"CA");
+
     for from in [&older, &other] {
-        for (place, own) in contents(&fixture.path()) {
+        for (place, original) in contents(&fixture.path()) {
             let name = place.strip_prefix(fixture.path()).unwrap();
             let foreign = std::fs::read(from.join(name)).unwrap();
-            if ["HEAD", "LOCK"].iter().any(|hint| name == Path::new(hint)) || foreign == own {
+            if ["HEAD", "LOCK"].iter().any(|hint| name == Path::new(hint)) || foreign == original {
                 continue;
             }
             std::fs::write(&place, foreign).unwrap();
@@ -552,15 +579,16 @@ fn older_files_and_those_of_other_stores_are_noticed() {
                     "{error}"
                 ),
             }
-            std::fs::write(&place, own).unwrap();
+            std::fs::write(&place, original).unwrap();
         }
     }
+
     assert_eq!(at(&fixture.open(), BranchId::MAIN, 2), now);
 }
 
 /// Returns the salt and nonce of each entry, and the salt of each pack and manifest.
 fn nonces(store: &Path) -> Vec<Vec<u8>> {
-    let mut found = Vec::new();
+    let mut nonces = Vec::new();
     for (path, bytes) in contents(store) {
         match path.extension().and_then(|extension| extension.to_str()) {
             Some("manifest") if path.starts_with(store.join("chunks")) => {
@@ -570,18 +598,18 @@ fn nonces(store: &Path) -> Vec<Vec<u8>> {
                     "a copy has the same bytes"
                 );
             }
-            Some("pack" | "manifest") => found.push(bytes[32..48].to_vec()),
+            Some("pack" | "manifest") => nonces.push(bytes[32..48].to_vec()),
             Some("wals") => {
                 let mut at = 64;
                 while at + 128 <= bytes.len() && bytes[at..at + 4] == *b"MENT" {
-                    found.push([&bytes[48..56], &bytes[at + 96..at + 108]].concat());
+                    nonces.push([&bytes[48..56], &bytes[at + 96..at + 108]].concat());
                     at += u64::from_le_bytes(bytes[at + 8..][..8].try_into().unwrap()) as usize;
                 }
             }
             _ => (),
         }
     }
-    found
+    nonces
 }
 
 /// After a machine rollback, versions, offsets and lengths repeat with other content. Nonces must
@@ -591,6 +619,7 @@ fn a_machine_that_was_rolled_back_repeats_no_nonce() {
     let fixture = Fixture::new();
     fixture.fill();
     let before = nonces(&fixture.path());
+
     let histories: Vec<PathBuf> = (0..3)
         .map(|n| fixture.dir.path().join(format!("history-{n}")))
         .collect();
@@ -603,10 +632,13 @@ fn a_machine_that_was_rolled_back_repeats_no_nonce() {
         }
         store.checkpointer().run().unwrap().unwrap();
         drop(store);
-        let own = nonces(path);
-        assert!(before.iter().all(|nonce| own.contains(nonce)) && own.len() == before.len() + 22);
-        all.extend(own.into_iter().filter(|nonce| !before.contains(nonce)));
+        let after = nonces(path);
+        assert!(before.iter().all(|nonce| after.contains(nonce)));
+        // Twenty entries, a pack and a manifest are new.
+        assert_eq!(after.len(), before.len() + 22);
+        all.extend(after.into_iter().filter(|nonce| !before.contains(nonce)));
     }
+
     let count = all.len();
     assert_eq!(count, before.len() + 3 * 22);
     all.sort();
@@ -623,6 +655,7 @@ fn entries_do_not_move() {
         commit(&store, BranchId::MAIN, &[(1, fill)]).unwrap();
     }
     drop(store);
+
     let path = last_segment(&fixture.path());
     let mut bytes = std::fs::read(&path).unwrap();
     let length = |bytes: &[u8], at: usize| {
@@ -634,11 +667,13 @@ fn entries_do_not_move() {
     let moved = bytes[third..third + length(&bytes, third)].to_vec();
     bytes[second..second + moved.len()].copy_from_slice(&moved);
     std::fs::write(&path, bytes).unwrap();
+
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
     assert!(
-        error.contains(&format!("corrupt at byte {second}")) && error.contains("elsewhere"),
+        error.contains(&format!("corrupt at byte {second}")),
         "{error}"
     );
+    assert!(error.contains("elsewhere"), "{error}");
 }
 
 /// Without a `HEAD`, the log ends with the last whole entry, wherever it is cut off.
@@ -656,6 +691,7 @@ fn a_torn_tail_is_cut_off() {
     let length = |at: usize| u64::from_le_bytes(bytes[at + 8..][..8].try_into().unwrap()) as usize;
     let ends: Vec<usize> =
         std::iter::successors(Some(64), |at| (*at < used).then(|| at + length(*at))).collect();
+
     for cut in (64..=ends[3]).filter(|cut| cut % 4 == 0 || ends.contains(cut)) {
         let to = copy_of(&fixture, "torn");
         std::fs::write(last_segment(&to), &bytes[..cut]).unwrap();
@@ -693,17 +729,16 @@ fn segments_and_backups_are_encrypted_too() {
     commit(&store, BranchId::MAIN, &[(1, b'Z')]).unwrap();
     assert_eq!(files(&fixture.path().join("log")).len(), 3);
     let whole = at(&store, BranchId::MAIN, 3);
+
     let target = fixture.dir.path().join("backup");
     store.backup().create(&target, &mut |_, _| true).unwrap();
     drop(store);
+
     for path in [&fixture.path(), &target] {
         let store = fixture.open_at(path).unwrap();
         assert_eq!(at(&store, BranchId::MAIN, 3), whole);
         for (path, bytes) in contents(path) {
-            let runs = bytes
-                .windows(8)
-                .any(|piece| piece[0] != 0 && piece.iter().all(|byte| *byte == piece[0]));
-            assert!(!runs, "a page in {}", path.display());
+            assert!(!has_plain_page(&bytes), "a page in {}", path.display());
         }
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::common::{at, commit, copy, last_segment, open_at};
 use maniac_base::{BranchId, Kind, PageNo, PageSource, Version, checksum};
@@ -31,6 +32,7 @@ fn store(dir: &Path) -> (PathBuf, usize) {
     (path, start)
 }
 
+/// Returns the offset at which the log ends, according to `HEAD`.
 fn end_of_log(store: &Path) -> usize {
     let head = std::fs::read(store.join("HEAD")).unwrap();
     u64::from_le_bytes(head[80..88].try_into().unwrap()) as usize
@@ -63,16 +65,15 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
+/// Asserts that the store does not open, for this reason, and that no file was changed.
 fn refused(path: &Path, reason: &str) {
     let before = files(path);
     let error = open_at(path)
         .err()
         .unwrap_or_else(|| panic!("{} opens", path.display()))
         .to_string();
-    assert!(
-        error.contains("needs a newer Maniac") && error.contains(reason),
-        "{error}"
-    );
+    assert!(error.contains("needs a newer Maniac"), "{error}");
+    assert!(error.contains(reason), "{error}");
     assert!(files(path) == before, "{} was touched", path.display());
 }
 
@@ -80,7 +81,9 @@ fn refused(path: &Path, reason: &str) {
 fn entries_of_an_unknown_kind_are_skipped_or_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (path, start) = store(dir.path());
+
     for with_head in [false, true] {
+        // An entry of an unknown kind below 128 takes its version and is skipped.
         for kind in [0, 100, 127] {
             let path = changed(&path, start, KIND, kind, with_head);
             let store = open_at(&path).unwrap();
@@ -95,10 +98,9 @@ fn entries_of_an_unknown_kind_are_skipped_or_refused() {
                 .unwrap()
                 .map(|entry| entry.unwrap().version.0);
             assert_eq!(versions.collect::<Vec<_>>(), [1, 2]);
-            assert_eq!(
-                commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(),
-                Version(4)
-            );
+
+            let version = commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap();
+            assert_eq!(version, Version(4));
             assert_eq!(
                 store.checkpointer().run().unwrap(),
                 None,
@@ -108,6 +110,8 @@ fn entries_of_an_unknown_kind_are_skipped_or_refused() {
             std::fs::remove_file(path.join("HEAD")).unwrap();
             assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 4), [1, 9]);
         }
+
+        // Higher kinds, and unknown flags and forms, are refused.
         for kind in [130, 200, 255] {
             refused(
                 &changed(&path, start, KIND, kind, with_head),
@@ -139,6 +143,7 @@ fn a_torn_tail_is_kept_after_a_segment_with_an_unknown_entry() {
     store.log().end_segment(0).unwrap();
     let last = last_segment(&path);
     let torn = [std::fs::read(&last).unwrap(), vec![7; 50]].concat();
+
     for path in newer {
         let first = std::fs::File::options()
             .write(true)
@@ -167,6 +172,7 @@ fn a_torn_entry_of_an_unknown_kind_is_cut_off() {
         .open(last_segment(&path))
         .unwrap();
     segment.set_len(start as u64 + 200).unwrap();
+
     assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 2), [1, 2]);
 }
 
@@ -183,13 +189,16 @@ fn a_newer_format_or_feature_is_refused_by_name() {
         bytes[56..64].copy_from_slice(&sum.to_le_bytes());
         std::fs::write(&segment, bytes).unwrap();
     };
+
     write(4, 7);
     refused(
         &path,
         "written in format 7, and this one reads up to format 2",
     );
+
     write(41, 1);
     refused(&path, "features 0x100 of the format");
+
     write(4, 2);
     open_at(&path).unwrap();
 }
@@ -212,6 +221,7 @@ fn each_file_of_another_format_is_refused_by_name() {
         commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
         store.checkpointer().run().unwrap().unwrap();
         drop(store);
+
         let directories = [
             path.clone(),
             path.join("log"),
@@ -232,6 +242,7 @@ fn each_file_of_another_format_is_refused_by_name() {
         };
         let files: Vec<PathBuf> = files.filter(has_format).collect();
         assert_eq!(files.len(), if name == "plain" { 3 } else { 4 });
+
         let formats = [
             (1_u32, "has format 1, which precedes Maniac 0.1.0: export"),
             (99, "written in format 99"),
@@ -251,16 +262,15 @@ fn each_file_of_another_format_is_refused_by_name() {
             let sum = checksum(&other[..end - 8]);
             other[end - 8..end].copy_from_slice(&sum.to_le_bytes());
             std::fs::write(file, &other).unwrap();
+
             let error = open(&path)
                 .err()
                 .unwrap_or_else(|| panic!("{} is passed over", file.display()));
             assert_eq!(error.kind(), Kind::NewerFormat, "{error}");
             let error = error.to_string();
             let name = file.strip_prefix(&path).unwrap();
-            assert!(
-                error.contains(name.to_str().unwrap()) && error.contains(reason),
-                "{error}"
-            );
+            assert!(error.contains(name.to_str().unwrap()), "{error}");
+            assert!(error.contains(reason), "{error}");
             assert!(
                 std::fs::read(file).unwrap() == other,
                 "{} was touched",
@@ -277,6 +287,7 @@ fn each_file_of_another_format_is_refused_by_name() {
             }
             std::fs::write(file, &whole).unwrap();
         }
+
         open(&path).unwrap();
     }
 }
@@ -285,6 +296,7 @@ fn each_file_of_another_format_is_refused_by_name() {
 fn a_transaction_on_a_stale_base_takes_its_version_and_does_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (path, start) = store(dir.path());
+
     for with_head in [false, true] {
         let path = changed(&path, start, BASE, 1, with_head);
         let store = open_at(&path).unwrap();
@@ -297,12 +309,17 @@ fn a_transaction_on_a_stale_base_takes_its_version_and_does_nothing() {
             store.entries(BranchId::MAIN, Version(0)).unwrap().count(),
             2
         );
-        assert_eq!(
-            commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(),
-            Version(4)
-        );
+
+        let version = commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap();
+        assert_eq!(version, Version(4));
         assert_eq!(at(&store, BranchId::MAIN, 4), [1, 9]);
     }
+}
+
+/// Returns the first byte of a page of `main` at a version.
+fn fill_at(store: &Arc<Store>, version: u64, no: u32) -> u8 {
+    let snapshot = store.snapshot(BranchId::MAIN, Version(version)).unwrap();
+    snapshot.page(PageNo(no)).unwrap()[0]
 }
 
 #[test]
@@ -321,6 +338,7 @@ fn a_log_whose_beginning_is_gone_opens() {
     commit(&store, BranchId::MAIN, &[(2, 5)]).unwrap();
     drop(store);
     std::fs::remove_file(path.join("log/0000000000000001.wals")).unwrap();
+
     for with_head in [true, false] {
         let path = copy(
             &path,
@@ -329,6 +347,8 @@ fn a_log_whose_beginning_is_gone_opens() {
         );
         let store = open_at(&path).unwrap();
         assert_eq!(store.head(), Version(7));
+
+        // Pages that the remaining log holds can be read, and the others cannot.
         let main = store.snapshot(BranchId::MAIN, Version(7)).unwrap();
         let first = |no| {
             main.page(PageNo(no))
@@ -341,14 +361,8 @@ fn a_log_whose_beginning_is_gone_opens() {
             error.contains("it was written before version 5, where the log begins"),
             "{error}"
         );
-        assert_eq!(
-            store
-                .snapshot(BranchId::MAIN, Version(5))
-                .unwrap()
-                .page(PageNo(2))
-                .unwrap()[0],
-            3
-        );
+        assert_eq!(fill_at(&store, 5, 2), 3);
+
         // Its number is all that is left of a branch, besides what was written since.
         assert_eq!(
             store
@@ -371,18 +385,12 @@ fn a_log_whose_beginning_is_gone_opens() {
                 .to_string();
             assert!(error.contains("its history starts at 5"), "{error}");
         }
-        assert_eq!(
-            commit(&store, BranchId::MAIN, &[(7, 6)]).unwrap(),
-            Version(8)
-        );
-        assert!(
-            store
-                .checkpointer()
-                .run()
-                .unwrap_err()
-                .to_string()
-                .contains("where the log begins")
-        );
+
+        // The store takes commits, but cannot make a checkpoint.
+        let version = commit(&store, BranchId::MAIN, &[(7, 6)]).unwrap();
+        assert_eq!(version, Version(8));
+        let error = store.checkpointer().run().unwrap_err().to_string();
+        assert!(error.contains("where the log begins"));
         assert!(
             store
                 .snapshot(BranchId::MAIN, Version(8))
@@ -390,27 +398,15 @@ fn a_log_whose_beginning_is_gone_opens() {
                 .page(PageNo(5000))
                 .is_err()
         );
+
+        // The new commit is there after a recovery, and in a backup.
         drop(store);
         std::fs::remove_file(path.join("HEAD")).unwrap();
         let store = open_at(&path).unwrap();
-        assert_eq!(
-            store
-                .snapshot(BranchId::MAIN, Version(8))
-                .unwrap()
-                .page(PageNo(7))
-                .unwrap()[0],
-            6
-        );
+        assert_eq!(fill_at(&store, 8, 7), 6);
         let backup = path.with_extension("backup");
         store.backup().create(&backup, &mut |_, _| true).unwrap();
         let store = open_at(&backup).unwrap();
-        assert_eq!(
-            store
-                .snapshot(BranchId::MAIN, Version(8))
-                .unwrap()
-                .page(PageNo(7))
-                .unwrap()[0],
-            6
-        );
+        assert_eq!(fill_at(&store, 8, 7), 6);
     }
 }

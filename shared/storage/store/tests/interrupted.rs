@@ -28,6 +28,7 @@ fn key(n: u8) -> GivenKey {
     }
 }
 
+/// Opens the store in a new simulated process, with small segments.
 fn open(world: &Arc<World>, key: Option<&GivenKey>) -> Result<Arc<Store>, StoreError> {
     let limits = Limits {
         segment_bytes: 2_000,
@@ -45,6 +46,7 @@ fn open(world: &Arc<World>, key: Option<&GivenKey>) -> Result<Arc<Store>, StoreE
     )
 }
 
+/// Commits these pages, each filled with one byte.
 fn commit(store: &Arc<Store>, branch: BranchId, pages: &[u32], fill: u8) -> Version {
     let mut lock = store.write_lock(branch).unwrap();
     lock.acquire().unwrap();
@@ -80,14 +82,18 @@ fn prepare(world: &Arc<World>, key: Option<&GivenKey>) {
             n,
         );
         match n {
-            3 => drop(
+            3 => {
                 store
                     .refs()
                     .create_tag("three", BranchId::MAIN, None)
-                    .unwrap(),
-            ),
-            5 => drop(store.refs().create_branch("dev", "main", None).unwrap()),
-            4 | 8 => drop(store.checkpointer().run().unwrap().unwrap()),
+                    .unwrap();
+            }
+            5 => {
+                store.refs().create_branch("dev", "main", None).unwrap();
+            }
+            4 | 8 => {
+                store.checkpointer().run().unwrap().unwrap();
+            }
             _ => (),
         }
     }
@@ -130,11 +136,11 @@ fn calls() -> impl Iterator<Item = u64> {
     crate::common::strided(1..)
 }
 
-/// Interrupts `what` at each of its calls. `before` may change anything but what is shown.
+/// Interrupts `operation` at each of its calls. `before` may change anything but what is shown.
 fn interrupt(
     keys: Option<&GivenKey>,
     before: impl Fn(&Arc<World>),
-    what: impl Fn(&Arc<Store>) -> Result<(), StoreError> + Sync,
+    operation: impl Fn(&Arc<Store>) -> Result<(), StoreError> + Sync,
     open_again: impl Fn(&Arc<World>) -> Arc<Store>,
 ) {
     let mut expected = None;
@@ -144,25 +150,31 @@ fn interrupt(
             prepare(&world, keys);
             let expected = expected.get_or_insert_with(|| visible(&open(&world, keys).unwrap()));
             before(&world);
+
             let chances = Chances {
                 last_call: Some((call, last)),
                 ..Chances::default()
             };
-            let run = |_| what(&open(&world, keys).unwrap()).unwrap();
+            let run = |_| operation(&open(&world, keys).unwrap()).unwrap();
             let ended = world.run(chances, vec![Box::new(run)]);
+
+            // Nothing is lost or corrupt.
             let store = open_again(&world);
             assert_eq!(
                 (store.fsck().check().unwrap(), &visible(&store)),
                 (vec![], &*expected),
                 "{last:?}, call {call}"
             );
-            what(&store).unwrap();
+
+            // The operation succeeds when it is repeated.
+            operation(&store).unwrap();
             store.garbage_collector().collect().unwrap();
             assert_eq!(
                 (store.fsck().check().unwrap(), &visible(&store)),
                 (vec![], &*expected),
                 "{last:?}, call {call}"
             );
+
             if !ended.killed[0] {
                 assert!(call > 20 && Some(call) != calls().next(), "{call} calls");
                 break;
@@ -174,14 +186,14 @@ fn interrupt(
 /// An interrupted commit is atomic, even if the recovery is interrupted too.
 #[test]
 fn a_commit_and_the_recovery_after_it() {
-    let run = |world: &Arc<World>, last_call, what: &(dyn Fn() + Sync)| {
+    let is_killed_at = |world: &Arc<World>, last_call, what: &(dyn Fn() + Sync)| {
         let chances = Chances {
             last_call: Some(last_call),
             ..Chances::default()
         };
         world.run(chances, vec![Box::new(|_| what())]).killed[0]
     };
-    let main = |world: &Arc<World>| {
+    let pages_of_main = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
         assert_eq!(store.fsck().check().unwrap(), []);
         visible(&store)
@@ -190,6 +202,7 @@ fn a_commit_and_the_recovery_after_it() {
             .unwrap()
             .1
     };
+
     let mut outcomes = BTreeSet::new();
     let mut interrupted_recoveries = 0;
     for last in [Last::OfProcess, Last::OfMachine] {
@@ -199,13 +212,14 @@ fn a_commit_and_the_recovery_after_it() {
                 commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2], 1);
                 let write =
                     || _ = commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2, 3], 2);
-                let is_acknowledged = !run(&world, (call, last), &write);
-                let has_recovered = !run(&world, (next_call, Last::OfMachine), &|| {
+                let is_acknowledged = !is_killed_at(&world, (call, last), &write);
+                let has_recovered = !is_killed_at(&world, (next_call, Last::OfMachine), &|| {
                     drop(open(&world, None).unwrap())
                 });
-                let pages = main(&world);
+
+                let pages = pages_of_main(&world);
                 assert!(
-                    pages == [2, 2, 2] || pages == [1, 1] && !is_acknowledged,
+                    pages == [2, 2, 2] || (pages == [1, 1] && !is_acknowledged),
                     "{last:?}, calls {call}, {next_call}"
                 );
                 outcomes.insert((pages, is_acknowledged));
@@ -217,10 +231,12 @@ fn a_commit_and_the_recovery_after_it() {
             }
         }
     }
+
     assert_eq!(outcomes.len(), 3, "{outcomes:?}");
     assert!(interrupted_recoveries > 0, "no recovery was interrupted");
 }
 
+/// An interrupted checkpoint loses nothing.
 #[test]
 fn a_checkpoint() {
     interrupt(
@@ -231,6 +247,7 @@ fn a_checkpoint() {
     );
 }
 
+/// An interrupted checkpoint of an encrypted store loses nothing.
 #[test]
 fn a_checkpoint_of_an_encrypted_store() {
     let key = key(1);
@@ -284,6 +301,7 @@ fn first_pages(store: &Arc<Store>) -> Vec<u8> {
     (11..=15).map(page).collect()
 }
 
+/// An interrupted compression of the log keeps every retained version.
 #[test]
 fn compressing_the_log() {
     let compress = |store: &Arc<Store>| store.checkpointer().compress_history(&|| true);
@@ -295,6 +313,7 @@ fn compressing_the_log() {
         close_segments(&store);
         compress(&store).unwrap();
         assert!(compressed_segments(&store) > 1);
+
         let open_again = |world: &Arc<World>| {
             let store = open(world, key).unwrap();
             assert_eq!(first_pages(&store), expected);
@@ -309,6 +328,7 @@ fn compressing_the_log() {
     }
 }
 
+/// A key rotation that is interrupted on compressed segments loses nothing.
 #[test]
 fn a_key_rotation_of_a_compressed_log() {
     let old = key(1);
@@ -323,10 +343,8 @@ fn a_key_rotation_of_a_compressed_log() {
         Some(&old),
         compress,
         |store| {
-            store
-                .key_rotation()
-                .rekey(&new.key)
-                .and_then(|()| store.key_rotation().reencrypt())
+            store.key_rotation().rekey(&new.key)?;
+            store.key_rotation().reencrypt()
         },
         |world| {
             open(world, Some(&old))
@@ -336,6 +354,7 @@ fn a_key_rotation_of_a_compressed_log() {
     );
 }
 
+/// An interrupted garbage collection removes nothing that is needed.
 #[test]
 fn garbage_collection() {
     interrupt(
@@ -362,6 +381,7 @@ fn waste(world: &Arc<World>) {
     store.refs().drop_branch("wide").unwrap();
 }
 
+/// An interrupted copy of the live data out of a sparse pack loses nothing.
 #[test]
 fn copying_out_of_sparse_packs() {
     let world = World::new(1);
@@ -373,6 +393,7 @@ fn copying_out_of_sparse_packs() {
         store.status().unwrap().pack_bytes < 64 << 10,
         "the waste is enough for that"
     );
+
     interrupt(
         None,
         waste,
@@ -381,6 +402,7 @@ fn copying_out_of_sparse_packs() {
     );
 }
 
+/// A checkpoint that makes a dictionary loses nothing when it is interrupted.
 #[test]
 fn compressing_with_a_dictionary() {
     let compress = |world: &Arc<World>| {
@@ -401,6 +423,7 @@ fn compressing_with_a_dictionary() {
         store.refs().drop_branch("wide").unwrap();
         store
     };
+
     interrupt(
         None,
         compress,
@@ -409,6 +432,7 @@ fn compressing_with_a_dictionary() {
     );
 }
 
+/// The next rebuild completes an interrupted rebuild of the catalog.
 #[test]
 fn rebuilding_a_lost_catalog() {
     let lose = |world: &Arc<World>| {
@@ -421,6 +445,7 @@ fn rebuilding_a_lost_catalog() {
         store.rebuilder().rebuild().unwrap();
         store
     };
+
     interrupt(
         None,
         lose,
@@ -429,6 +454,7 @@ fn rebuilding_a_lost_catalog() {
     );
 }
 
+/// The next rebuild completes an interrupted rebuild of a pack.
 #[test]
 fn rebuilding_a_corrupt_pack() {
     let corrupt = |world: &Arc<World>| {
@@ -450,6 +476,7 @@ fn rebuilding_a_corrupt_pack() {
         store.rebuilder().rebuild().unwrap();
         store
     };
+
     interrupt(
         None,
         corrupt,
@@ -458,6 +485,7 @@ fn rebuilding_a_corrupt_pack() {
     );
 }
 
+/// After an interrupted key rotation, exactly one of the two keys opens the store.
 #[test]
 fn a_key_rotation() {
     let old = key(1);
@@ -466,10 +494,8 @@ fn a_key_rotation() {
         Some(&old),
         |_| (),
         |store| {
-            store
-                .key_rotation()
-                .rekey(&new.key)
-                .and_then(|()| store.key_rotation().reencrypt())
+            store.key_rotation().rekey(&new.key)?;
+            store.key_rotation().reencrypt()
         },
         // One of them opens it, and not the other.
         |world| match open(world, Some(&old)) {
@@ -495,6 +521,7 @@ fn a_key_rotation_during_writes() {
             if ends_segment {
                 writer.log().end_segment(0).unwrap();
             }
+
             let chances = Chances {
                 last_call: Some((call, Last::OfProcess)),
                 ..Chances::default()
@@ -508,6 +535,7 @@ fn a_key_rotation_during_writes() {
             };
             let is_killed = world.run(chances, vec![Box::new(rekey)]).killed[0];
             let version = commit(&writer, BranchId::MAIN, &[1], 2);
+
             let log = writer.log();
             log.keys().unwrap().reload().unwrap();
             let segment = log
@@ -520,6 +548,7 @@ fn a_key_rotation_during_writes() {
                 !log.rekeying().with_older_keys().unwrap().contains(&segment),
                 "{ends_segment}, call {call}"
             );
+
             if !is_killed {
                 assert!(call > 20 && Some(call) != calls().next(), "{call} calls");
                 break;
@@ -528,10 +557,11 @@ fn a_key_rotation_during_writes() {
     }
 }
 
+/// An interrupted removal of an old data key from `KEY` loses nothing.
 #[test]
 fn the_end_of_an_old_data_key() {
     let key = key(1);
-    let length = |world: &Arc<World>| {
+    let key_file_length = |world: &Arc<World>| {
         Sim::process(world, 0)
             .stat(Path::new("/s.maniac/KEY"))
             .unwrap()
@@ -539,11 +569,8 @@ fn the_end_of_an_old_data_key() {
     };
     let change = |world: &Arc<World>| {
         let store = open(world, Some(&key)).unwrap();
-        store
-            .key_rotation()
-            .rekey(&key.key)
-            .and_then(|()| store.key_rotation().reencrypt())
-            .unwrap();
+        store.key_rotation().rekey(&key.key).unwrap();
+        store.key_rotation().reencrypt().unwrap();
         drop(store);
         world.run(
             Chances::default(),
@@ -552,16 +579,21 @@ fn the_end_of_an_old_data_key() {
             })],
         );
     };
+
     let world = World::new(1);
     prepare(&world, Some(&key));
     change(&world);
-    let with_both = length(&world);
+    let with_both = key_file_length(&world);
     open(&world, Some(&key))
         .unwrap()
         .key_rotation()
         .reencrypt()
         .unwrap();
-    assert!(length(&world) < with_both, "it is time for it to go");
+    assert!(
+        key_file_length(&world) < with_both,
+        "it is time for it to go"
+    );
+
     interrupt(
         Some(&key),
         change,
@@ -575,7 +607,9 @@ fn a_tag_opens_whatever_was_collected() {
     let world = World::new(1);
     prepare(&world, None);
     let store = open(&world, None).unwrap();
+
     store.garbage_collector().collect().unwrap();
+
     assert!(matches!(
         store.snapshot(BranchId::MAIN, Version(2)).map(drop),
         Err(StoreError::HistoryPruned { .. })

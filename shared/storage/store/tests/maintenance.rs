@@ -14,6 +14,7 @@ use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError, VersionRef
 
 const MAIN: BranchId = BranchId::MAIN;
 
+/// Creates a store that makes checkpoints at these limits.
 fn open_with(dir: &tempfile::TempDir, limits: Limits) -> Arc<Store> {
     Store::open(
         &dir.path().join("s.maniac"),
@@ -37,7 +38,7 @@ fn count(store: &Store, folder: &str, kind: &str) -> usize {
                 .unwrap()
                 .path()
                 .extension()
-                .is_some_and(|found| found == kind)
+                .is_some_and(|extension| extension == kind)
         })
         .count()
 }
@@ -56,9 +57,11 @@ fn a_long_log_gets_a_checkpoint() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let store = open_with(&dir, limits);
+
         for fill in 1..=8 {
             commit(&store, MAIN, &[(1, fill)]).unwrap();
         }
+
         eventually("a checkpoint", || count(&store, "catalog", "manifest") > 0);
     }
 }
@@ -80,11 +83,13 @@ fn a_store_with_few_commits_is_pruned_too() {
         .settings()
         .set_retention(Retention::Time(200))
         .unwrap();
+
     let mut fills = [2, 3].into_iter().cycle();
     eventually("the end of the first version", || {
         commit(&store, MAIN, &[(1, fills.next().unwrap())]).unwrap();
         store.replication_source().log_start().unwrap() > Version(1)
     });
+
     assert!(matches!(
         store.snapshot(MAIN, Version(1)),
         Err(StoreError::HistoryPruned { .. })
@@ -104,7 +109,9 @@ fn a_young_store_keeps_its_log_and_not_every_checkpoint() {
         .unwrap();
         store.checkpointer().run().unwrap().unwrap();
     }
+
     store.garbage_collector().collect().unwrap();
+
     // The first, the last, and one more if a step of the retention has ended meanwhile.
     let checkpoints = count(&store, "catalog", "manifest");
     assert!(checkpoints <= 3, "{checkpoints}");
@@ -122,6 +129,7 @@ fn history_is_pruned_in_small_steps() {
         .settings()
         .set_retention(Retention::Versions(40))
         .unwrap();
+
     for fill in 1..=120 {
         commit(&store, MAIN, &[(1, fill)]).unwrap();
         store.garbage_collector().collect().unwrap();
@@ -147,6 +155,7 @@ fn a_failed_checkpoint_is_reported_and_retried() {
     let in_the_way = store.path().join("chunks");
     std::fs::write(&in_the_way, "no directory").unwrap();
     let error = || store.status().unwrap().checkpoint_error;
+
     commit(&store, MAIN, &[(1, 1)]).unwrap();
     eventually("the failure", || error().is_some());
     assert!(error().unwrap().contains("chunks"), "{:?}", error());
@@ -169,20 +178,17 @@ fn a_failed_checkpoint_is_reported_and_retried() {
 fn dropping_a_branch_frees_its_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let at_rest = || {
-        store
-            .garbage_collector()
-            .collect()
-            .and_then(|_| store.status())
-            .unwrap()
-            .pack_bytes
+    let pack_bytes_after_gc = || {
+        store.garbage_collector().collect().unwrap();
+        store.status().unwrap().pack_bytes
     };
     commit(&store, MAIN, &[(1, 0)]).unwrap();
     store
         .settings()
         .set_retention(Retention::Versions(0))
         .unwrap();
-    let before = at_rest();
+    let before = pack_bytes_after_gc();
+
     let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
     // No two chunks are the same.
     commit(
@@ -193,12 +199,13 @@ fn dropping_a_branch_frees_its_space() {
             .collect::<Vec<_>>(),
     )
     .unwrap();
-    assert!(at_rest() > before + 100_000);
+    assert!(pack_bytes_after_gc() > before + 100_000);
+
     store.refs().drop_branch("dev").unwrap();
     assert!(
-        at_rest() < before + 10_000,
+        pack_bytes_after_gc() < before + 10_000,
         "{} bytes, and {before} without the branch",
-        at_rest()
+        pack_bytes_after_gc()
     );
     assert_eq!(at(&store, MAIN, store.head().0), [0]);
 }
@@ -220,6 +227,7 @@ fn a_reader_switches_to_the_checkpoints_of_another_process() {
         )
         .unwrap()
     });
+
     let mut sizes = Vec::new();
     for fill in 1..=30 {
         commit(
@@ -231,6 +239,7 @@ fn a_reader_switches_to_the_checkpoints_of_another_process() {
         sizes.push(reader.status().unwrap().index_bytes);
         writer.garbage_collector().collect().unwrap();
     }
+
     assert!(sizes[29] <= sizes[2], "{sizes:?}");
 }
 
@@ -252,6 +261,7 @@ fn a_process_with_an_older_checkpoint_keeps_the_start_of_a_branch() {
         )
         .unwrap()
     };
+
     let writer = open(0);
     let fork = commit(&writer, MAIN, &[(1, 1)]).unwrap();
     writer.garbage_collector().collect().unwrap();
@@ -266,7 +276,9 @@ fn a_process_with_an_older_checkpoint_keeps_the_start_of_a_branch() {
         .settings()
         .set_retention(Retention::Versions(0))
         .unwrap();
+
     other.checkpointer().compress_history(&|| true).unwrap();
+
     assert_eq!(
         fills(&open(2).newest_snapshot(branch.id).unwrap().1).unwrap(),
         [1]

@@ -27,6 +27,8 @@ fn rebased_branches_share_the_pages_of_their_fork_point() {
         .settings()
         .set_compression(Compression::new(Method::None))
         .unwrap();
+
+    // Put the files of a first checkpoint into the directory in which a rebase works.
     let onto = fill_main(0);
     store.checkpointer().run().unwrap();
     let path = store.path().to_owned();
@@ -37,6 +39,8 @@ fn rebased_branches_share_the_pages_of_their_fork_point() {
             fs::copy(file.path(), theirs.join(part).join(file.file_name())).unwrap();
         }
     }
+
+    // Seven branches change a few pages of that version, and `main` changes all.
     for n in 1..8 {
         let branch = store
             .refs()
@@ -53,15 +57,20 @@ fn rebased_branches_share_the_pages_of_their_fork_point() {
     let contents = |store: &_| Vec::from_iter((0..8).map(|id| at(store, BranchId(id), version.0)));
     let expected = contents(&store);
     store.checkpointer().run().unwrap();
+
     store
         .rebaser()
         .rebase(version, onto, store.disk(), &|| true)
         .unwrap();
+
+    // The pages of the fork point are not stored again for each branch.
     let files = fs::read_dir(theirs.join("chunks")).unwrap();
     let bytes: u64 = files
         .map(|file| file.unwrap().metadata().unwrap().len())
         .sum();
     assert!(bytes < 3 * 192 * 512, "{bytes}");
+
+    // With the rebased files in place of its own, the store shows the same.
     close(store);
     for part in ["catalog", "chunks"] {
         fs::remove_dir_all(path.join(part)).unwrap();

@@ -30,6 +30,7 @@ fn three_versions(dir: &tempfile::TempDir) -> (std::path::PathBuf, [u64; 4]) {
 fn a_tail_torn_at_any_byte_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
+
     for cut in strided(ends[2]..ends[3] - 1).chain([ends[3] - 1]) {
         for zeroes in [false, true] {
             let path = copy(&path, &dir.path().join(format!("cut{cut}{zeroes}")), false);
@@ -41,12 +42,12 @@ fn a_tail_torn_at_any_byte_is_cut_off() {
             if zeroes {
                 segment.set_len(ends[3] + 4096).unwrap();
             }
+
             let store = open_at(&path).unwrap();
             assert_eq!(store.head(), Version(2), "cut at {cut}");
-            assert_eq!(
-                commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(),
-                Version(3)
-            );
+
+            let version = commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap();
+            assert_eq!(version, Version(3));
             drop(store);
             std::fs::remove_file(path.join("HEAD")).unwrap();
             assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 3), [9, 2]);
@@ -86,6 +87,7 @@ fn flip_every_byte(
             })
             .collect()
     };
+
     for byte in strided(from(&ends)..to(&ends)) {
         let path = copy(&path, &dir.path().join(format!("flip{byte}")), with_head);
         let mut bytes = good.clone();
@@ -121,6 +123,7 @@ fn unsynced_data_may_have_holes() {
         commit_on(base, &[(1, n as u8), (2, n as u8)], Durability::Off).unwrap();
     }
     drop(store);
+
     let path = copy(
         &dir.path().join("s.maniac"),
         &dir.path().join("holes"),
@@ -131,12 +134,11 @@ fn unsynced_data_may_have_holes() {
         .open(last_segment(&path))
         .unwrap();
     std::os::unix::fs::FileExt::write_all_at(&segment, &[0; 300], synced).unwrap();
+
     let store = open_at(&path).unwrap();
     assert_eq!(store.head(), Version(1));
-    assert_eq!(
-        commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(),
-        Version(2)
-    );
+    let version = commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap();
+    assert_eq!(version, Version(2));
     assert_eq!(at(&store, BranchId::MAIN, 2), [9]);
 }
 
@@ -145,6 +147,7 @@ fn unsynced_data_may_have_holes() {
 fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
+
     for cut in (ends[2]..=ends[3]).step_by(8) {
         for zeroes in [false, true] {
             let path = copy(&path, &dir.path().join(format!("cut{cut}{zeroes}")), true);
@@ -156,6 +159,7 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
             if zeroes {
                 segment.set_len(ends[3] + 4096).unwrap();
             }
+
             // Files are copied page by page, so a copy never ends inside a header.
             let inside_header = cut > ends[2] && cut < ends[2] + 96;
             let store = match open_at(&path) {
@@ -172,10 +176,8 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
             };
             let expected = if cut == ends[3] { 3 } else { 2 };
             assert_eq!(store.head(), Version(expected), "cut at {cut}");
-            assert_eq!(
-                commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap(),
-                Version(expected + 1)
-            );
+            let version = commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap();
+            assert_eq!(version, Version(expected + 1));
         }
     }
 }
@@ -194,11 +196,12 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
             64 + store
                 .entries(BranchId::MAIN, Version(0))
                 .unwrap()
-                .map(|e| e.unwrap().bytes)
+                .map(|entry| entry.unwrap().bytes)
                 .sum::<u64>(),
         );
     }
     drop(store);
+
     for page in 1..ends[39] / 4096 {
         let hole = page * 4096;
         let last = ends.iter().rposition(|end| *end <= page * 4096).unwrap();
@@ -210,6 +213,7 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
                 .unwrap();
             let zeroes = vec![0; (hole + 4096 - from) as usize];
             std::os::unix::fs::FileExt::write_all_at(&segment, &zeroes, from).unwrap();
+
             let in_place = copy(&path, &dir.path().join(format!("in place{from}")), false);
             let error = open_at(&in_place)
                 .err()
@@ -219,12 +223,11 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
                 error.contains("the entry here is broken, but was durable"),
                 "hole at {from}: {error}"
             );
+
             let store = open_at(&path).unwrap_or_else(|error| panic!("hole at {from}: {error}"));
             assert_eq!(store.head(), Version(last as u64), "hole at {from}");
-            assert_eq!(
-                commit(&store, BranchId::MAIN, &[(1, 99)]).unwrap(),
-                Version(last as u64 + 1)
-            );
+            let version = commit(&store, BranchId::MAIN, &[(1, 99)]).unwrap();
+            assert_eq!(version, Version(last as u64 + 1));
             assert_eq!(
                 at(&store, BranchId::MAIN, last as u64 + 1),
                 [99, last as u8]
@@ -247,6 +250,7 @@ fn a_byte_flipped_anywhere_is_named_while_the_head_knows_better() {
 fn a_partial_append_is_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
+
     // Simulate a crash during an append: the flag in `HEAD` is set, and bytes follow the log's end.
     let mut head = std::fs::read(path.join("HEAD")).unwrap();
     head[96..100].copy_from_slice(&1_u32.to_le_bytes());
@@ -260,11 +264,11 @@ fn a_partial_append_is_overwritten() {
         .open(last_segment(&path))
         .unwrap();
     std::os::unix::fs::FileExt::write_all_at(&segment, &[0x4d; 700], ends[3]).unwrap();
+
     let store = open_at(&path).unwrap();
-    assert_eq!(
-        commit(&store, BranchId::MAIN, &[(2, 7)]).unwrap(),
-        Version(4)
-    );
+    let version = commit(&store, BranchId::MAIN, &[(2, 7)]).unwrap();
+    assert_eq!(version, Version(4));
+
     drop(store);
     std::fs::remove_file(path.join("HEAD")).unwrap();
     assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 4), [3, 7, 3]);
@@ -274,8 +278,10 @@ fn a_partial_append_is_overwritten() {
 fn paths_that_are_not_stores_are_not_modified() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
+
     let error = open_at(dir.path()).err().unwrap().to_string();
     assert!(error.contains("holds notes.txt"), "{error}");
+
     let error = open_at(&dir.path().join("notes.txt"))
         .err()
         .unwrap()
@@ -284,6 +290,7 @@ fn paths_that_are_not_stores_are_not_modified() {
         error.contains("it is a file, and a store is a directory"),
         "{error}"
     );
+
     let names: Vec<_> = std::fs::read_dir(dir.path())
         .unwrap()
         .map(|file| file.unwrap().file_name())

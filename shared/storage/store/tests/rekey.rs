@@ -39,18 +39,19 @@ fn open(path: &Path, byte: u8) -> Result<Arc<Store>, StoreError> {
     Store::open_on_with(Arc::new(Os), path, options, Some(&key(byte)))
 }
 
+/// Returns the sorted paths of all files below a directory.
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
         if path.is_dir() {
-            found.extend(files(&path))
+            paths.extend(files(&path))
         } else {
-            found.push(path)
+            paths.push(path)
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -91,6 +92,7 @@ fn visible(store: &Arc<Store>) -> Vec<(String, u64, Vec<u8>)> {
     all
 }
 
+/// Returns how many bytes are still encrypted with an older data key.
 fn old_bytes(store: &Arc<Store>) -> u64 {
     store
         .status()
@@ -107,6 +109,7 @@ fn the_old_key_opens_nothing_in_the_end() {
     fill(&store);
     let whole = visible(&store);
     assert_eq!(old_bytes(&store), 0);
+
     // All of these have the store open, and the old key.
     let writer = open(&path, 1).unwrap();
     let reader = open(&path, 1).unwrap();
@@ -114,16 +117,15 @@ fn the_old_key_opens_nothing_in_the_end() {
     let snapshot = reader.snapshot(MAIN, Version(3)).unwrap();
     let old_key = std::fs::read(path.join("KEY")).unwrap();
 
+    // The rotation shuts out new openers with the old key, and not those who have the store
+    // open.
     store.key_rotation().rekey(&key(2).key).unwrap();
-    assert!(
-        open(&path, 1)
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("key 1 gave key")
-    );
+    let error = open(&path, 1).err().unwrap().to_string();
+    assert!(error.contains("key 1 gave key"));
     let head = commit(&writer, MAIN, &[(1, b'w')]).unwrap();
     assert_eq!(at(&reader, MAIN, head.0)[0], b'w');
+
+    // After the re-encryption, everybody still reads the same.
     store.key_rotation().reencrypt().unwrap();
     assert_eq!(old_bytes(&store), 0);
     assert_eq!(
@@ -161,15 +163,18 @@ fn several_changes_at_once() {
     let idle = open(&path, 1).unwrap();
     fill(&store);
     let whole = visible(&store);
+
     for byte in 2..6 {
         let other = open(&path, byte - 1).unwrap();
         other.key_rotation().rekey(&key(byte).key).unwrap();
         commit(&other, MAIN, &[(200, byte)]).unwrap();
     }
     assert_eq!(visible(&idle), whole);
+
     idle.key_rotation().rekey(&key(9).key).unwrap();
     idle.key_rotation().reencrypt().unwrap();
     drop((store, idle));
+
     let store = open(&path, 9).unwrap();
     assert_eq!(visible(&store), whole);
     assert_eq!(old_bytes(&store), 0);
@@ -190,10 +195,13 @@ fn empty_segments_get_the_new_key() {
             commit(&store, MAIN, &[(1, 1)]).unwrap();
             store.checkpointer().run().unwrap().unwrap();
         }
+
         store.key_rotation().rekey(&key(2).key).unwrap();
         store.key_rotation().reencrypt().unwrap();
+
         assert_eq!(old_bytes(&store), 0);
         assert_eq!(store.retention().unwrap(), Retention::Versions(3));
+
         drop(store);
         let store = open(&path, 2).unwrap();
         let head = commit(&store, MAIN, &[(1, 2)]).unwrap();
@@ -208,6 +216,7 @@ fn files_are_reencrypted_in_the_background() {
     let store = open(&dir.path().join("s.maniac"), 1).unwrap();
     fill(&store);
     let whole = visible(&store);
+
     store.key_rotation().rekey(&key(2).key).unwrap();
     eventually("the end of the old key", || old_bytes(&store) == 0);
     assert_eq!(visible(&store), whole);
@@ -223,6 +232,7 @@ fn a_store_opens_and_reports_its_status_during_pruning() {
         .settings()
         .set_retention(Retention::Versions(0))
         .unwrap();
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for fill in 1..=150 {
@@ -234,6 +244,7 @@ fn a_store_opens_and_reports_its_status_during_pruning() {
             open(&path, 1).unwrap().status().unwrap();
         }
     });
+
     assert!(store.replication_source().log_start().unwrap() > Version(100));
 }
 
@@ -243,10 +254,14 @@ fn a_retention_set_during_key_rotation_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("s.maniac"), 1).unwrap();
     commit(&store, MAIN, &[(1, 1)]).unwrap();
+
     std::thread::scope(|scope| {
-        let changes = scope
-            .spawn(|| (2..20).for_each(|byte| store.key_rotation().rekey(&key(byte).key).unwrap()));
-        for versions in (1000..).take_while(|_| !changes.is_finished()) {
+        let rotations = scope.spawn(|| {
+            for byte in 2..20 {
+                store.key_rotation().rekey(&key(byte).key).unwrap();
+            }
+        });
+        for versions in (1000..).take_while(|_| !rotations.is_finished()) {
             store
                 .settings()
                 .set_retention(Retention::Versions(versions))

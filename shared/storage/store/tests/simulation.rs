@@ -53,6 +53,7 @@ fn key(byte: u8) -> GivenKey {
 }
 
 impl Ledger {
+    /// Notes a new transaction, and returns its number.
     fn begin(&mut self, branch: BranchId, pages: &[PageNo], lengths: (u32, u32)) -> u64 {
         self.last += 1;
         self.lengths.insert(self.last, lengths);
@@ -66,6 +67,7 @@ impl Ledger {
     }
 }
 
+/// Opens the store in a simulated process, with whichever of the ledger's keys fits.
 fn open(
     world: &Arc<World>,
     process: usize,
@@ -87,6 +89,7 @@ fn open(
     let open = |key: Option<&GivenKey>| {
         Store::open_on_with(Sim::process(world, process), Path::new(PATH), options, key)
     };
+
     let mut tried = Vec::new();
     loop {
         let keys = ledger.lock().unwrap().keys.clone();
@@ -121,6 +124,7 @@ fn change_key(world: &World, store: &Arc<Store>, ledger: &Mutex<Ledger>) -> Resu
     }
 }
 
+/// Returns the page that the transaction with this number writes.
 fn image(id: u64) -> [u8; 512] {
     let mut page = [0; 512];
     page[..8].copy_from_slice(&id.to_le_bytes());
@@ -131,10 +135,27 @@ fn image(id: u64) -> [u8; 512] {
     page
 }
 
+/// Whether an error comes from a fault that the simulation has injected into the disk.
+fn is_disk_failure(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })
+    )
+}
+
+/// Passes on any error but a failure of the disk, after which a writer continues.
+fn tolerate_disk_failure(result: Result<(), StoreError>) -> Result<(), StoreError> {
+    match result {
+        Err(error) if is_disk_failure(&error) => Ok(()),
+        result => result,
+    }
+}
+
 /// A process that commits some transactions, and ends when the store refuses one for good.
 fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(), StoreError> {
     let store = open(world, process, ledger)?;
     let mut seen = Version(0);
+
     for _ in 0..4 + world.below(8) {
         let branches = store.refs().branches()?;
         if branches.len() < 3 && world.below(6) == 0 {
@@ -147,24 +168,16 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         }
         if world.below(20) == 0 {
             // Retain few versions, so that much is pruned.
-            match store
-                .settings()
-                .set_retention(Retention::Versions(world.below(8)))
-            {
-                Ok(()) | Err(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) => (),
-                Err(error) => return Err(error),
-            }
+            let retention = Retention::Versions(world.below(8));
+            tolerate_disk_failure(store.settings().set_retention(retention))?;
             continue;
         }
         if store.is_encrypted() && world.below(12) == 0 {
-            match change_key(world, &store, ledger) {
-                Ok(()) | Err(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) => (),
-                Err(error) => return Err(error),
-            }
+            tolerate_disk_failure(change_key(world, &store, ledger))?;
             continue;
         }
         if world.below(5) == 0 {
-            let done = match world.below(8) {
+            let maintained = match world.below(8) {
                 0 | 1 => store.garbage_collector().collect().map(drop),
                 // Concurrent operations never look like corruption.
                 2 => store.fsck().check().map(|issues| assert_eq!(issues, [])),
@@ -175,12 +188,10 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
                     .and_then(|_| store.checkpointer().compress_history(&|| true)),
                 _ => store.checkpointer().run().map(drop),
             };
-            match done {
-                Ok(()) | Err(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) => (),
-                Err(error) => return Err(error),
-            }
+            tolerate_disk_failure(maintained)?;
             continue;
         }
+
         let branch = branches[world.below(branches.len() as u64) as usize].id;
         let mut lock = store.write_lock(branch)?;
         while !lock.try_acquire()? {
@@ -205,6 +216,7 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         } else {
             Durability::Full
         };
+
         let outcome = (|| {
             let mut transaction = Transaction::new(base);
             for page in &pages {
@@ -225,6 +237,7 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
             store.commit(&[commit], durability, &mut |_, _| ())
         })();
         lock.release();
+
         match outcome {
             Ok(versions) => ledger
                 .lock()
@@ -236,14 +249,12 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
                     .unwrap()
                     .report(id, Reported::Failed(error.to_string()));
                 // The disk has failed; the next one tries again.
-                if !matches!(
-                    error,
-                    StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })
-                ) {
+                if !is_disk_failure(&error) {
                     return Err(error);
                 }
             }
         }
+
         let head = store.refresh()?;
         assert!(head >= seen, "the head went back from {seen} to {head}");
         seen = head;
@@ -260,7 +271,9 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
         store.appender().publish_abandoned(branch.id).unwrap();
     }
     assert_eq!(store.fsck().check().unwrap(), []);
-    let mut found: HashMap<u64, Version> = HashMap::new();
+
+    // Each transaction in the log has the pages that the ledger says.
+    let mut present: HashMap<u64, Version> = HashMap::new();
     // Versions before this one may have been pruned.
     let mut oldest = Version(0);
     for branch in store.refs().branches().unwrap() {
@@ -278,6 +291,7 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             }
             entries => entries.unwrap(),
         };
+
         let head = store.snapshot(branch.id, store.head()).unwrap();
         for page in (1..=head.page_count()).map(PageNo) {
             let bytes = head.page(page).unwrap();
@@ -286,6 +300,7 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
                 || (bytes[..] == image(id) && ledger.transactions[&id].1.contains(&page));
             assert!(is_right, "page {page} of the head of {}", branch.name);
         }
+
         for entry in entries {
             if entry.kind != EntryKind::Transaction {
                 continue;
@@ -310,7 +325,7 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             // The image of 0 is zeroes.
             visible.extend(new().map(|page| (page, 0)));
             visible.extend(pages.iter().map(|page| (*page, id)));
-            found.insert(id, entry.version);
+            present.insert(id, entry.version);
             let snapshot = store.snapshot(branch.id, entry.version).unwrap();
             assert_eq!(
                 (snapshot.version(), snapshot.page_count()),
@@ -325,13 +340,15 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             }
         }
     }
+
+    // What was acknowledged is there, and what failed is not.
     for (id, (branch, _, reported)) in &ledger.transactions {
         match reported {
             Reported::Committed(_, durability) if stopped && *durability != Durability::Full => (),
             Reported::Committed(version, _) if *version <= oldest => (),
             Reported::Committed(version, _) => {
                 assert_eq!(
-                    found.get(id),
+                    present.get(id),
                     Some(version),
                     "transaction {id} on branch {branch} is gone"
                 );
@@ -340,7 +357,7 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             Reported::Failed(_) if stopped => (),
             Reported::Failed(reason) => {
                 assert_eq!(
-                    found.get(id),
+                    present.get(id),
                     None,
                     "transaction {id} on branch {branch} is there: {reason}"
                 );
@@ -348,9 +365,10 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             Reported::Nothing => (),
         }
     }
+
     // Whatever is there has been seen, and after a stop it is on disk.
     for (id, (_, _, reported)) in &mut ledger.transactions {
-        *reported = match (found.get(id), &reported) {
+        *reported = match (present.get(id), &reported) {
             (None, Reported::Committed(version, durability)) if *version <= oldest => {
                 Reported::Committed(*version, *durability)
             }
@@ -366,6 +384,8 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
     }
 }
 
+/// Runs three rounds of writers with a check after each, and returns the number of system
+/// calls.
 fn case(seed: u64) -> u64 {
     let world = World::new(seed);
     let keys = if seed.is_multiple_of(3) {
@@ -377,6 +397,7 @@ fn case(seed: u64) -> u64 {
         keys,
         ..Ledger::default()
     });
+
     for _ in 0..3 {
         let chances = Chances {
             kill: [0, 0, 800, 3_000][world.below(4) as usize],
@@ -391,11 +412,7 @@ fn case(seed: u64) -> u64 {
             let shared = &shared;
             Box::new(move |n| {
                 if let Err(error) = write(world, n, shared) {
-                    let by_disk = matches!(
-                        error,
-                        StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })
-                    );
-                    assert!(by_disk, "{error}");
+                    assert!(is_disk_failure(&error), "{error}");
                 }
             }) as Box<dyn FnOnce(usize) + Send>
         });
@@ -436,17 +453,16 @@ fn writers_are_served_in_arrival_order() {
             }
             served.lock().unwrap().push(process);
             // The first writer holds the lock until all others wait.
-            disk.sleep(Duration::from_millis(if process == 0 {
-                600
-            } else {
-                world.below(30)
-            }));
+            let held_ms = if process == 0 { 600 } else { world.below(30) };
+            disk.sleep(Duration::from_millis(held_ms));
             lock.release();
         };
+
         world.run(
             Chances::default(),
             (0..9).map(|_| Box::new(write) as _).collect(),
         );
+
         assert_eq!(*served.lock().unwrap(), Vec::from_iter(0..9));
         world.calls()
     });

@@ -99,10 +99,12 @@ fn with_change<T>(store: &Arc<Store>, byte: u8, take: impl FnOnce(Commit<'_>) ->
     })
 }
 
+/// Returns the entry of such a transaction, without writing it.
 fn proposal(store: &Arc<Store>, byte: u8) -> EntryCopy {
     with_change(store, byte, |commit| store.proposal(&commit).unwrap())
 }
 
+/// Writes an entry to the log, without committing it.
 fn append(store: &Store, entry: EntryCopy) -> Version {
     store
         .log()
@@ -143,8 +145,10 @@ fn a_truncated_entry_is_evicted_from_the_cache() {
     let other = proposal(&store, 7);
     append(&store, proposal(&store, 1));
     assert_eq!(newest(&store), 1);
+
     store.log().replica().truncate_after(Version(1)).unwrap();
     append(&store, other);
+
     assert_eq!(newest(&store), 7);
 }
 
@@ -153,11 +157,13 @@ fn the_last_of_many_writers_keeps_no_lock_while_it_waits() {
     for (ahead, is_free) in [(WRITERS_PER_ROUND - 1, false), (WRITERS_PER_ROUND, true)] {
         let dir = tempfile::tempdir().unwrap();
         let (store, was_free) = node_with_tail(&dir, ahead);
+
         with_change(&store, 99, |commit| {
             store
                 .commit(&[commit], Durability::Full, &mut |_, _| ())
                 .unwrap()
         });
+
         assert_eq!(
             (was_free.load(SeqCst), newest(&store)),
             (is_free, 99),
@@ -179,11 +185,13 @@ fn a_writer_leaves_no_page_in_the_entry_that_has_replaced_its_own() {
             .unwrap();
         append(&store, other.clone());
     };
+
     with_change(&store, 99, |commit| {
         store
             .commit(&[commit], Durability::Full, &mut replace)
             .unwrap_err()
     });
+
     assert_eq!(newest(&store), 77);
 }
 
@@ -197,14 +205,19 @@ fn a_dead_writer_in_the_queue_does_not_hide_an_abandoned_commit() {
             store.commit(&[commit], Durability::Full, &mut |_, _| panic!("killed"))
         })
     };
-    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(die)).is_err());
+
+    let died = std::panic::catch_unwind(std::panic::AssertUnwindSafe(die));
+    assert!(died.is_err());
     assert!(store.head() < store.last_written());
+
     // This is the slot of a sleeping writer that has not become stale yet. See docs/format.md.
     let head = store.log().head();
     head.slot(0).ticket.store(head.next_ticket(), SeqCst);
     head.slot(0).since.store(u64::MAX, SeqCst);
     head.slot(0).state.store(2, SeqCst);
     head.count_queued(1);
+
     store.appender().publish_abandoned(BranchId::MAIN).unwrap();
+
     assert_eq!(store.head(), store.last_written());
 }

@@ -23,6 +23,7 @@ pub(crate) fn strided<T>(points: impl Iterator<Item = T>) -> impl Iterator<Item 
         .step_by(stride)
 }
 
+/// Opens the store at `path`, and creates it if it is not there.
 pub(crate) fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
     Store::open(
         path,
@@ -33,6 +34,7 @@ pub(crate) fn open_at(path: &Path) -> Result<Arc<Store>, StoreError> {
     )
 }
 
+/// Opens or creates the store `s.maniac` in a directory.
 pub(crate) fn open(dir: &tempfile::TempDir) -> Arc<Store> {
     open_at(&dir.path().join("s.maniac")).unwrap()
 }
@@ -47,6 +49,7 @@ pub(crate) fn commit(
     commit_on(store.snapshot(branch, head)?, pages, Durability::Full)
 }
 
+/// Commits pages as `commit` does, on any base and with any durability.
 pub(crate) fn commit_on(
     base: Snapshot,
     pages: &[(u32, u8)],
@@ -58,6 +61,7 @@ pub(crate) fn commit_on(
     for (no, fill) in pages {
         transaction.write(PageNo(*no), &[*fill; 512])?;
     }
+
     let changed = transaction.changed()?;
     let payload = Payload {
         schema: b"schema".to_vec(),
@@ -87,6 +91,7 @@ pub(crate) fn fills(snapshot: &Snapshot) -> Result<Vec<u8>, String> {
     (1..=snapshot.page_count()).map(page).collect()
 }
 
+/// Returns the fill of each page of a branch at a version.
 pub(crate) fn at(store: &Arc<Store>, branch: BranchId, version: u64) -> Vec<u8> {
     fills(&store.snapshot(branch, Version(version)).unwrap()).unwrap()
 }
