@@ -16,6 +16,7 @@ use maniac_log::{
     AppendedRange, Draft, Durability, EntryKind, Form, Log, LogError, Proposal, Stored,
 };
 
+/// Creates a store's directory with an empty log, and returns its path.
 fn create(dir: &Path) -> PathBuf {
     let path = dir.join("s.maniac");
     let disk: Arc<dyn Disk> = Arc::new(Os);
@@ -59,16 +60,16 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
     .unwrap()
 }
 
-/// The version, term and first page's fill of each entry, and the number of pages.
+/// Returns the version, the term and the first page's fill of each entry.
 fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
     let (log_reader, mut cursor) = log.reader().unwrap();
     let mut last = log.start().unwrap();
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     while last < log.head().written() {
         let entry = log_reader.read(last, &mut cursor).unwrap();
         entry.check_all().unwrap();
         let header = entry.header;
-        found.push((
+        entries.push((
             header.version.0,
             header.term.0,
             entry.bytes().unwrap()[header.frames_start() as usize],
@@ -76,9 +77,10 @@ fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
         cursor.offset += header.length;
         last = header.version;
     }
-    found
+    entries
 }
 
+/// Removes `HEAD` and opens the log, which must then be recovered from its segments.
 fn without_head(path: &Path) -> Arc<Log> {
     std::fs::remove_file(path.join("HEAD")).unwrap();
     open(path)
@@ -102,14 +104,16 @@ fn truncation_is_not_reported_as_corruption() {
             // All entries become durable, but not visible.
             log.durable_to(Version(6), log.truncations()).unwrap();
             let truncations = log.truncations();
+
             log.replica().truncate_after(Version(cut)).unwrap();
-            assert!(
-                log.head().is_lost(Version(cut + 1), truncations)
-                    && !log.head().is_lost(Version(cut), truncations)
-            );
+
+            assert!(log.head().is_lost(Version(cut + 1), truncations));
+            assert!(!log.head().is_lost(Version(cut), truncations));
             assert_eq!(log.head().durable(), Version(cut));
             let kept: Vec<_> = (1..=cut).map(|n| (n, 1, n as u8 - 1)).collect();
             assert_eq!(entries(&log), kept);
+
+            // The log opens again with the same entries, and takes one of a later term.
             drop(log);
             let log = if with_head {
                 open(&path)
@@ -135,15 +139,18 @@ fn visible_entries_cannot_be_truncated() {
         let written = append(&log, 0, 1, fill);
         log.publish(Durability::Full, &written).unwrap();
     }
+
     let error = log
         .replica()
         .truncate_after(Version(2))
         .unwrap_err()
         .to_string();
+
     assert!(
         error.contains("version 3 is already visible to readers"),
         "{error}"
     );
+
     log.replica().truncate_after(Version(3)).unwrap();
     assert_eq!(entries(&log).len(), 3);
 }
@@ -157,10 +164,14 @@ fn purge_removes_whole_segments() {
         let written = append(&log, 0, 600, fill);
         log.publish(Durability::Full, &written).unwrap();
     }
+
     // Each has a segment to itself.
     let (log_reader, cursor) = log.reader().unwrap();
-    assert_eq!(log.purge(Version(1)).unwrap(), 0);
-    assert_eq!(log.purge(Version(4)).unwrap(), 3);
+    let purged = log.purge(Version(1)).unwrap();
+    assert_eq!(purged, 0);
+    let purged = log.purge(Version(4)).unwrap();
+    assert_eq!(purged, 3);
+
     // An open reader can still read purged segments.
     assert_eq!(
         log_reader
@@ -172,13 +183,14 @@ fn purge_removes_whole_segments() {
         Version(1)
     );
     assert_eq!(entries(&open(&path)), [(4, 0, 4), (5, 0, 5), (6, 0, 6)]);
-    assert_eq!(log.purge(Version(100)).unwrap(), 2);
+
+    // The last segment always stays, and the log continues after it.
+    let purged = log.purge(Version(100)).unwrap();
+    assert_eq!(purged, 2);
     drop((log_reader, log));
     let log = without_head(&path);
-    assert_eq!(
-        (log.start().unwrap(), entries(&log)),
-        (Version(5), vec![(6, 0, 6)])
-    );
+    assert_eq!(log.start().unwrap(), Version(5));
+    assert_eq!(entries(&log), [(6, 0, 6)]);
     let written = append(&log, 0, 1, 7);
     log.publish(Durability::Full, &written).unwrap();
     drop(log);
@@ -193,7 +205,9 @@ fn a_reader_detects_a_reset() {
     let (log_reader, mut cursor) = log.reader().unwrap();
     let first = path.join("log/0000000000000001.wals");
     let empty = std::fs::read(&first).unwrap()[..64].to_vec();
+
     log.replica().reset_after(Version(5)).unwrap();
+
     for is_left in [false, true] {
         if is_left {
             // This state exists briefly during a reset, and remains if the process is killed.
