@@ -23,8 +23,10 @@ const PLAIN: Compression = Compression {
     level: 1,
 };
 
+/// The model of a database: its pages, with `None` for one that was never written.
 type Pages = Vec<Option<Vec<u8>>>;
 
+/// Opens the packs with these numbers in a directory.
 fn packs(dir: &Path, numbers: impl IntoIterator<Item = u32>) -> Packs {
     Packs::new(Arc::new(Os), dir.to_owned(), STORE, PAGE as u32, numbers)
 }
@@ -55,13 +57,15 @@ impl DataKeys for TwoKeys {
 fn reencrypted(dir: &Path, numbers: &[u32], roots: &[Root]) -> Packs {
     let new = DataKey::new(STORE, 1, [8; 32]);
     let both = TwoKeys([DataKey::new(STORE, 0, [7; 32]), new.clone()]);
-    let there = packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(both)));
-    for number in numbers.iter() {
-        there.reencrypt(*number, roots).unwrap();
+    let pack_set = packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(both)));
+    for number in numbers {
+        pack_set.reencrypt(*number, roots).unwrap();
     }
     packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(new)))
 }
 
+/// Writes pack `number` with the database that results from changing `root`. Returns that
+/// database's root, and the pack's length.
 fn write(
     packs: &Packs,
     number: u32,
@@ -84,6 +88,7 @@ fn write(
     Ok((root, writer.finish()?))
 }
 
+/// Asserts that a database has the pages of its model.
 fn assert_holds(packs: &Packs, root: &Root, pages: &Pages) {
     assert_eq!(root.pages as usize, pages.len());
     // Pages that were never written are only sampled.
@@ -92,16 +97,16 @@ fn assert_holds(packs: &Packs, root: &Root, pages: &Pages) {
         .enumerate()
         .filter(|(n, page)| page.is_some() || n % 41 == 0)
     {
-        let found = packs.page(root, PageNo(n as u32 + 1)).unwrap();
-        assert_eq!(found.as_deref(), page.as_deref(), "page {}", n + 1);
+        let stored = packs.page(root, PageNo(n as u32 + 1)).unwrap();
+        assert_eq!(stored.as_deref(), page.as_deref(), "page {}", n + 1);
     }
 }
 
 /// Returns the packs that a database references.
 fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
-    let mut found = BTreeSet::new();
+    let mut numbers = BTreeSet::new();
     root.walk(packs, &mut |visit| {
-        found.insert(match visit {
+        numbers.insert(match visit {
             Visit::Node { address, .. }
             | Visit::Chunk { address, .. }
             | Visit::Base { address, .. } => address.pack(),
@@ -110,7 +115,7 @@ fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
         true
     })
     .unwrap();
-    found
+    numbers
 }
 
 /// Gives the packs that databases need: these are enough, and none can be spared.
@@ -163,11 +168,13 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(prop_oneof![5 => update, 1 => compact], 1..12)
 }
 
+/// Returns a page of one repeated byte, or, with `noise`, of bytes that cannot be
+/// compressed.
 fn fill(no: u32, fill: u8, noise: bool) -> Vec<u8> {
     let mut page = vec![fill; PAGE];
     if noise {
         let mut state = u64::from(no) << 8 | u64::from(fill) | 1 << 60;
-        for byte in page.iter_mut() {
+        for byte in &mut page {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
@@ -177,124 +184,191 @@ fn fill(no: u32, fill: u8, noise: bool) -> Vec<u8> {
     page
 }
 
+/// Takes the steps on packs and on the model, and compares every database of the two.
+fn compare_with_model(steps: Vec<Step>, encrypted: bool) -> Result<(), TestCaseError> {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pack_set = packs(dir.path(), []).with_keys(keys(encrypted));
+    let mut databases: Vec<(Root, Pages)> = vec![(Root::EMPTY, Vec::new())];
+
+    for (n, step) in steps.into_iter().enumerate() {
+        let number = n as u32 + 1;
+        match step {
+            Step::Update {
+                from,
+                pages,
+                changed,
+                method,
+            } => {
+                let (root, mut model) = databases[from % databases.len()].clone();
+                model.resize(pages as usize, None);
+                let changed: BTreeSet<_> = changed
+                    .into_iter()
+                    .map(|(no, f, n)| (1 + (no - 1) % pages, f, n))
+                    .collect();
+                let mut changed: Vec<(u32, Vec<u8>)> = changed
+                    .into_iter()
+                    .map(|(no, f, noise)| (no, fill(no, f, noise)))
+                    .collect();
+                changed.dedup_by_key(|(no, _)| *no);
+                for (no, page) in &changed {
+                    model[*no as usize - 1] = Some(page.clone());
+                }
+                let compression = Compression::new(method);
+                let (new, _) =
+                    write(&pack_set, number, &root, pages, &changed, compression).unwrap();
+                pack_set = pack_set.with(pack_set.numbers().chain([number]).collect::<Vec<u32>>());
+                assert_holds(&pack_set, &new, &model);
+
+                // `differing` finds every changed page, in both directions.
+                let (_, old) = &databases[from % databases.len()];
+                let differ: BTreeSet<u32> = root
+                    .differing(&new, &pack_set)
+                    .unwrap()
+                    .iter()
+                    .map(|no| no.0)
+                    .collect();
+                let back: BTreeSet<u32> = new
+                    .differing(&root, &pack_set)
+                    .unwrap()
+                    .iter()
+                    .map(|no| no.0)
+                    .collect();
+                prop_assert_eq!(&differ, &back);
+                for no in 1..=old.len().max(model.len()) {
+                    let page = |model: &Pages| model.get(no - 1).cloned().flatten();
+                    prop_assert!(
+                        page(old) == page(&model) || differ.contains(&(no as u32)),
+                        "page {}",
+                        no
+                    );
+                }
+                databases.push((new, model));
+            }
+            Step::Compact { leave, method } => {
+                let mut writer =
+                    Writer::begin(&pack_set, number, Compression::new(method), 0).unwrap();
+                let left = |pack: u32| pack <= leave && pack < number;
+                let roots: Vec<Root> = databases
+                    .iter()
+                    .map(|(root, _)| writer.copy_out_of(root, &left).unwrap())
+                    .collect();
+                writer.finish().unwrap();
+                // Reopen without the obsolete packs: they must not be needed.
+                let numbers: Vec<u32> = pack_set
+                    .numbers()
+                    .filter(|number| !left(*number))
+                    .chain([number])
+                    .collect();
+                pack_set = packs(dir.path(), numbers).with_keys(keys(encrypted));
+                for ((old, model), new) in databases.iter_mut().zip(roots) {
+                    *old = new;
+                    assert_holds(&pack_set, old, model);
+                    prop_assert!(packs_of(&pack_set, old).iter().all(|pack| !left(*pack)));
+                }
+            }
+        }
+        for (root, model) in &databases {
+            prop_assert_eq!(root.pages as usize, model.len());
+        }
+    }
+
+    let roots: Vec<Root> = databases.iter().rev().map(|(root, _)| *root).collect();
+    let live = assert_needs_what_is_live(&pack_set, &roots);
+    for (root, model) in &databases {
+        assert_holds(&pack_set.with(live.iter().copied()), root, model);
+    }
+    if encrypted {
+        let pack_set = reencrypted(dir.path(), &pack_set.sorted_numbers(), &roots);
+        for (root, model) in &databases {
+            assert_holds(&pack_set, root, model);
+        }
+    }
+    Ok(())
+}
+
+/// Writes a pack, flips one of its bits, and checks every page that can still be read.
+fn read_with_flipped_bit(
+    at: prop::sample::Index,
+    bit: u8,
+    method: Method,
+    encrypted: bool,
+) -> Result<(), TestCaseError> {
+    let dir = tempfile::tempdir().unwrap();
+    let pack_set = packs(dir.path(), []).with_keys(keys(encrypted));
+    let changed: Vec<(u32, Vec<u8>)> = (1..=70).map(|no| (no, fill(no, 3, no % 2 == 0))).collect();
+    let compression = Compression::new(method);
+    let (root, length) = write(&pack_set, 1, &Root::EMPTY, 80, &changed, compression).unwrap();
+    let path = maniac_chunk::pack_path(dir.path(), 1);
+    let mut bytes = std::fs::read(&path).unwrap();
+    prop_assert_eq!(bytes.len() as u64, length);
+
+    let at = at.index(bytes.len());
+    bytes[at] ^= 1 << bit;
+    std::fs::write(&path, bytes).unwrap();
+
+    let pack_set = packs(dir.path(), [1]).with_keys(keys(encrypted));
+    for no in 1..=80 {
+        if let Ok(page) = pack_set.page(&root, PageNo(no)) {
+            let right = changed
+                .iter()
+                .find(|(n, _)| *n == no)
+                .map(|(_, page)| &page[..]);
+            prop_assert_eq!(page.as_deref(), right);
+        }
+    }
+    let _ = root.walk(&pack_set, &mut |_| true);
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
     #[test]
     fn databases_are_what_the_model_says(steps in steps(), encrypted: bool) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut there = packs(dir.path(), []).with_keys(keys(encrypted));
-        let mut databases: Vec<(Root, Pages)> = vec![(Root::EMPTY, Vec::new())];
-        for (n, step) in steps.into_iter().enumerate() {
-            let number = n as u32 + 1;
-            match step {
-                Step::Update { from, pages, changed, method } => {
-                    let (root, mut model) = databases[from % databases.len()].clone();
-                    model.resize(pages as usize, None);
-                    let changed: BTreeSet<_> = changed.into_iter().map(|(no, f, n)| (1 + (no - 1) % pages, f, n)).collect();
-                    let mut changed: Vec<(u32, Vec<u8>)> =
-                        changed.into_iter().map(|(no, f, noise)| (no, fill(no, f, noise))).collect();
-                    changed.dedup_by_key(|(no, _)| *no);
-                    for (no, page) in &changed {
-                        model[*no as usize - 1] = Some(page.clone());
-                    }
-                    let compression = Compression::new(method);
-                    let (new, _) = write(&there, number, &root, pages, &changed, compression).unwrap();
-                    there = there.with(there.numbers().chain([number]).collect::<Vec<u32>>());
-                    assert_holds(&there, &new, &model);
-                    // `differing` finds every changed page, in both directions.
-                    let (_, old) = &databases[from % databases.len()];
-                    let differ: BTreeSet<u32> = root.differing(&new, &there).unwrap().iter().map(|no| no.0).collect();
-                    let back: BTreeSet<u32> = new.differing(&root, &there).unwrap().iter().map(|no| no.0).collect();
-                    prop_assert_eq!(&differ, &back);
-                    for no in 1..=old.len().max(model.len()) {
-                        let page = |model: &Pages| model.get(no - 1).cloned().flatten();
-                        prop_assert!(page(old) == page(&model) || differ.contains(&(no as u32)), "page {}", no);
-                    }
-                    databases.push((new, model));
-                }
-                Step::Compact { leave, method } => {
-                    let mut writer = Writer::begin(&there, number, Compression::new(method), 0).unwrap();
-                    let left = |pack: u32| pack <= leave && pack < number;
-                    let roots: Vec<Root> =
-                        databases.iter().map(|(root, _)| writer.copy_out_of(root, &left).unwrap()).collect();
-                    writer.finish().unwrap();
-                    // Reopen without the obsolete packs: they must not be needed.
-                    let numbers: Vec<u32> = there.numbers().filter(|number| !left(*number)).chain([number]).collect();
-                    there = packs(dir.path(), numbers).with_keys(keys(encrypted));
-                    for ((old, model), new) in databases.iter_mut().zip(roots) {
-                        *old = new;
-                        assert_holds(&there, old, model);
-                        prop_assert!(packs_of(&there, old).iter().all(|pack| !left(*pack)));
-                    }
-                }
-            }
-            for (root, model) in &databases {
-                prop_assert_eq!(root.pages as usize, model.len());
-            }
-        }
-        let roots: Vec<Root> = databases.iter().rev().map(|(root, _)| *root).collect();
-        let live = assert_needs_what_is_live(&there, &roots);
-        for (root, model) in &databases {
-            assert_holds(&there.with(live.iter().copied()), root, model);
-        }
-        if encrypted {
-            let there = reencrypted(dir.path(), &there.sorted_numbers(), &roots);
-            for (root, model) in &databases {
-                assert_holds(&there, root, model);
-            }
-        }
+        compare_with_model(steps, encrypted)?;
     }
 
     /// A changed byte is an error or changes nothing; it never shows another page.
     #[test]
     fn a_changed_byte_is_noticed(at in any::<prop::sample::Index>(), bit in 0u8..8, method in methods(), encrypted: bool) {
-        let dir = tempfile::tempdir().unwrap();
-        let there = packs(dir.path(), []).with_keys(keys(encrypted));
-        let changed: Vec<(u32, Vec<u8>)> = (1..=70).map(|no| (no, fill(no, 3, no % 2 == 0))).collect();
-        let compression = Compression::new(method);
-        let (root, length) = write(&there, 1, &Root::EMPTY, 80, &changed, compression).unwrap();
-        let path = maniac_chunk::pack_path(dir.path(), 1);
-        let mut bytes = std::fs::read(&path).unwrap();
-        prop_assert_eq!(bytes.len() as u64, length);
-        let at = at.index(bytes.len());
-        bytes[at] ^= 1 << bit;
-        std::fs::write(&path, bytes).unwrap();
-        let there = packs(dir.path(), [1]).with_keys(keys(encrypted));
-        for no in 1..=80 {
-            if let Ok(page) = there.page(&root, PageNo(no)) {
-                let right = changed.iter().find(|(n, _)| *n == no).map(|(_, page)| &page[..]);
-                prop_assert_eq!(page.as_deref(), right);
-            }
-        }
-        let _ = root.walk(&there, &mut |_| true);
+        read_with_flipped_bit(at, bit, method, encrypted)?;
     }
 }
 
 #[test]
 fn the_same_pages_are_stored_once() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
+    let pack_set = packs(dir.path(), []);
     let pages: Vec<(u32, Vec<u8>)> = (1..=640).map(|no| (no, fill(no, 1, true))).collect();
-    let (one, first) = write(&there, 1, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
-    let there = there.with([1]);
-    let (other, second) = write(&there, 2, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
-    assert!(
-        first > 640 * 512 && second < 4096,
-        "{first} and then {second} bytes"
-    );
-    let there = there.with([1, 2]);
-    assert_eq!(one.differing(&other, &there).unwrap(), []);
+    let (one, first) = write(&pack_set, 1, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
+    let pack_set = pack_set.with([1]);
+
+    let (other, second) = write(&pack_set, 2, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
+
+    assert!(first > 640 * 512, "{first} and then {second} bytes");
+    assert!(second < 4096, "{first} and then {second} bytes");
+    let pack_set = pack_set.with([1, 2]);
+    assert_eq!(one.differing(&other, &pack_set).unwrap(), []);
 }
 
 #[test]
 fn one_changed_page_costs_one_page() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
+    let pack_set = packs(dir.path(), []);
     let pages: Vec<(u32, Vec<u8>)> = (1..=640).map(|no| (no, fill(no, 1, true))).collect();
-    let (root, _) = write(&there, 1, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
-    let there = there.with([1]);
-    let (_, bytes) = write(&there, 2, &root, 640, &[(333, fill(333, 2, true))], PLAIN).unwrap();
+    let (root, _) = write(&pack_set, 1, &Root::EMPTY, 640, &pages, PLAIN).unwrap();
+    let pack_set = pack_set.with([1]);
+
+    let (_, bytes) = write(
+        &pack_set,
+        2,
+        &root,
+        640,
+        &[(333, fill(333, 2, true))],
+        PLAIN,
+    )
+    .unwrap();
+
     // The page, the chunk's slots, one node, and the pack's ends.
     assert!(bytes < 512 + 64 * 24 + 512, "{bytes} bytes");
 }
@@ -314,37 +388,41 @@ fn alike(no: u32) -> Vec<u8> {
 fn pages_share_a_dictionary() {
     for encrypted in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let there = packs(dir.path(), []).with_keys(keys(encrypted));
+        let pack_set = packs(dir.path(), []).with_keys(keys(encrypted));
         let pages: Vec<(u32, Vec<u8>)> = (1..=640).map(|no| (no, alike(no))).collect();
         let samples: Vec<u8> = pages
             .iter()
             .flat_map(|(_, page)| page.iter().copied())
             .collect();
+
         let dictionary = Dictionary::train(&samples, PAGE, 640).unwrap();
-        Writer::write_dictionary(&there, 1, &dictionary).unwrap();
-        let there = there.with([1]);
+        Writer::write_dictionary(&pack_set, 1, &dictionary).unwrap();
+        let pack_set = pack_set.with([1]);
         assert_eq!(
-            there
+            pack_set
                 .newest_dictionary()
                 .unwrap()
-                .map(|(pack, found)| (pack, found.pages())),
+                .map(|(pack, dictionary)| (pack, dictionary.pages())),
             Some((1, 640))
         );
+
         let numbers: Vec<PageNo> = (1..=640).map(PageNo).collect();
-        let mut writer = Writer::begin(&there, 2, Compression::new(Method::Zstd), 1).unwrap();
+        let mut writer = Writer::begin(&pack_set, 2, Compression::new(Method::Zstd), 1).unwrap();
         let mut read = |no: PageNo| Ok::<_, ChunkError>(Cow::Owned(alike(no.0)));
         let root = writer
             .update(&Root::EMPTY, 640, &numbers, &mut read)
             .unwrap();
         let bytes = writer.finish().unwrap();
+
         assert!(bytes < 640 * 100, "{bytes} bytes");
-        let there = there.with([1, 2]);
+        let pack_set = pack_set.with([1, 2]);
         let model: Pages = pages.into_iter().map(|(_, page)| Some(page)).collect();
-        assert_holds(&there, &root, &model);
-        assert_eq!(assert_needs_what_is_live(&there, &[root]), [1, 2]);
+        assert_holds(&pack_set, &root, &model);
+        assert_eq!(assert_needs_what_is_live(&pack_set, &[root]), [1, 2]);
+
         // Copied pages still need the dictionary, unless the compression method changes.
         for (number, method, needed) in [(3, Method::Zstd, true), (4, Method::Lz4, false)] {
-            let mut writer = Writer::begin(&there, number, Compression::new(method), 1).unwrap();
+            let mut writer = Writer::begin(&pack_set, number, Compression::new(method), 1).unwrap();
             let copied = writer.copy_out_of(&root, &|pack| pack == 2).unwrap();
             writer.finish().unwrap();
             let copy = packs(dir.path(), [1, number]).with_keys(keys(encrypted));
@@ -361,27 +439,30 @@ fn pages_share_a_dictionary() {
 #[test]
 fn chunks_are_stored_as_differences() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
+    let pack_set = packs(dir.path(), []);
     let pages: Vec<(u32, Vec<u8>)> = (1..=6400).map(|no| (no, fill(no, 1, true))).collect();
-    let (root, _) = write(&there, 1, &Root::EMPTY, 6400, &pages, PLAIN).unwrap();
-    let there = there.with([1]);
+    let (root, _) = write(&pack_set, 1, &Root::EMPTY, 6400, &pages, PLAIN).unwrap();
+    let pack_set = pack_set.with([1]);
+
     let changed: Vec<(u32, Vec<u8>)> = (1..=6400)
         .step_by(100)
         .map(|no| (no, fill(no, 2, true)))
         .collect();
-    let (branch, bytes) = write(&there, 2, &root, 6400, &changed, PLAIN).unwrap();
+    let (branch, bytes) = write(&pack_set, 2, &root, 6400, &changed, PLAIN).unwrap();
     assert!(
         bytes < changed.len() as u64 * (PAGE as u64 + 100) + 2048,
         "{bytes} bytes for {} pages",
         changed.len()
     );
+
     // Deltas whose base is compacted away get a new shared base.
-    let there = there.with([1, 2]);
-    let mut writer = Writer::begin(&there, 3, PLAIN, 0).unwrap();
+    let pack_set = pack_set.with([1, 2]);
+    let mut writer = Writer::begin(&pack_set, 3, PLAIN, 0).unwrap();
     let copies = [root, branch].map(|root| writer.copy_out_of(&root, &|_| true).unwrap());
     let all = writer.finish().unwrap();
     assert!(all < 6500 * (PAGE as u64 + 30), "{all} bytes");
     let copy = packs(dir.path(), [3]);
+
     assert_eq!(
         copies[0].differing(&copies[1], &copy).unwrap().len(),
         changed.len()
@@ -395,12 +476,20 @@ fn chunks_are_stored_as_differences() {
 #[test]
 fn a_chunk_that_is_also_a_base_needs_all_its_pages() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
-    let (first, _) = write(&there, 1, &Root::EMPTY, 64, &[(1, fill(1, 1, true))], PLAIN).unwrap();
+    let pack_set = packs(dir.path(), []);
+    let (first, _) = write(
+        &pack_set,
+        1,
+        &Root::EMPTY,
+        64,
+        &[(1, fill(1, 1, true))],
+        PLAIN,
+    )
+    .unwrap();
     let others: Vec<(u32, Vec<u8>)> = (2..=64).map(|no| (no, fill(no, 1, true))).collect();
-    let (base, _) = write(&there.with([1]), 2, &first, 64, &others, PLAIN).unwrap();
+    let (base, _) = write(&pack_set.with([1]), 2, &first, 64, &others, PLAIN).unwrap();
     let (branch, _) = write(
-        &there.with([1, 2]),
+        &pack_set.with([1, 2]),
         3,
         &base,
         64,
@@ -408,10 +497,11 @@ fn a_chunk_that_is_also_a_base_needs_all_its_pages() {
         PLAIN,
     )
     .unwrap();
-    let there = there.with([1, 2, 3]);
-    assert_eq!(assert_needs_what_is_live(&there, &[branch]), [2, 3]);
+
+    let pack_set = pack_set.with([1, 2, 3]);
+    assert_eq!(assert_needs_what_is_live(&pack_set, &[branch]), [2, 3]);
     assert_eq!(
-        assert_needs_what_is_live(&there, &[branch, base]),
+        assert_needs_what_is_live(&pack_set, &[branch, base]),
         [1, 2, 3]
     );
 }
@@ -420,14 +510,14 @@ fn a_chunk_that_is_also_a_base_needs_all_its_pages() {
 #[test]
 fn chunks_whose_pages_are_gone_are_not_used() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
+    let pack_set = packs(dir.path(), []);
     let old = [(1, fill(1, 1, true)), (2, fill(2, 1, true))];
-    let (root, _) = write(&there, 1, &Root::EMPTY, 2, &old, PLAIN).unwrap();
-    let there = there.with([1]);
-    let (third, _) = write(&there, 2, &root, 3, &[(3, fill(3, 1, true))], PLAIN).unwrap();
-    let there = there.with([1, 2]);
+    let (root, _) = write(&pack_set, 1, &Root::EMPTY, 2, &old, PLAIN).unwrap();
+    let pack_set = pack_set.with([1]);
+    let (third, _) = write(&pack_set, 2, &root, 3, &[(3, fill(3, 1, true))], PLAIN).unwrap();
+    let pack_set = pack_set.with([1, 2]);
     let (new, _) = write(
-        &there,
+        &pack_set,
         3,
         &third,
         3,
@@ -435,16 +525,19 @@ fn chunks_whose_pages_are_gone_are_not_used() {
         PLAIN,
     )
     .unwrap();
+
     // The chunk of `third` is still there, and pages that it lists are not.
-    let all = there.with([1, 2, 3]);
+    let all = pack_set.with([1, 2, 3]);
     let mut writer = Writer::begin(&all, 4, PLAIN, 0).unwrap();
     let new = writer.copy_out_of(&new, &|pack| pack == 1).unwrap();
     writer.finish().unwrap();
-    let there = packs(dir.path(), [2, 3, 4]);
-    let (back, _) = write(&there, 5, &new, 3, &old, PLAIN).unwrap();
-    let there = packs(dir.path(), [2, 3, 4, 5]);
+    let pack_set = packs(dir.path(), [2, 3, 4]);
+
+    let (back, _) = write(&pack_set, 5, &new, 3, &old, PLAIN).unwrap();
+    let pack_set = packs(dir.path(), [2, 3, 4, 5]);
+
     assert_eq!(
-        there.page(&back, PageNo(2)).unwrap().as_deref(),
+        pack_set.page(&back, PageNo(2)).unwrap().as_deref(),
         Some(&old[1].1[..])
     );
 }
@@ -462,7 +555,9 @@ fn forged(page: &[u8], of: &[u8]) -> Vec<u8> {
             (checksum(&with) ^ zero, 1 << bit)
         })
         .collect();
-    let mut wanted = checksum(of) ^ zero;
+
+    // Gaussian elimination finds the bits that give the other page's checksum.
+    let mut remaining = checksum(of) ^ zero;
     let mut bits = 0;
     for column in 0..64 {
         let pivot = rows
@@ -473,8 +568,8 @@ fn forged(page: &[u8], of: &[u8]) -> Vec<u8> {
         for row in rows.iter_mut().filter(|(row, _)| row >> column & 1 == 1) {
             *row = (row.0 ^ sum, row.1 ^ bit);
         }
-        if wanted >> column & 1 == 1 {
-            wanted ^= sum;
+        if remaining >> column & 1 == 1 {
+            remaining ^= sum;
             bits ^= bit;
         }
     }
@@ -485,36 +580,48 @@ fn forged(page: &[u8], of: &[u8]) -> Vec<u8> {
 #[test]
 fn chunks_of_one_name_and_other_pages_both_live() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
+    let pack_set = packs(dir.path(), []);
     let page = fill(1, 1, true);
     let other = forged(&fill(1, 2, true), &page);
     assert_eq!(checksum(&page), checksum(&other));
     assert_ne!(page, other);
-    let (one, _) = write(&there, 1, &Root::EMPTY, 1, &[(1, page.clone())], PLAIN).unwrap();
-    let there = there.with([1]);
-    let (two, _) = write(&there, 2, &Root::EMPTY, 1, &[(1, other.clone())], PLAIN).unwrap();
-    let there = there.with([1, 2]);
+
+    let (one, _) = write(&pack_set, 1, &Root::EMPTY, 1, &[(1, page.clone())], PLAIN).unwrap();
+    let pack_set = pack_set.with([1]);
+    let (two, _) = write(&pack_set, 2, &Root::EMPTY, 1, &[(1, other.clone())], PLAIN).unwrap();
+    let pack_set = pack_set.with([1, 2]);
+
     // The same holds if one page replaces the other.
-    let (three, bytes) = write(&there, 3, &one, 1, &[(1, other.clone())], PLAIN).unwrap();
+    let (three, bytes) = write(&pack_set, 3, &one, 1, &[(1, other.clone())], PLAIN).unwrap();
     assert!(
         bytes < 512,
         "{bytes} bytes, though the other one is there and has the same name"
     );
-    let there = there.with([1, 2, 3]);
+
+    let pack_set = pack_set.with([1, 2, 3]);
     for (root, page) in [(one, &page), (two, &other), (three, &other)] {
         assert_eq!(
-            there.page(&root, PageNo(1)).unwrap().as_deref(),
+            pack_set.page(&root, PageNo(1)).unwrap().as_deref(),
             Some(&page[..])
         );
     }
-    assert_eq!(one.differing(&two, &there).unwrap(), [PageNo(1)]);
+    assert_eq!(one.differing(&two, &pack_set).unwrap(), [PageNo(1)]);
 }
 
 #[test]
 fn a_pack_of_another_store_or_number_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let there = packs(dir.path(), []);
-    let (root, _) = write(&there, 1, &Root::EMPTY, 1, &[(1, fill(1, 1, true))], PLAIN).unwrap();
+    let pack_set = packs(dir.path(), []);
+    let (root, _) = write(
+        &pack_set,
+        1,
+        &Root::EMPTY,
+        1,
+        &[(1, fill(1, 1, true))],
+        PLAIN,
+    )
+    .unwrap();
+
     let foreign = Packs::new(
         Arc::new(Os),
         dir.path().to_owned(),
@@ -524,6 +631,7 @@ fn a_pack_of_another_store_or_number_is_refused() {
     );
     let error = foreign.page(&root, PageNo(1)).unwrap_err().to_string();
     assert!(error.contains("another store"), "{error}");
+
     std::fs::rename(
         maniac_chunk::pack_path(dir.path(), 1),
         maniac_chunk::pack_path(dir.path(), 2),
