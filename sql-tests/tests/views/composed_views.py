@@ -92,56 +92,64 @@ REFUSED = {
 }
 
 dice = random.Random(os.environ.get("MANIAC_SEED", 1))
-number = lambda: dice.choice(["NULL", "0", "1", "1", "2", "3", "4"])
 FLOATS = ["NULL", "0.1", "0.5", "1.0", "2.7", "1e16", "3e-9", "1e-30", "1e300", "9e999"]
 
 
+def number():
+    """Returns a small integer or NULL, as SQL."""
+    return dice.choice(["NULL", "0", "1", "1", "2", "3", "4"])
+
+
 def change():
-    key, text = dice.randrange(14), dice.choice(["'a'", "'B'", "'b'", "NULL"])
-    return dice.choice(
-        [
-            f"INSERT OR REPLACE INTO t VALUES ({key}, {number()}, {number()}, {dice.choice(FLOATS)}, {text})"
-        ]
-        * 2
-        + [
-            f"INSERT OR REPLACE INTO u VALUES ({key % 8}, {number()}, {number()}, '{dice.choice(['', '0'])}{key % 3}')"
-        ]
-        * 2
-        + [
-            f"DELETE FROM t WHERE k = {number()}",
-            f"DELETE FROM u WHERE z IS {number()}",
-            f"UPDATE t SET x = {number()} WHERE id = {key}",
-        ]
-    )
+    """Returns a random statement. Inserts are the most likely, so the tables stay filled."""
+    key = dice.randrange(14)
+    text = dice.choice(["'a'", "'B'", "'b'", "NULL"])
+    insert_t = f"INSERT OR REPLACE INTO t VALUES ({key}, {number()}, {number()}, {dice.choice(FLOATS)}, {text})"
+    insert_u = f"INSERT OR REPLACE INTO u VALUES ({key % 8}, {number()}, {number()}, '{dice.choice(['', '0'])}{key % 3}')"
+    others = [
+        f"DELETE FROM t WHERE k = {number()}",
+        f"DELETE FROM u WHERE z IS {number()}",
+        f"UPDATE t SET x = {number()} WHERE id = {key}",
+    ]
+    return dice.choice([insert_t] * 2 + [insert_u] * 2 + others)
 
 
 TABLES = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT, f REAL, s TEXT);
     CREATE TABLE u(id INTEGER PRIMARY KEY, k INT, z INT, code TEXT);"""
 oracle = Oracle(lambda db: db.execute(TABLES + ";".join(change() for _ in range(40))), LAKE)
+
+# Each supported query becomes a view. Anything that is printed fails the test.
 for prefix, queries in ("q", QUERIES), ("o", ORDERED), ("r", READERS):
     for index, query in enumerate(queries):
-        if reason := oracle.create(f"{prefix}{index}", query):
+        reason = oracle.create(f"{prefix}{index}", query)
+        if reason:
             print(query, reason)
+
+# A refusal gives its reason, and suggests a view with a refresh interval.
 for query, expected in REFUSED.items():
-    if (
-        expected not in (reason := oracle.create("refused", query) or "accepted")
-        or "refresh :=" not in reason
-    ):
+    reason = oracle.create("refused", query) or "accepted"
+    if expected not in reason or "refresh :=" not in reason:
         print(query, reason)
+
 # The mirror must ignore these defaults. The oracle's connection keeps DuckDB's.
 # A lake refuses DESC, which view_sort_settings.py tests.
-for setting, own, other in (
+for setting, session_value, global_value in (
     ("default_order", "ASC", "ASC" if LAKE else "DESC"),
     ("default_null_order", "NULLS_LAST", "NULLS_FIRST"),
 ):
-    oracle.run(f"SET GLOBAL {setting} = '{other}'; SET SESSION {setting} = '{own}'")
-for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
-    statements = (
-        "DELETE FROM u"
-        if step % 10 == 1
-        else ";".join(change() for _ in range(dice.choice([1, 4, 12])))
+    oracle.run(
+        f"SET GLOBAL {setting} = '{global_value}'; SET SESSION {setting} = '{session_value}'"
     )
+
+# After each batch of changes, all views equal their queries.
+for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
+    if step % 10 == 1:
+        statements = "DELETE FROM u"
+    else:
+        statements = ";".join(change() for _ in range(dice.choice([1, 4, 12])))
     oracle.change(statements)
-    if differences := oracle.differences([f"o{index}" for index in range(len(ORDERED))]):
+
+    differences = oracle.differences([f"o{index}" for index in range(len(ORDERED))])
+    if differences:
         sys.exit("\n".join([statements, *differences]))
 print("compared")

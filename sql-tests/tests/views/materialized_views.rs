@@ -21,7 +21,7 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Forces recomputations, which small tables would never cause.
 const RECOMPUTE_EVERY: &str = "MANIAC_RECOMPUTE_EVERY";
 
-/// Changes that are more than a few rows.
+/// Returns statements that change many rows, or the columns of a table.
 fn upheaval(dice: &mut Dice, large: bool, step: u64) -> String {
     let statements: &[&str] = if large {
         &[
@@ -44,6 +44,27 @@ fn upheaval(dice: &mut Dice, large: bool, step: u64) -> String {
     dice.pick(statements).replace("STEP", &step.to_string())
 }
 
+/// What happens to the mirror while the source commits a batch.
+#[derive(Clone, Copy)]
+enum Interruption {
+    Detach,
+    Kill,
+    Pause,
+}
+
+impl Interruption {
+    /// Draws an interruption for one batch in five.
+    fn draw(dice: &mut Dice) -> Option<Self> {
+        match dice.below(30) {
+            0 => Some(Self::Detach),
+            1 => Some(Self::Kill),
+            2..=5 => Some(Self::Pause),
+            _ => None,
+        }
+    }
+}
+
+/// Creates six random views, and compares them with their queries after each of `steps` batches.
 fn run(seed: u64, steps: u64) {
     let mut dice = Dice::seeded(seed);
     let tools = Tools::find();
@@ -63,6 +84,8 @@ fn run(seed: u64, steps: u64) {
             "CALL maniac_attach('shop.maniac', mode := 'streaming');".to_string(),
         )
     };
+
+    // Fill the store, and attach its mirror.
     let directory = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open(STORE).unwrap();
@@ -79,6 +102,7 @@ fn run(seed: u64, steps: u64) {
     }
     duckdb.open("olap.db").unwrap();
     duckdb.run(&attach).unwrap();
+
     // Some cases change more rows than are listed in statements, for which joins have to be few.
     let large = dice.chance(15);
     let mut relations = tables();
@@ -112,13 +136,16 @@ fn run(seed: u64, steps: u64) {
             });
         }
     }
+
+    // Create the views. Each gets a query that counts its missing and its extra rows.
     for view in 0..6 {
         let depth = dice.below(if large { 2 } else { 3 });
         let (query, columns) = composed(&mut dice, &relations, if large { 1 } else { 3 }, depth);
         let quoted = query.replace('\'', "''");
-        let made = duckdb.run(&format!("CALL maniac_view('shop', 'v{view}', '{quoted}')"));
-        let made = made.unwrap_or_else(|error| panic!("{query}: {error}"));
-        if made[0][3].to_string().parse::<u64>().unwrap() < 60 {
+        let created = duckdb
+            .run(&format!("CALL maniac_view('shop', 'v{view}', '{quoted}')"))
+            .unwrap_or_else(|error| panic!("{query}: {error}"));
+        if created[0][3].to_string().parse::<u64>().unwrap() < 60 {
             relations.push(Relation {
                 name: format!("v{view}"),
                 columns,
@@ -134,16 +161,17 @@ fn run(seed: u64, steps: u64) {
             query,
         ));
     }
-    let all: Vec<&str> = checks.iter().map(|(check, _)| check.as_str()).collect();
-    let all = format!(
+    let counting_queries: Vec<&str> = checks.iter().map(|(check, _)| check.as_str()).collect();
+    let check_all = format!(
         "SET search_path = '{schema}'; CALL maniac_wait('shop'); {};",
-        all.join(" UNION ALL ")
+        counting_queries.join(" UNION ALL ")
     );
-    let right = |rows: &[Vec<Value>]| {
+    let shows_no_difference = |rows: &[Vec<Value>]| {
         let counts = rows.iter().filter(|row| row.len() == 2);
         counts.clone().count() == checks.len()
             && counts.flatten().all(|count| count.to_string() == "0")
     };
+
     let mut lost_a_column = false;
     for step in 0..steps {
         let upheaves = dice.chance(if large { 30 } else { 6 });
@@ -153,32 +181,38 @@ fn run(seed: u64, steps: u64) {
             changes(&mut dice, 6)
         };
         lost_a_column |= statements.contains("RENAME COLUMN") || statements.contains("DROP COLUMN");
+
+        // Sometimes a view starts to evolve to the query that it already has.
         let evolving =
             "SELECT state, error FROM maniac_evolve_status('shop') WHERE state <> 'Done'";
         // What is drawn must not depend on how far an evolution has come.
-        if let Some(view) = dice.chance(25).then(|| dice.below(6) as usize)
-            && duckdb.run(evolving).unwrap().is_empty()
-        {
-            let quoted = checks[view].1.replace('\'', "''");
-            duckdb
-                .run(&format!(
+        if dice.chance(25) {
+            let view = dice.below(6) as usize;
+            if duckdb.run(evolving).unwrap().is_empty() {
+                let quoted = checks[view].1.replace('\'', "''");
+                let evolve = format!(
                     "CALL maniac_evolve('shop', 'v{view}', query := '{quoted}', rollback_window := '1 second')"
-                ))
-                .unwrap();
+                );
+                duckdb.run(&evolve).unwrap();
+            }
         }
-        let between = dice.below(30);
-        match between {
-            0 => drop(
+
+        // The source commits the batch, sometimes while the mirror is away.
+        let interruption = Interruption::draw(&mut dice);
+        match interruption {
+            Some(Interruption::Detach) => {
                 duckdb
                     .run("SET search_path = 'main'; CALL maniac_detach('shop')")
-                    .unwrap(),
-            ),
-            1 => duckdb.kill().unwrap(),
-            2..=5 => drop(duckdb.run("CALL maniac_pause('shop')").unwrap()),
-            _ => {}
+                    .unwrap();
+            }
+            Some(Interruption::Kill) => duckdb.kill().unwrap(),
+            Some(Interruption::Pause) => {
+                duckdb.run("CALL maniac_pause('shop')").unwrap();
+            }
+            None => {}
         }
-        let together = dice.chance(70);
-        let (begin, commit) = if together {
+        let is_one_transaction = dice.chance(70);
+        let (begin, commit) = if is_one_transaction {
             ("BEGIN;", "COMMIT;")
         } else {
             ("", "")
@@ -186,16 +220,22 @@ fn run(seed: u64, steps: u64) {
         writer
             .run(&format!("{begin} {statements} {commit}"))
             .unwrap();
-        match between {
-            0..=1 => drop(duckdb.run(&attach).unwrap()),
-            2..=5 => drop(duckdb.run("CALL maniac_resume('shop')").unwrap()),
-            _ => {}
+        match interruption {
+            Some(Interruption::Detach | Interruption::Kill) => {
+                duckdb.run(&attach).unwrap();
+            }
+            Some(Interruption::Pause) => {
+                duckdb.run("CALL maniac_resume('shop')").unwrap();
+            }
+            None => {}
         }
         if lake && step % 10 == 5 {
             duckdb.run("CALL maniac_maintain('shop')").unwrap();
         }
-        let rows = duckdb.run(&all);
-        if !rows.as_ref().is_ok_and(|rows| right(rows)) {
+
+        // Each view equals its query.
+        let rows = duckdb.run(&check_all);
+        if !rows.as_ref().is_ok_and(|rows| shows_no_difference(rows)) {
             for (check, query) in &checks {
                 println!("{:?} {query}", duckdb.run(check));
             }
@@ -211,6 +251,8 @@ fn run(seed: u64, steps: u64) {
             "in {schema} after step {step}: {repaired:?}\n{statements}"
         );
     }
+
+    // In the end, all evolutions finish and all views are available.
     for row in duckdb
         .run("SELECT state, error FROM maniac_evolve_status('shop', wait := true)")
         .unwrap()
@@ -227,6 +269,7 @@ fn run(seed: u64, steps: u64) {
         .run("SELECT count(*) FROM maniac_views() WHERE NOT available")
         .unwrap();
     assert_eq!(stopped[0][0].to_string(), "0");
+
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }
@@ -273,6 +316,7 @@ for batch in BATCHES:
 (incremental, recomputed), = oracle.run('SELECT sum(incremental_updates), sum(recomputations) FROM maniac_views()')
 assert incremental > 0 and (not IS_MIXED or recomputed * 4 > incremental), (incremental, recomputed)
 print('compared')";
+
     let inputs = format!("SETUP, QUERIES, BATCHES = {setup:?}, {queries:?}, {batches:?}");
     compare_in(VERSIONS[2], &format!("{inputs}\nIS_MIXED = False"), script);
     compare_in(
@@ -282,6 +326,7 @@ print('compared')";
     );
 }
 
+/// Adds a statement to `settings` that makes views recompute some of their steps.
 fn with_recomputations(settings: &str) -> String {
     format!("{settings}\nos.environ['{RECOMPUTE_EVERY}'] = '3'")
 }
@@ -314,6 +359,7 @@ fn a_database_closes_while_views_are_planned() {
     compare_in(WITH_DUCKLAKE, "", include_str!("view_closing.py"));
 }
 
+/// Checks that the state of `views` in `target` stays bounded over `commits` commits.
 fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
     let settings = format!("TARGET, COMMITS, NAMES = '{target}', {commits}, {views:?}");
     compare_in(version, &settings, include_str!("view_state.py"));

@@ -15,13 +15,18 @@ import sys
 
 import duckdb
 
-EXTENSION, (DRIVER, _, TARGET) = sys.argv[1], sys.argv[2].partition(",")
-SEED, CASES = (
-    int(os.environ.get("MANIAC_SEED", 1)),
-    int(os.environ.get("MANIAC_CASES", 60 if TARGET else 240)),
-)
-dice, driver = random.Random(SEED), importlib.import_module(DRIVER)
-pick = lambda *choices: dice.choice(choices)
+EXTENSION = sys.argv[1]
+DRIVER, _, TARGET = sys.argv[2].partition(",")
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+CASES = int(os.environ.get("MANIAC_CASES", 60 if TARGET else 240))
+dice = random.Random(SEED)
+driver = importlib.import_module(DRIVER)
+
+
+def pick(*choices):
+    """Returns one of the arguments at random."""
+    return dice.choice(choices)
+
 
 INTEGERS = [0, 1, 2, 3, -1, -7, 10]
 # Sums of these reals are exact in any order.
@@ -137,44 +142,47 @@ class Generator:
     """Makes one query. A scope lists its columns as pairs of an expression and a kind."""
 
     def __init__(self):
-        self.parameters, self.aliases = {}, 0
+        self.parameters = {}
+        self.aliases = 0
 
     def constant(self, kind):
+        """Returns a literal of this kind, or a parameter that is bound to such a value."""
         value = pick(None, *CONSTANTS[kind] * 3)
         if isinstance(value, bytes) or dice.random() < 0.3:
-            self.parameters[name := f"p{len(self.parameters)}"] = value
+            name = f"p{len(self.parameters)}"
+            self.parameters[name] = value
             return f":{name}"
-        return (
-            "NULL"
-            if value is None
-            else "'" + value.replace("'", "''") + "'"
-            if isinstance(value, str)
-            else f"({value})"
-        )
+        if value is None:
+            return "NULL"
+        if isinstance(value, str):
+            return "'" + value.replace("'", "''") + "'"
+        return f"({value})"
 
     def value(self, scope, kind, depth):
+        """Returns an expression over the scope's columns. `depth` limits its nesting."""
         if kind == "json":
             return pick(
                 *[name for name, _ in scope if name.endswith(".o")] or [f"'{pick(*DOCUMENTS)}'"]
             )
         if dice.random() < 0.01:
             kind = pick(*KINDS)
-        if kind == "blob" or kind != "boolean" and (depth <= 0 or dice.random() < 0.4):
-            columns = [name for name, own in scope if own == kind]
+        if kind == "blob" or (kind != "boolean" and (depth <= 0 or dice.random() < 0.4)):
+            columns = [name for name, column_kind in scope if column_kind == kind]
             return pick(*columns) if columns and dice.random() < 0.75 else self.constant(kind)
         if depth > 0 and dice.random() < 0.1:
             return self.subquery(scope, kind)
+
+        # Choose a form, and fill each of its fields with an expression.
         family = "any" if kind != "boolean" and dice.random() < 0.3 else kind
         kinds = {**FIELDS, "k": kind if family == "any" else pick(*KINDS)}
         first, *fields = pick(*FORMS[family].replace("\n", ";").split(";")).strip().split("{")
         return f"({first}{''.join(self.value(scope, kinds[field[0]], depth - 1) + field[2:] for field in fields)})"
 
     def subquery(self, outer, kind):
+        """Returns a subquery of this kind, which may refer to the columns of `outer`."""
         table, scope = self.table(0)
-        rest, other = (
-            f"FROM {table} WHERE {self.value(scope + pick([], outer), 'boolean', 0)}",
-            pick(*KINDS),
-        )
+        rest = f"FROM {table} WHERE {self.value(scope + pick([], outer), 'boolean', 0)}"
+        other = pick(*KINDS)
         if kind == "boolean":
             member = f"{self.value(outer, other, 0)} {pick('IN', 'NOT IN')} (SELECT {self.value(scope, other, 0)} {rest})"
             return f"({pick(member, f'EXISTS (SELECT 1 {rest} LIMIT 1)')})"
@@ -185,6 +193,7 @@ class Generator:
         )
 
     def aggregate(self, scope, kind, over=""):
+        """Returns a call of an aggregate function, over the window `over` if there is one."""
         functions = {
             "integer": ["count(", "sum(", "count(DISTINCT "],
             "number": ["sum(", "sum(", "total(", "avg(", "sum(DISTINCT "],
@@ -200,6 +209,7 @@ class Generator:
         return f"{function}{argument}){pick('', '', '', ' FILTER (WHERE ' + self.value(scope, 'boolean', 0) + ')')}{over}"
 
     def table(self, depth):
+        """Returns a table or a subquery under a new alias, and its scope."""
         self.aliases += 1
         alias = f"x{self.aliases}"
         if depth > 0 and dice.random() < 0.3:
@@ -211,16 +221,17 @@ class Generator:
         return f"{pick('a', 'a', 'b', 'k', 'v')} {alias}", [(f"{alias}.id", "integer"), *columns]
 
     def select(self, kinds, depth):
+        """Returns a SELECT with columns of these kinds, which may join, group or use a window."""
         tables, scope = self.table(depth)
         if dice.random() < 0.25:
-            (table, more), kind = self.table(depth), pick(*KINDS)
+            table, more = self.table(depth)
+            kind = pick(*KINDS)
             tables += f" {pick('', '', 'LEFT', 'LEFT', 'FULL')} JOIN {table} ON {self.value(scope, kind, 0)} = {self.value(more, kind, 0)}"
             scope = scope + more
-        results, form, tail = (
-            [self.value(scope, kind, pick(0, 1, 2)) for kind in kinds],
-            dice.random(),
-            "",
-        )
+
+        results = [self.value(scope, kind, pick(0, 1, 2)) for kind in kinds]
+        form = dice.random()
+        tail = ""
         if form < 0.4:
             keys = dice.randrange(len(kinds))
             results[keys:] = [self.aggregate(scope, kind) for kind in kinds[keys:]]
@@ -244,24 +255,19 @@ class Generator:
                 f"lag({results[-1]}{pick('', ', 2', ', 0, NULL')}){over}",
                 *ranks,
             )
+
         where = pick("", f" WHERE {self.value(scope, 'boolean', pick(0, 1, 2))}")
         listed = ", ".join(f"{result} AS v{index}" for index, result in enumerate(results))
         return f"SELECT {'DISTINCT ' if form > 0.9 else ''}{listed} FROM {tables}{where}{tail}"
 
     def report(self):
         """Returns a query whose rows or their order depend on the last bit of a sum, as `query` does."""
-        money, key = (
-            pick("cash", "price", "cash * i", "price - cash"),
-            pick("i", "f", "s", "id / 3", "id / 5"),
-        )
-        total, bound = (
-            f"{pick('sum', 'sum', 'total', 'avg')}({money})",
-            round(sum(dice.sample(MONEY[:7], 3)), 2),
-        )
-        groups, frame = (
-            f"SELECT {key} AS k, {total} AS x FROM a GROUP BY 1",
-            pick("", "ROWS 2 PRECEDING", "ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING"),
-        )
+        money = pick("cash", "price", "cash * i", "price - cash")
+        key = pick("i", "f", "s", "id / 3", "id / 5")
+        total = f"{pick('sum', 'sum', 'total', 'avg')}({money})"
+        bound = round(sum(dice.sample(MONEY[:7], 3)), 2)
+        groups = f"SELECT {key} AS k, {total} AS x FROM a GROUP BY 1"
+        frame = pick("", "ROWS 2 PRECEDING", "ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING")
         return pick(
             (f"SELECT k FROM ({groups} HAVING x {pick('<', '<=', '=', '>')} {bound})", []),
             (f"SELECT k FROM ({groups}) ORDER BY x{pick('', ' DESC')}, k LIMIT 6", [0]),
@@ -278,7 +284,8 @@ class Generator:
         sql = self.select(kinds, depth)
         if dice.random() < 0.12:
             sql += f" {pick('UNION ALL', 'UNION ALL', 'UNION', 'EXCEPT', 'INTERSECT')} {self.select(kinds, 0)}"
-        if order := dice.sample(range(len(kinds)), pick(0, 1, len(kinds))):
+        order = dice.sample(range(len(kinds)), pick(0, 1, len(kinds)))
+        if order:
             sql += " ORDER BY " + ", ".join(
                 f"{n + 1}{pick('', ' DESC', ' NULLS LAST')}" for n in order
             )
@@ -286,7 +293,9 @@ class Generator:
 
 
 def open_store():
-    loader, uri = driver.Connection(":memory:"), "file:db.maniac?vfs=maniac"
+    """Loads the extension into the driver's SQLite, and returns a connection to a new store."""
+    loader = driver.Connection(":memory:")
+    uri = "file:db.maniac?vfs=maniac"
     loader.enable_load_extension(True)
     loader.load_extension(EXTENSION)
     if DRIVER == "sqlite3":
@@ -308,14 +317,18 @@ def answer(sql, parameters):
 
 def comparable(description, rows, order):
     """Returns the rows as a multiset with their types, and the sequence of their sort keys."""
-    typed = lambda value: repr(value + 0.0 if isinstance(value, float) else value)
-    key = lambda value: (
-        value.rstrip().lower()
-        if isinstance(value, str)
-        else typed(value * 1.0)
-        if isinstance(value, (int, float))
-        else value
-    )
+
+    def typed(value):
+        # Adding zero turns -0.0 into 0.0.
+        return repr(value + 0.0 if isinstance(value, float) else value)
+
+    def key(value):
+        if isinstance(value, str):
+            return value.rstrip().lower()
+        if isinstance(value, (int, float)):
+            return typed(value * 1.0)
+        return value
+
     return (
         description,
         collections.Counter(tuple(map(typed, row)) for row in rows or []),
@@ -324,6 +337,7 @@ def comparable(description, rows, order):
 
 
 def write_row(table, key, stray=None):
+    """Writes a random row, in which the column `stray` has a value that converts with a loss."""
     row = [
         pick(*rare) if name == stray else pick(None, *usual)
         for name, (_, _, usual, rare) in COLUMNS.items()
@@ -331,7 +345,9 @@ def write_row(table, key, stray=None):
     db.execute(f"INSERT OR REPLACE INTO {table} VALUES (?{', ?' * len(row)})", [key, *row])
 
 
-db, declared = open_store(), ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
+# Fill the store.
+db = open_store()
+declared = ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
 for statement in f"""PRAGMA synchronous = OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, {declared}); CREATE TABLE b(id INT, {declared});
         CREATE TABLE k(id INT PRIMARY KEY DESC, {declared}) WITHOUT ROWID; CREATE VIEW v AS SELECT * FROM a WHERE id % 3;
         CREATE INDEX a_i ON a(i, s); CREATE INDEX a_d ON a(d DESC); CREATE INDEX b_c ON b(c); CREATE INDEX b_n ON b(n)""".split(
@@ -341,6 +357,8 @@ for statement in f"""PRAGMA synchronous = OFF; CREATE TABLE a(id INTEGER PRIMARY
 for table, count in ("a", 40), ("b", 12), ("k", 15):
     for key in range(count):
         write_row(table, key)
+
+# Attach a mirror that accepts routed queries.
 mirror = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true", "threads": 1})
 mirror.load_extension(f"{EXTENSION}.duckdb_extension")
 if TARGET:
@@ -356,34 +374,41 @@ mirror.execute(
     f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})"
 ).fetchall()
 
-reasons, failures = collections.Counter(), []
+# Run each query in SQLite and through the router, and collect the differences.
+reasons = collections.Counter()
+failures = []
 for case in range(CASES):
     if case % 25 == 24:
         write_row(pick("a", "k"), 1, pick(None, pick(*COLUMNS)))
     generator = Generator()
-    sql, order = (
-        generator.report()
-        if case % 6 == 0
-        else generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
-    )
+    if case % 6 == 0:
+        sql, order = generator.report()
+    else:
+        sql, order = generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
+
     (routed,) = db.execute("SELECT maniac_route_sql(?)", [f"/*+ mirror */ {sql}"]).fetchall()[0]
-    expected, found = (answer(text, generator.parameters) for text in (sql, routed))
+    expected = answer(sql, generator.parameters)
+    actual = answer(routed, generator.parameters)
     # Whether SQLite overflows depends on the rows that its plan happens to evaluate.
-    if expected[1] is not None:
-        reasons[
-            db.execute(
-                "SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1"
-            ).fetchall()[0][0][:90]
-        ] += 1
-        if (one := comparable(*expected, order)) != (other := comparable(*found, order)):
-            difference = (
-                (one[0], other[0])
-                if one[0] != other[0]
-                else ([*one[1] - other[1]][:3], [*other[1] - one[1]][:3])
-            )
-            failures.append(
-                f"case {case}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}"
-            )
+    if expected[1] is None:
+        continue
+
+    outcome = db.execute(
+        "SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1"
+    ).fetchall()[0][0]
+    reasons[outcome[:90]] += 1
+
+    in_sqlite = comparable(*expected, order)
+    in_router = comparable(*actual, order)
+    if in_sqlite != in_router:
+        if in_sqlite[0] != in_router[0]:
+            difference = (in_sqlite[0], in_router[0])
+        else:
+            difference = ([*in_sqlite[1] - in_router[1]][:3], [*in_router[1] - in_sqlite[1]][:3])
+        failures.append(
+            f"case {case}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}"
+        )
+
 print(*(f"{count:6} {reason}" for reason, count in reasons.most_common()), sep="\n")
 assert not failures, (
     f"{len(failures)} failed with MANIAC_SEED={SEED} MANIAC_CASES={CASES}\n"

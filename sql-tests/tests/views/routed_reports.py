@@ -13,12 +13,16 @@ import duckdb
 
 from routing import check, connect, plain, route, run
 
-by = "SELECT {}, count(*) FROM e GROUP BY 1 ORDER BY 1".format
+
+def by(key):
+    """Returns a query that counts the events for each value of the expression `key`."""
+    return f"SELECT {key}, count(*) FROM e GROUP BY 1 ORDER BY 1"
 
 
 def time_grains():
     """Superset and Metabase compute the modifiers of their weeks and quarters."""
     db = connect(True)
+
     for key in [
         "datetime(strftime('%Y-%m-%dT%H:%M:00', at), printf('-%d minutes', CAST(strftime('%M', at) AS INT) % 15))",
         "datetime(at, 'start of day', -strftime('%w', at) || ' days')",
@@ -30,13 +34,17 @@ def time_grains():
         "julianday(at || '')",
     ]:
         check(db, by(key))
+
+    # These stay in SQLite, each for its reason.
     check(db, by("date(date(at), '-' || (k - 5) || ' days')"), "modifier")
     check(db, by("date(date(at), (k * 1000) || ' years')"), "outside the years")
     check(db, by("printf('%.2f', amount)"), "printf()")
 
 
 def ties():
+    """A query whose rows tie gets SQLite's order, or stays in SQLite if that order is unknown."""
     db = connect(True)
+
     for order in "", "ORDER BY 2", "ORDER BY 2 DESC":
         check(
             db,
@@ -44,6 +52,7 @@ def ties():
         )
         for key in "k", "n":
             check(db, f"SELECT * FROM (SELECT {key}, count(*) FROM t GROUP BY 1) {order} LIMIT 5")
+
     whole = "OVER (ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) FROM (SELECT k, count(*) AS n FROM e GROUP BY 1)"
     check(db, f"SELECT k, 1.0 * n / sum(n) {whole}")
     check(db, f"SELECT first_value(k) {whole}", "rows tie")
@@ -57,6 +66,7 @@ def ties():
         "SELECT x, id FROM ((SELECT 1 AS x UNION ALL SELECT 2) CROSS JOIN e) LIMIT 3",
         "rows that tie",
     )
+
     db.execute("PRAGMA reverse_unordered_selects = 1")
     check(
         db,
@@ -67,15 +77,16 @@ def ties():
 
 def ordered_sums():
     """Rows that are inserted again have another position in the mirror, and a large sort spills."""
-    db, report = (
-        connect(True),
-        "SELECT k, sum(price * 0.1 * n), avg(n * 0.01) FILTER (WHERE k > 3) FROM t {} GROUP BY 1 ORDER BY 1 DESC",
-    )
+    db = connect(True)
+    report = "SELECT k, sum(price * 0.1 * n), avg(n * 0.01) FILTER (WHERE k > 3) FROM t {} GROUP BY 1 ORDER BY 1 DESC"
     db.executescript(
         "UPDATE t SET id = -id, price = nullif(price, 1) WHERE id % 97 = 0; PRAGMA cache_size = 10"
     )
+
     check(db, report.format(""))
     check(db, report.format("WHERE id > 9").replace("SELECT k,", "SELECT 'a' || k, max(s),"))
+
+    # Since 3.43, SQLite compensates its sums, so the order of the rows no longer matters.
     elsewhere = (
         "mirror: "
         if sqlite3.sqlite_version_info >= (3, 43)
@@ -83,14 +94,17 @@ def ordered_sums():
     )
     check(db, report.format("WHERE n BETWEEN 5 AND 5000"), elsewhere)
     for pragma in "threads = 2", "reverse_unordered_selects = 1":
-        (db := connect()).execute(f"PRAGMA {pragma}")
+        db = connect()
+        db.execute(f"PRAGMA {pragma}")
         check(db, "SELECT sum(price * 0.1 * n) FROM t", elsewhere)
 
 
 def low_estimates():
     """The formula expects a match within a few rows. A later connection knows that there was none."""
-    db, sql = connect(True), "SELECT id FROM t WHERE s = 'none' LIMIT 1"
+    db = connect(True)
+    sql = "SELECT id FROM t WHERE s = 'none' LIMIT 1"
     assumed = route(db, sql)["store_ms"]
+
     assert run(db, sql).startswith("store")
     assert route(connect(), sql)["store_ms"] > assumed
     assert run(db, "SELECT id FROM t LIMIT 1") == "bypassed"
@@ -105,21 +119,22 @@ def peewee_functions():
     def _sqlite_date_trunc(unit, text):
         return text and text[: lengths[unit]] + "0000-01-01 00:00:00"[lengths[unit] :]
 
-    db, lengths = (
-        connect(True),
-        {"year": 4, "month": 7, "day": 10, "hour": 13, "minute": 16, "second": 19},
-    )
+    db = connect(True)
+    lengths = {"year": 4, "month": 7, "day": 10, "hour": 13, "minute": 16, "second": 19}
+
     for name, function in ("date_part", _sqlite_date_part), ("date_trunc", _sqlite_date_trunc):
-        for function.__module__, expected in (
+        for module, expected in (
             ("peewee", "mirror: "),
             ("other", "its own definition"),
         ):
+            function.__module__ = module
             db.create_function(name, 2, function)
             for unit in lengths:
                 check(db, by(f"{name}(?, at)"), expected, [unit])
 
 
 def django_time_zones():
+    """Django's date functions are routed in any time zone, for the years 1900 to 2099."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
     import django.conf
     from django.db import connection, models
@@ -141,7 +156,8 @@ def django_time_zones():
         at = models.DateTimeField()
 
         class Meta:
-            app_label, db_table = "shop", "e"
+            app_label = "shop"
+            db_table = "e"
 
     def check_key(key, expected="mirror: "):
         sql, parameters = Event.objects.values(key=key).order_by("id").query.sql_with_params()
@@ -153,7 +169,8 @@ def django_time_zones():
             "INSERT INTO e(at) VALUES (?1), (datetime(?1, '-1 second') || '.999999')", [change]
         )
     connection.ensure_connection()
-    named = map(
+
+    named_zones = map(
         zoneinfo.ZoneInfo,
         [
             "Australia/Lord_Howe",
@@ -163,11 +180,13 @@ def django_time_zones():
             "America/Port-au-Prince",
         ],
     )
-    for zone in None, *named, datetime.timezone(datetime.timedelta(hours=-3.5)):
+    for zone in None, *named_zones, datetime.timezone(datetime.timedelta(hours=-3.5)):
         with timezone.override(zone):
             for function in TruncSecond, TruncWeek, TruncDate, ExtractHour:
                 check_key(function("at"))
     check_key(models.F("at") - TruncWeek("at"))
+
+    # A database in another time zone, or a time outside those years, keeps the query in SQLite.
     check(
         connection.connection,
         by("django_datetime_cast_date(at, ?, ?)"),

@@ -23,18 +23,22 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "clients/py
 import duckdb
 import sqlite_maniac
 
-DIST = sqlite_maniac._LIB = pathlib.Path(sys.argv[1]).parent
-ROWS, HINT = 60_000, "/*+ mirror */ "
+DIST = pathlib.Path(sys.argv[1]).parent
+sqlite_maniac._LIB = DIST
+ROWS = 60_000
+HINT = "/*+ mirror */ "
 REPORT = "SELECT k, count(*) FROM t GROUP BY k"
 
 
 def connect(analytics="external", **options):
+    """Connects to the store. By default, the connection starts no mirror of its own."""
     return sqlite_maniac.connect(
         "shop.maniac", analytics=analytics, isolation_level=None, **options
     )
 
 
 def attach(options=""):
+    """Returns a DuckDB connection with a mirror of the store that accepts routed queries."""
     mirror = duckdb.connect(config={"allow_unsigned_extensions": "true"})
     sqlite_maniac.load_duckdb(mirror)
     mirror.execute(f"CALL maniac_attach('shop.maniac', routing := true{options})").fetchall()
@@ -42,38 +46,46 @@ def attach(options=""):
 
 
 def unrouted(db, sql, parameters=()):
+    """Executes a statement in SQLite, without the package's routing."""
     return sqlite3.Cursor(db).execute(sql, parameters)
 
 
 def route(db, sql, *parameters):
+    """Returns the router's decision for a query, without running it."""
     return json.loads(
         unrouted(db, "SELECT maniac_route(?, ?)", [sql, json.dumps(parameters)]).fetchall()[0][0]
     )
 
 
 def last(db):
-    return (
-        unrouted(db, "SELECT id, route || ': ' || reason FROM maniac_route_log LIMIT 1").fetchall()
-        or [(0, "")]
-    )[0]
+    """Returns the id and the outcome of the newest entry in the connection's routing log."""
+    rows = unrouted(
+        db, "SELECT id, route || ': ' || reason FROM maniac_route_log LIMIT 1"
+    ).fetchall()
+    return rows[0] if rows else (0, "")
 
 
 def run(db, sql, parameters=()):
     """Requires SQLite's columns and rows in their order, and returns where the query ran."""
+
+    def result_of(cursor):
+        return repr((cursor.description, cursor.fetchall()))
+
     before = last(db)
-    found, expected = (
-        repr((cursor.description, cursor.fetchall()))
-        for cursor in map(lambda how: how(db, sql, parameters), [type(db).execute, unrouted])
-    )
-    assert found == expected, (sql, found[:300], expected[:300])
+    actual = result_of(db.execute(sql, parameters))
+    expected = result_of(unrouted(db, sql, parameters))
+    assert actual == expected, (sql, actual[:300], expected[:300])
     return "bypassed" if last(db) == before else last(db)[1]
 
 
 def check(db, sql, expected="mirror: ", parameters=()):
-    assert expected in (outcome := run(db, HINT + sql, parameters)), (sql, outcome)
+    """Runs a query with a hint for the mirror, and requires `expected` in its outcome."""
+    outcome = run(db, HINT + sql, parameters)
+    assert expected in outcome, (sql, outcome)
 
 
 def error_of(call):
+    """Returns the type and the message of the error that `call` must raise."""
     try:
         call()
     except sqlite3.Error as error:
@@ -82,8 +94,14 @@ def error_of(call):
 
 
 def decisions():
+    """A query goes to the engine with the lower estimated cost. Simple ones bypass the router."""
     db = connect(True)
     ranged = "SELECT k, count(*) FROM t WHERE {} BETWEEN ? AND ? GROUP BY k"
+
+    def decision_by_cost(sql, parameters):
+        decision = route(db, sql, *parameters)
+        return decision if decision["stage"] == "cost" else False
+
     for expected, sql, *parameters in [
         ("store", "SELECT * FROM t LIMIT 10"),
         ("store", "SELECT max(n) FROM t"),
@@ -102,10 +120,9 @@ def decisions():
         ],
     ]:
         # On a busy machine, the mirror may confirm too late, and a rule then overrides the costs.
-        decision = eventually(
-            lambda: (found := route(db, sql, *parameters))["stage"] == "cost" and found
-        )
+        decision = eventually(lambda: decision_by_cost(sql, parameters))
         assert decision["route"] == expected, (sql, decision)
+
     assert run(db, "SELECT * FROM t WHERE id = ?", [7]) == "bypassed"
     assert run(db, "SELECT * FROM t") == "bypassed"
     assert run(db, "/*+ store */" + REPORT) == "bypassed"
@@ -114,8 +131,10 @@ def decisions():
 
 
 def results():
+    """A routed query has SQLite's columns, rows, order and errors."""
     db = connect(True, detect_types=sqlite3.PARSE_DECLTYPES)
     sqlite3.register_converter("DATE", lambda text: datetime.date.fromisoformat(text.decode()))
+
     check(
         db,
         "SELECT day, day, price * 2, k / 2, rowid FROM t WHERE k = ?2 AND +n < ?1 LIMIT ?; -- end",
@@ -126,6 +145,7 @@ def results():
         f"SELECT count(*) FROM t WHERE day < date('now') AND n IN ({', '.join('?' * 250)})",
         parameters=range(250),
     )
+
     # The rows tie, and SQLite's plan decides.
     for order in "2", "2 DESC":
         check(db, f"{REPORT} ORDER BY {order} LIMIT 3")
@@ -133,12 +153,16 @@ def results():
         check(db, f"SELECT id, k FROM t ORDER BY {order} LIMIT 3 OFFSET 2")
     check(db, "SELECT * FROM (SELECT id FROM t ORDER BY k LIMIT 3) WHERE id = 20", "rows that tie")
     newest = "SELECT * FROM (SELECT id FROM t ORDER BY id DESC) LIMIT 1"
-    check(db, newest), check(db, f"SELECT * FROM ({newest}) ORDER BY 1", "rows that tie")
+    check(db, newest)
+    check(db, f"SELECT * FROM ({newest}) ORDER BY 1", "rows that tie")
+
     check(db, "SELECT max(n * 9223372036854775807) FROM t", "Overflow")
     check(
         db,
         "WITH s(x) AS (SELECT sum(price) FROM t GROUP BY k) SELECT * FROM s WHERE x = (SELECT max(x) FROM s)",
     )
+
+    # A statement fails as it does without routing.
     for sql in (
         "SELECT none FROM t",
         "SELECT sum(9223372036854775807) FROM t",
@@ -146,10 +170,11 @@ def results():
         "SELECT 1 FROM t; SELECT 2",
     ):
         assert error_of(lambda: db.execute(HINT + sql)) == error_of(lambda: unrouted(db, sql)), sql
+
+    # The connection's row factory and converters apply.
     db.row_factory = sqlite3.Row
-    assert db.cursor().execute(HINT + "SELECT day FROM t LIMIT 1").fetchone()[
-        "day"
-    ] == datetime.date(2024, 1, 2)
+    row = db.cursor().execute(HINT + "SELECT day FROM t LIMIT 1").fetchone()
+    assert row["day"] == datetime.date(2024, 1, 2)
 
 
 def money():
@@ -157,9 +182,12 @@ def money():
     db = connect(True)
     db.executescript("""CREATE TABLE paid AS SELECT (id - 1) / 10 AS invoice, CAST(0.1 AS REAL) AS amount FROM t LIMIT 5000;
         INSERT INTO paid VALUES (999, 1); CREATE TABLE wide(x REAL); INSERT INTO wide VALUES (1e15), (0.01), (1e-20), (-0.01), (-1e15)""")
-    output = lambda sql: subprocess.check_output(
-        [DIST / "bin/maniac", "sql", "shop.maniac", sql], text=True
-    ).split()
+
+    def output(sql):
+        return subprocess.check_output(
+            [DIST / "bin/maniac", "sql", "shop.maniac", sql], text=True
+        ).split()
+
     for sql, engine in [
         (
             "SELECT count(*) FROM (SELECT 1 FROM paid GROUP BY invoice HAVING sum(amount) < 1)",
@@ -172,18 +200,19 @@ def money():
         ("SELECT sum(amount) - 501, avg(amount) FROM paid", "mirror"),
         ("SELECT sum(x) > 0 FROM wide", "store"),
     ]:
-        assert output(f"{HINT}{sql}; SELECT route FROM maniac_route_log") == [
-            *output("/*+ store */" + sql),
-            "route",
-            engine,
-        ], sql
+        routed = output(f"{HINT}{sql}; SELECT route FROM maniac_route_log")
+        in_store = output("/*+ store */" + sql)
+        assert routed == [*in_store, "route", engine], sql
         check(db, sql, engine if sqlite3.sqlite_version_info >= (3, 43) else "mirror")
 
 
 def everyday_reports():
-    db, by = connect(True), "SELECT {}, count(*) FROM e GROUP BY 1 ORDER BY 1".format
+    """Common reports over times and JSON are routed, unless the mirror could answer differently."""
+    db = connect(True)
+    by = "SELECT {}, count(*) FROM e GROUP BY 1 ORDER BY 1".format
     db.executescript("""CREATE TABLE e(id INTEGER PRIMARY KEY, k INT, at DATETIME, doc TEXT);
         INSERT INTO e SELECT id, k, datetime(1.7e9 + id * 90001, 'unixepoch'), json_object('a', iif(k, k - 5, 'x'), 'p', k / 2.0) FROM t LIMIT 500""")
+
     for sql, *parameters in [
         (
             "SELECT sum(k) OVER (ORDER BY id ROWS ? PRECEDING), lead(k, ?, ?) OVER (ORDER BY id) FROM e ORDER BY id LIMIT ?",
@@ -204,10 +233,14 @@ def everyday_reports():
         ("SELECT k, max(at), id FROM e GROUP BY k",),
     ]:
         check(db, sql, parameters=parameters)
+
+    # These stay in SQLite, each for its reason.
     check(db, "SELECT max(k), id FROM e", "several values")
     check(db, "SELECT max(at), min(at), id FROM e", "several values")
     check(db, "SELECT sum(doc ->> 'a') FROM e", "a text from JSON")
     check(db, by("doc ->> 'p'"), "whole number")
+
+    # With mixed formats of time, only queries that do not depend on the format are routed.
     db.executescript(
         "UPDATE e SET at = '2024-01-01 00:00:00' || substr('.000000', 1, id * 2 - 2) WHERE id < 4"
     )
@@ -229,6 +262,7 @@ def slow_queries():
 
 
 def sqlalchemy_url():
+    """The parameter `analytics` of a SQLAlchemy URL turns routing on and off."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
     import sqlalchemy
 
@@ -249,12 +283,12 @@ def sqlalchemy_url():
 
 
 def node():
-    hosts, here = (
-        pathlib.Path(duckdb.__file__).parents[2] / "node",
-        pathlib.Path(__file__).resolve(),
-    )
+    """The Node.js package routes queries with both drivers. The checks are in routing.js."""
+    hosts = pathlib.Path(duckdb.__file__).parents[2] / "node"
+    here = pathlib.Path(__file__).resolve()
     shutil.copy(here.parents[3] / "clients/node/index.js", ".")
     os.symlink(DIST, "lib")
+
     with attach():
         for driver in "node:sqlite", hosts / "node_modules/better-sqlite3":
             subprocess.run(
@@ -263,6 +297,7 @@ def node():
 
 
 def connection_state():
+    """A query stays in SQLite once the connection has a setting that changes its meaning."""
     for change, sql, reason in [
         (
             lambda db: db.execute("PRAGMA case_sensitive_like = 1"),
@@ -298,21 +333,33 @@ def connection_state():
             "bypassed",
         ),
     ]:
-        check(db := connect(True), sql)
+        db = connect(True)
+        check(db, sql)
+
         change(db)
+
         check(db, sql, reason)
 
 
 def snapshots():
-    mirror, db = attach(", batch_interval := '1 hour'"), connect()
+    """A query is routed only if the mirror can show the version that its connection sees."""
+    mirror = attach(", batch_interval := '1 hour'")
+    db = connect()
+
+    # A connection sees its own commit, although the mirror's next batch is not due.
     db.execute("DELETE FROM t WHERE id = 1")
     check(db, REPORT)
     past = connect(at=unrouted(db, "SELECT maniac_head()").fetchall()[0][0])
+
+    # The mirror cannot see the changes of an open transaction.
     db.executescript("BEGIN; DELETE FROM t WHERE id = 2")
     check(db, REPORT, "bypassed")
     assert route(db, REPORT)["reason"] == "it is in a write transaction"
     db.execute("ROLLBACK")
-    in_transaction, with_cursor = connect(), connect()
+
+    # Readers of a snapshot use the mirror until it has moved past that snapshot.
+    in_transaction = connect()
+    with_cursor = connect()
     in_transaction.execute("BEGIN")
     cursor = unrouted(with_cursor, "SELECT * FROM t")
     for expected in "mirror: ", "ahead of the connection's snapshot":
@@ -322,6 +369,8 @@ def snapshots():
         check(db, REPORT)
     cursor.close()
     check(with_cursor, REPORT)
+
+    # Neither another branch nor a copy of the store uses this mirror.
     plain.execute("SELECT maniac_branch_create('dev')").fetchall()
     check(connect(branch="dev"), REPORT, "bypassed")
     subprocess.run(["cp", "-r", "shop.maniac", "copy.maniac"], check=True)
@@ -330,16 +379,25 @@ def snapshots():
 
 
 def changes():
-    mirror, db, rows = attach(), connect(), "SELECT * FROM t WHERE id < 3"
+    """Routing follows changes of the schema, of the values' types and of the mirror."""
+    mirror = attach()
+    db = connect()
+    rows = "SELECT * FROM t WHERE id < 3"
     (prepared,) = unrouted(db, "SELECT maniac_route_sql(?)", [HINT + rows]).fetchall()[0]
+
+    # A new column makes a routed statement out of date.
     plain.execute("ALTER TABLE t ADD COLUMN added TEXT DEFAULT 'x'")
     check(db, rows)
     assert "prepare it again" in error_of(lambda: unrouted(db, prepared))[1]
+
+    # A column of mixed types is not read from the mirror while it has the stray value.
     plain.execute("UPDATE t SET s = x'41' WHERE id = 1")
     check(db, rows, "the column s mixes types")
     check(db, f"SELECT sum(k) FROM ({rows})")
     plain.execute("UPDATE t SET s = 'A' WHERE id = 1")
     eventually(lambda: run(db, HINT + rows).startswith("mirror"))
+
+    # A reload or a default collation changes no result, but a filter ends the routing.
     mirror.execute("CALL maniac_resync('shop')").fetchall()
     check(db, rows)
     mirror.execute("SET GLOBAL default_collation = 'nocase'")
@@ -351,6 +409,7 @@ def changes():
 
 
 def outages():
+    """Queries run in SQLite while their mirror is stopped, behind or detached."""
     child = f"import sqlite_maniac as m, pathlib; m._LIB = pathlib.Path({str(DIST)!r}); db = m.connect('shop.maniac', analytics=True); print(flush=True); input()"
     server = subprocess.Popen(
         [sys.executable, "-c", child],
@@ -360,21 +419,28 @@ def outages():
     )
     try:
         server.stdout.readline()
-        check(db := connect(True), REPORT)
+        db = connect(True)
+        check(db, REPORT)
         assert not sqlite_maniac._mirrors._mirrors
+
+        # The process that serves the mirror stops responding.
         standby = attach()
         server.send_signal(signal.SIGSTOP)
         os.waitpid(server.pid, os.WUNTRACED)
         check(db, REPORT, "does not respond")
     finally:
         server.kill()
+
+    # The standby takes over from the killed process.
     db = connect()
     eventually(lambda: run(db, HINT + REPORT).startswith("mirror"))
+
     standby.execute("CALL maniac_pause('shop')").fetchall()
     db.execute("DELETE FROM t WHERE id = 1")
     check(db, REPORT, "the mirror is behind")
     standby.execute("CALL maniac_resume('shop')").fetchall()
     check(db, REPORT)
+
     standby.execute("CALL maniac_detach('shop')").fetchall()
     assert run(db, HINT + REPORT) in ("store: the mirror is down", "bypassed")
 
@@ -382,9 +448,11 @@ def outages():
 def forks():
     """A child uses its parent's mirror, and does not keep the socket when the parent detaches."""
     mirror = attach()
-    if not (child := os.fork()):
+    child = os.fork()
+    if child == 0:
         check(connect(), REPORT)
         os.kill(os.getpid(), signal.SIGSTOP)
+
     try:
         assert os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1])
         mirror.execute(
@@ -396,13 +464,16 @@ def forks():
 
 
 def invalid_requests(other_user=None):
+    """The server answers no malformed request and no other user, and keeps serving."""
     db = connect(True)
-    own = os.popen(f"readlink /proc/{os.getpid()}/fd/*").read()
+    open_files = os.popen(f"readlink /proc/{os.getpid()}/fd/*").read()
     # The name is abstract on Linux, and a path with the code for macOS.
     sockets = [
         line.split() for line in open("/proc/net/unix") if "@maniac-route" in line or " /" in line
     ]
-    (name,) = {fields[7].replace("@", "\0", 1) for fields in sockets if f"[{fields[6]}]" in own}
+    (name,) = {
+        fields[7].replace("@", "\0", 1) for fields in sockets if f"[{fields[6]}]" in open_files
+    }
 
     def reply(message):
         with socket.socket(socket.AF_UNIX) as client, contextlib.suppress(ConnectionError):
@@ -412,16 +483,22 @@ def invalid_requests(other_user=None):
 
     # This is a request for "SELECT 1", as docs/format.md describes it.
     valid = b"\x17\0\0\0\x08SELECT 1" + bytes(14)
-    assert reply(valid) and not reply(b"\xff" * 4) and not reply(b"\1\0\0\0\x09")
+    assert reply(valid)
+    assert not reply(b"\xff" * 4)
+    assert not reply(b"\1\0\0\0\x09")
+
     if other_user:
-        if not (child := os.fork()):
+        child = os.fork()
+        if child == 0:
             os.setuid(other_user)
             os._exit(bool(reply(valid)))
         assert os.waitpid(child, 0)[1] == 0
+
     check(db, REPORT)
 
 
 def other_users():
+    """A process of the user `nobody` gets no answer."""
     invalid_requests(other_user=65534)
 
 
@@ -431,24 +508,32 @@ def is_query_running():
 
 
 def interrupts():
+    """Both interrupt() and a progress handler stop a query that runs in the mirror."""
     db = connect(True)
     check(db, REPORT)
     eventually(lambda: not is_query_running())
-    threading.Thread(target=lambda: (eventually(is_query_running), db.interrupt())).start()
+
+    def interrupt_the_first_query():
+        eventually(is_query_running)
+        db.interrupt()
+
+    threading.Thread(target=interrupt_the_first_query).start()
     for handler in None, is_query_running:
         db.set_progress_handler(handler, 100_000)
-        assert (
-            error_of(lambda: db.execute(HINT + "SELECT sum(a.k * b.k * c.k) FROM t a, t b, t c"))[1]
-            == "interrupted"
+        _, message = error_of(
+            lambda: db.execute(HINT + "SELECT sum(a.k * b.k * c.k) FROM t a, t b, t c")
         )
+        assert message == "interrupted"
         eventually(lambda: not is_query_running())
+
     db.set_progress_handler(None, 0)
     check(db, REPORT)
 
 
 def concurrent_writers():
     """Each transaction keeps the sum of k, and each thread must see its own last commit."""
-    total, seen = connect(True).execute("SELECT sum(k) FROM t").fetchall()[0][0], []
+    total = connect(True).execute("SELECT sum(k) FROM t").fetchall()[0][0]
+    seen = []
 
     def work(key):
         db = connect(timeout=120)
@@ -463,21 +548,30 @@ def concurrent_writers():
             db.execute("COMMIT")
 
     threads = [threading.Thread(target=work, args=[key]) for key in (1, 2, 3)]
-    [thread.start() for thread in threads], [thread.join() for thread in threads]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
     assert seen == [(True, "mirror: a hint asks for the mirror")] * 90, set(seen)
 
 
 def command():
+    """`maniac sql` routes a query if a mirror is running."""
     script = f"DELETE FROM t WHERE id = 1; {HINT} SELECT count(*) FROM t; SELECT route FROM maniac_route_log"
-    output = lambda: subprocess.check_output(
-        [DIST / "bin/maniac", "sql", "shop.maniac", script], text=True
-    ).split()
+
+    def output():
+        return subprocess.check_output(
+            [DIST / "bin/maniac", "sql", "shop.maniac", script], text=True
+        ).split()
+
     assert output() == ["count(*)", str(ROWS - 1), "route"]
     with attach():
         assert output() == ["count(*)", str(ROWS - 1), "route", "mirror"]
 
 
 def django_reports():
+    """Django's aggregates, date functions and JSON lookups are routed."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
     import django.conf
     from django.db import connection, models
@@ -493,14 +587,13 @@ def django_reports():
     django.setup()
 
     class Item(models.Model):
-        k, price, day = (
-            models.IntegerField(),
-            models.DecimalField(max_digits=9, decimal_places=2),
-            models.DateField(),
-        )
+        k = models.IntegerField()
+        price = models.DecimalField(max_digits=9, decimal_places=2)
+        day = models.DateField()
 
         class Meta:
-            app_label, db_table = "shop", "t"
+            app_label = "shop"
+            db_table = "t"
 
     report = (
         Item.objects.filter(price__gt="0.5", day__year=2024)
@@ -514,26 +607,30 @@ def django_reports():
     assert last(connection.connection)[1].startswith("mirror")
 
     class Event(models.Model):
-        at, day, doc = models.DateTimeField(), models.DateField(), models.JSONField()
+        at = models.DateTimeField()
+        day = models.DateField()
+        doc = models.JSONField()
 
         class Meta:
-            app_label, db_table = "shop", "e"
+            app_label = "shop"
+            db_table = "e"
 
     plain.executescript("""CREATE TABLE e(id INTEGER PRIMARY KEY, at datetime, day date, doc text);
         INSERT INTO e SELECT id, datetime(id * 190001 - 9e7, 'unixepoch') || iif(k, '.999999', ''), day,
             json_object('a', json(CASE k WHEN 0 THEN 'null' WHEN 1 THEN 'true' WHEN 2 THEN '"x"' ELSE k END)) FROM t LIMIT 1000""")
     from django.db.models.functions import Extract, Trunc, TruncDate
 
-    calendar, events = ["year", "quarter", "month", "week", "day"], Event.objects
-    units = [("day", unit) for unit in calendar] + [
-        ("at", unit) for unit in [*calendar, "hour", "minute", "second"]
-    ]
-    keys = [function(*unit) for function in (Trunc, Extract) for unit in units] + [
-        TruncDate("at"),
-        models.F("doc__a"),
-    ]
+    events = Event.objects
+    calendar = ["year", "quarter", "month", "week", "day"]
+    units = [("day", unit) for unit in calendar]
+    units += [("at", unit) for unit in [*calendar, "hour", "minute", "second"]]
+    keys = [function(*unit) for function in (Trunc, Extract) for unit in units]
+    keys += [TruncDate("at"), models.F("doc__a")]
     keys += [Extract("at", unit) for unit in ("week_day", "iso_week_day", "iso_year")]
-    by = lambda key: events.values(key=key).annotate(models.Count("id")).order_by("key")
+
+    def by(key):
+        return events.values(key=key).annotate(models.Count("id")).order_by("key")
+
     reports = [
         *map(by, keys),
         events.filter(doc__a="x"),
@@ -541,24 +638,30 @@ def django_reports():
         events.filter(doc__has_key="a"),
     ]
     elsewhere = by(Trunc("at", "day", tzinfo=datetime.timezone(datetime.timedelta(hours=2))))
+
     for report in *reports, elsewhere:
         sql, parameters = report.query.sql_with_params()
         check(connection.connection, sql.replace("%s", "?"), "mirror: ", parameters)
 
 
 def idle_mirrors():
+    """The package keeps its mirror while a connection is open, and closes it afterwards."""
     sqlite_maniac._mirrors._IDLE_SECONDS = 0.05
     db = connect(True)
+
     time.sleep(0.5)
     check(db, REPORT)
+
     db.close()
     eventually(lambda: route(connect(), REPORT)["tier"] is None)
 
 
 def encryption():
+    """The queries of an encrypted store are routed."""
     pathlib.Path("key").write_text("5a" * 32)
     db = sqlite_maniac.connect("secret.maniac", keyfile=pathlib.Path("key"), analytics=True)
     db.executescript("CREATE TABLE t(k); INSERT INTO t VALUES (1), (1)")
+
     check(db, REPORT)
 
 

@@ -4,6 +4,7 @@ use maniac_sql_tests::Tools;
 use maniac_sql_tests::python::{VERSIONS, WITH_DUCKLAKE, run_cases_in};
 use maniac_sql_tests::tools::{python, workspace_root};
 
+/// Runs `cases` of `program` with this version of DuckDB, in a Python that has the cases' driver.
 fn run(duckdb: &str, program: &str, cases: &[&str]) {
     let venv = workspace_root().join(".venv");
     let ducklake = Tools::find().ducklake;

@@ -22,7 +22,8 @@ CREATE TABLE g(x INT, y INT AS (x + 1));
 INSERT INTO b VALUES (2, 'ada', 1), (2, 'ADA', 2), (NULL, NULL, 3), (99, 'z', 4);
 """)
 dice = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
-integers, reals = [0, 1, 2, -1, -3, 5, -7], [0, 2, 2.5, -0.25, -7]
+integers = [0, 1, 2, -1, -3, 5, -7]
+reals = [0, 2, 2.5, -0.25, -7]
 texts = ["", "ada", "Ada", "ADA ", "ada ", " é", "É", "a%", "a_a", "Zoe", "_"]
 times = ["2024-02-29 00:00:00", "2024-02-29 23:59:59", "2023-01-01 12:30:00"]
 domains = [integers] * 2 + [reals] * 3 + [[0, 1]] + [texts] * 3 + [times, times + [""], [1, "1"]]
@@ -31,6 +32,7 @@ source.executemany(f"INSERT INTO a VALUES (NULL{', ?' * len(domains)})", rows)
 
 
 def pairs(operands, operators):
+    """Returns an expression for each operator and each ordered pair of different operands."""
     return [
         f"{x} {operator} {y}"
         for operator in operators
@@ -96,9 +98,13 @@ source.execute("COMMIT")
 
 
 def answer(columns, cursor):
-    plain = lambda value: (
-        round(float(value), 9) + 0.0 if isinstance(value, numbers.Number) else value and str(value)
-    )
+    """Returns the column names and the sorted rows, in a form that both engines share."""
+
+    def plain(value):
+        if isinstance(value, numbers.Number):
+            return round(float(value), 9) + 0.0
+        return value and str(value)
+
     return [
         [column[0] for column in columns],
         *sorted(([*map(plain, row)] for row in cursor.fetchall()), key=repr),
@@ -107,6 +113,8 @@ def answer(columns, cursor):
 
 mirror = connect(":memory:")
 mirror.execute("CALL maniac_attach('views.maniac')").fetchall()
+
+# Exactly the offered views are available, and each gives SQLite's answer. A difference is printed.
 reasons = dict(mirror.execute("SELECT view, reason FROM maniac_views()").fetchall())
 for number, query in enumerate(OFFERED + REFUSED):
     if (reasons[f"v{number}"] is None) != (query in OFFERED):
@@ -115,12 +123,10 @@ for number, query in enumerate(OFFERED + REFUSED):
         # APSW has no description of a result without rows.
         columns = source.execute(f"SELECT name FROM pragma_table_info('v{number}')").fetchall()
         translated = mirror.execute(f"FROM views.v{number}")
-        both = (
-            answer(columns, source.execute(f"SELECT * FROM v{number}")),
-            answer(translated.description, translated),
-        )
-        if difference := next(
-            (pair for pair in itertools.zip_longest(*both) if pair[0] != pair[1]), None
-        ):
-            print(query, difference)
+        expected = answer(columns, source.execute(f"SELECT * FROM v{number}"))
+        actual = answer(translated.description, translated)
+        for pair in itertools.zip_longest(expected, actual):
+            if pair[0] != pair[1]:
+                print(query, pair)
+                break
 print("compared")

@@ -5,6 +5,7 @@ import pathlib
 import random
 import time
 
+# libfaketime must be loaded when a process starts, so the script restarts itself with it.
 if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
     pathlib.Path("clock").write_text("+0\n")
     os.environ.update(
@@ -44,7 +45,9 @@ CONDITIONS = """day > date('now', '-3 days'); ts >= date('NOW', 'start of month'
     datetime(ts) > datetime('now', '-36 hours'); day BETWEEN date('now', 'weekday 1', '-7 days') AND date()
     seconds > unixepoch() - 86400; datetime(ts) < CURRENT_TIMESTAMP""".replace("\n", ";").split(";")
 # Havana moves its clocks at midnight on 2027-03-14, four days after the start.
-START, HOURS, ZONES = 1_804_636_800, 240, ["UTC", "America/Havana", "Asia/Tokyo"]
+START = 1_804_636_800
+HOURS = 240
+ZONES = ["UTC", "America/Havana", "Asia/Tokyo"]
 dice = random.Random(os.environ.get("MANIAC_SEED", 1))
 
 
@@ -56,20 +59,22 @@ def set_clock(hour):
 
 
 def change():
+    """Returns a statement that writes or deletes a random row."""
     at = START + dice.randrange(HOURS) * 3600 if dice.random() < 0.95 else "NULL"
     row = f"{dice.randrange(200)}, {dice.randrange(4)}, nullif({dice.randrange(6)}, 5), date({at}, 'unixepoch'), datetime({at}, 'unixepoch'), {at}"
-    return (
-        f"INSERT OR REPLACE INTO t VALUES ({row});"
-        if dice.random() < 0.8
-        else f"DELETE FROM t WHERE id = {dice.randrange(200)};"
-    )
+    if dice.random() < 0.8:
+        return f"INSERT OR REPLACE INTO t VALUES ({row});"
+    return f"DELETE FROM t WHERE id = {dice.randrange(200)};"
 
 
 def compare(hour):
+    """Compares all views with their queries at this hour, and returns the first view's rows."""
     set_clock(hour)
     oracle.run(f"SET TimeZone = '{dice.choice(ZONES)}'")
+
     for name, query in oracle.views.items():
-        (types, rows), (view_types, view_rows) = oracle.answer(query), oracle.answer(f"FROM {name}")
+        types, rows = oracle.answer(query)
+        view_types, view_rows = oracle.answer(f"FROM {name}")
         assert (types, sorted(rows)) == (view_types, sorted(view_rows)), (
             hour,
             query,
@@ -90,39 +95,48 @@ SETUP += "".join(
     for index, condition in enumerate(CONDITIONS)
 )
 oracle = Oracle(lambda db: db.execute(SETUP + "".join(change() for _ in range(300))), LAKE)
+
+# Each view's name begins with the class that it must get.
 for kind, queries in ("composed", STORED), ("query", UNSTORED):
     for index, query in enumerate(queries):
-        assert (reason := oracle.create(f"{kind}{index}", query)) is None, (query, reason)
-assert not (
-    others := oracle.run(
-        "SELECT sql, class FROM maniac_views() WHERE kind = 'maintained' AND NOT view ^@ class"
-    )
-), others
+        reason = oracle.create(f"{kind}{index}", query)
+        assert reason is None, (query, reason)
+misclassified = oracle.run(
+    "SELECT sql, class FROM maniac_views() WHERE kind = 'maintained' AND NOT view ^@ class"
+)
+assert not misclassified, misclassified
+
+# The views follow the clock, with and without commits.
 assert compare(96) != compare(150), "the window must move without a commit"
 for _ in range(int(os.environ.get("MANIAC_STEPS", 3))):
     oracle.change("".join(change() for _ in range(dice.choice([1, 20]))))
     compare(dice.randrange(HOURS))
-assert not (differences := oracle.differences()), differences
+differences = oracle.differences()
+assert not differences, differences
 
+# An earlier snapshot of a lake still shows the earlier rows.
 if LAKE:
-    ((snapshot,),), before = (
-        oracle.run("SELECT max(snapshot_id) FROM lake.snapshots()"),
-        oracle.run("FROM composed4"),
-    )
+    ((snapshot,),) = oracle.run("SELECT max(snapshot_id) FROM lake.snapshots()")
+    before = oracle.run("FROM composed4")
     oracle.change("UPDATE t SET x = x + 1")
     assert oracle.run(f"FROM composed4 AT (VERSION => {snapshot})") == before
+
+# They follow it while the mirror is detached, and after a restart.
 oracle.run("CALL maniac_detach('db')")
 compare(101)
 oracle.mirror.close()
 set_clock(170)
 oracle.attach(LAKE)
 compare(170)
+
+# They follow it after an evolution and a change of the schema.
 oracle.run("CALL maniac_evolve('db', 'composed1', query := ?)", STORED[1].replace("2 DAY", "1 DAY"))
 assert oracle.run("SELECT state FROM maniac_evolve_status('db', wait := true)") == [("Done",)]
 oracle.views["composed1"] = STORED[1].replace("2 DAY", "1 DAY")
 oracle.change("ALTER TABLE t ADD note TEXT; UPDATE t SET x = x + 1")
 compare(180)
-assert not (differences := oracle.differences()), differences
+differences = oracle.differences()
+assert not differences, differences
 assert oracle.run("SELECT sum(missing + extra) FROM maniac_view_check('db')") == [(0,)]
 
 # A view with an interval stores the rows of its last refresh, also if an input reads the clock.

@@ -7,11 +7,11 @@ oracle = Oracle(
     )
 )
 for number in range(20):
-    assert (
-        reason := oracle.create(
-            f"v{number}", f"SELECT t.id + {number} AS id, n, j.key FROM t, json_each(tags) j"
-        )
-    ) is None, reason
+    reason = oracle.create(
+        f"v{number}", f"SELECT t.id + {number} AS id, n, j.key FROM t, json_each(tags) j"
+    )
+    assert reason is None, reason
+
 # Each value changes the column's type.
 for value in "x", 7:
     oracle.source.execute("UPDATE t SET n = ?", [value])
@@ -19,5 +19,7 @@ for value in "x", 7:
     oracle.attach(lake=False)
     oracle.run("CALL maniac_wait('db')")
 oracle.change("INSERT INTO t VALUES (2, 7, '[2, 3]')")
-assert not (differences := oracle.differences()), differences
+
+differences = oracle.differences()
+assert not differences, differences
 print("compared")

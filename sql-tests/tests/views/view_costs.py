@@ -10,15 +10,21 @@ oracle = Oracle(lambda db: db.execute(TABLES), in_memory=IN_MEMORY)
 
 def work(change):
     """Returns the numbers of steps that the change updates incrementally, and that it recomputes."""
-    counts = lambda: oracle.run("SELECT incremental_updates, recomputations FROM maniac_views()")[0]
+
+    def counts():
+        return oracle.run("SELECT incremental_updates, recomputations FROM maniac_views()")[0]
+
     before = counts()
     oracle.change(change)
-    assert not (differences := oracle.differences()), differences
+    differences = oracle.differences()
+    assert not differences, differences
     return tuple(new - old for old, new in zip(before, counts()))
 
 
 def view(query):
-    assert (reason := oracle.create("v", query)) is None, reason
+    """Creates or replaces the only view."""
+    reason = oracle.create("v", query)
+    assert reason is None, reason
 
 
 def written_rows():
@@ -30,36 +36,49 @@ def written_rows():
 
 
 INSERT = "INSERT INTO reading VALUES (NULL, 1, 500, 0)"
+# These are the results of work() for a view with one step.
+NO_WORK = (0, 0)
+UPDATED = (1, 0)
+RECOMPUTED = (0, 1)
 
+# A join ignores columns that it does not read, and is recomputed if all its rows change.
 view("SELECT r.id, r.seen, name FROM reading r JOIN device d ON d.id = r.device")
-assert work("UPDATE device SET seen = 1") == (0, 0)
-assert work("UPDATE reading SET seen = 1 WHERE id = 1") == (1, 0)
-assert work("UPDATE device SET seen = 2; INSERT INTO device VALUES (9, 'new', 0)") == (1, 0)
-assert work("UPDATE device SET name = name || '!'") == (0, 1)
+assert work("UPDATE device SET seen = 1") == NO_WORK
+assert work("UPDATE reading SET seen = 1 WHERE id = 1") == UPDATED
+assert work("UPDATE device SET seen = 2; INSERT INTO device VALUES (9, 'new', 0)") == UPDATED
+assert work("UPDATE device SET name = name || '!'") == RECOMPUTED
 
+# Windows and limits write only the rows that differ.
 view(
     "SELECT device, v FROM (SELECT *, row_number() OVER (PARTITION BY device ORDER BY id DESC) AS n FROM reading) WHERE n = 1"
 )
 assert written_rows() == 4
-assert work("UPDATE reading SET seen = 3 WHERE id = 1") == (0, 0)
-assert (work("UPDATE reading SET v = 3 WHERE id = 1"), written_rows()) == ((1, 0), 4)
-assert (work(INSERT), written_rows()) == ((1, 0), 5)
+assert work("UPDATE reading SET seen = 3 WHERE id = 1") == NO_WORK
+assert work("UPDATE reading SET v = 3 WHERE id = 1") == UPDATED
+assert written_rows() == 4
+assert work(INSERT) == UPDATED
+assert written_rows() == 5
 
 view("SELECT id, sum(v) OVER (PARTITION BY device ORDER BY id) AS total FROM reading")
 before = written_rows()
-assert (work(INSERT), written_rows()) == ((1, 0), before + 1)
+assert work(INSERT) == UPDATED
+assert written_rows() == before + 1
 
 view("SELECT id FROM reading ORDER BY id DESC LIMIT 10")
-assert (work(INSERT), written_rows()) == ((1, 0), 11)
+assert work(INSERT) == UPDATED
+assert written_rows() == 11
 
+# In memory, a change to a partition with most of the rows recomputes the view.
 view("SELECT id, sum(v) OVER (PARTITION BY device > 0 ORDER BY id) AS total FROM reading")
-assert work(INSERT) == ((0, 1) if IN_MEMORY else (1, 0))
+assert work(INSERT) == (RECOMPUTED if IN_MEMORY else UPDATED)
 
 for columns in "id", "count(*) AS n":
     view(f"SELECT {columns} FROM reading WHERE v > (SELECT avg(v) FROM reading)")
-    assert work(INSERT)[1] == 1
+    _, recomputations = work(INSERT)
+    assert recomputations == 1
 
 # After one comparison has found that all rows of a partition differ, the next ones are skipped.
 view("SELECT id, v / sum(v) OVER (PARTITION BY device) AS share FROM reading")
-assert [work(INSERT), work(INSERT)] == [(1, 0), (0, 1) if IN_MEMORY else (1, 0)]
+assert work(INSERT) == UPDATED
+assert work(INSERT) == (RECOMPUTED if IN_MEMORY else UPDATED)
 print("compared")

@@ -12,21 +12,25 @@ run = oracle.run
 
 
 def check(event):
+    """Commits a change, and requires that all views equal their queries after `event`."""
     oracle.change(
         "INSERT INTO t(k, x) SELECT max(id) % 3, max(id) FROM t; UPDATE t SET x = x + 1 WHERE id = 1"
     )
     for name in LATE.keys() & oracle.views.keys():
         run("CALL maniac_view_refresh('db', ?)", name)
-    assert not (differences := oracle.differences()), (event, differences)
+    differences = oracle.differences()
+    assert not differences, (event, differences)
 
 
 def restart(while_detached="SELECT 1"):
+    """Detaches the mirror, reopens its database and attaches it again."""
     run(f"CALL maniac_detach('db'); {while_detached}")
     oracle.mirror.close()
     oracle.attach(LAKE)
 
 
 def create(name, query, options="deferred := false"):
+    """Creates or replaces a view, and records its query for the comparisons."""
     run(f"CALL maniac_view('db', ?, ?, {options})", name, query)
     oracle.views[name] = query
 
@@ -41,18 +45,20 @@ create("reader", "SELECT id FROM latest WHERE k NOT IN (SELECT k FROM top)")
 for name, options in LATE.items():
     create(name, "SELECT t.*, s, rank() OVER (ORDER BY id) AS r FROM t JOIN top USING (k)", options)
 check("creation")
+
+# After a change of the schema, an earlier version of each view keeps its columns and rows.
 ((version,),) = run("SELECT applied_version FROM maniac_status()")
 earlier = {name: oracle.answer(f"FROM {name} ORDER BY ALL") for name in oracle.views}
 oracle.change("ALTER TABLE t ADD note TEXT DEFAULT 'a'")
 check("a new column")
 for name, answer in earlier.items():
-    assert (
-        oracle.answer(f"FROM maniac_query_at('db', 'FROM {name} ORDER BY ALL', at := {version})")
-        == answer
-    ), name
+    past = oracle.answer(f"FROM maniac_query_at('db', 'FROM {name} ORDER BY ALL', at := {version})")
+    assert past == answer, name
+
 oracle.change("UPDATE t SET x = 0.5 WHERE id = 2")
 check("a widened column")
 
+# The views that name a missing column are unavailable until it returns.
 oracle.change("ALTER TABLE t RENAME x TO y")
 assert run("SELECT view FROM maniac_views() WHERE available ORDER BY 1") == [
     ("latest",),
@@ -80,6 +86,7 @@ run("CALL maniac_resync('db')")
 restart()
 check("a reload")
 
+# Dropping the views leaves no table of their steps.
 for name in reversed(oracle.views):
     run("CALL maniac_view_drop('db', ?)", name)
 assert not run(HIDDEN), run(HIDDEN)

@@ -90,34 +90,37 @@ fn a_query_means_what_it_means_to_duckdb() {
         .run("CALL maniac_attach('shop.maniac', mode := 'streaming'); USE shop")
         .unwrap();
 
+    // Unsupported queries are refused with their reasons, and the others become views.
     let mut faults = Vec::new();
     for (query, why) in REFUSED {
-        let made = duckdb.run(&format!("CALL maniac_view('shop', 'refused', $${query}$$)"));
-        if !made
+        let outcome = duckdb.run(&format!("CALL maniac_view('shop', 'refused', $${query}$$)"));
+        if !outcome
             .as_ref()
             .is_err_and(|error| error.to_string().contains(why))
         {
-            faults.push(format!("{query}: {made:?}"));
+            faults.push(format!("{query}: {outcome:?}"));
         }
     }
     for (number, query) in FOLLOWED.iter().enumerate() {
-        let made = duckdb.run(&format!(
+        let outcome = duckdb.run(&format!(
             "CALL maniac_view('shop', 'v{number}', $${query}$$)"
         ));
-        faults.extend(made.err().map(|error| format!("{query}: {error}")));
+        if let Err(error) = outcome {
+            faults.push(format!("{query}: {error}"));
+        }
     }
+
+    // After each change, each view equals its query.
     for change in CHANGES {
         writer.run(change).unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();
         for (number, query) in FOLLOWED.iter().enumerate() {
-            let [shown, computed] = [&format!("FROM v{number}"), *query].map(|rows| {
-                format!(
-                    "{:?}",
-                    duckdb.run(&format!(
-                        "SELECT COLUMNS(*)::VARCHAR FROM ({rows}) ORDER BY ALL"
-                    ))
-                )
-            });
+            let mut result_of = |rows: &str| {
+                let sorted = format!("SELECT COLUMNS(*)::VARCHAR FROM ({rows}) ORDER BY ALL");
+                format!("{:?}", duckdb.run(&sorted))
+            };
+            let shown = result_of(&format!("FROM v{number}"));
+            let computed = result_of(query);
             if shown != computed {
                 faults.push(format!(
                     "{query}, after {change}: {shown} instead of {computed}"
@@ -125,6 +128,7 @@ fn a_query_means_what_it_means_to_duckdb() {
             }
         }
     }
+
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     // A statement that fails has its view recomputed, which hides the failure.
     assert_eq!(
@@ -134,6 +138,7 @@ fn a_query_means_what_it_means_to_duckdb() {
             .to_string(),
         "0"
     );
+
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }

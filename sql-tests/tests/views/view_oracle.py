@@ -15,12 +15,12 @@ TIMEOUT = "25 minutes" if os.environ.get("NEXTEST_PROFILE") == "torture" else "4
 def canonical(value):
     """Returns a value in which floating-point numbers have ten significant digits."""
     if isinstance(value, float):
+        if math.isnan(value):
+            return "nan"
+        if abs(value) < 1e-40:
+            value = 0.0
         # The factor moves the rounding boundaries away from round decimal numbers.
-        return (
-            "nan"
-            if math.isnan(value)
-            else f"{(0.0 if abs(value) < 1e-40 else value) * math.pi:.9e}"
-        )
+        return f"{value * math.pi:.9e}"
     return repr(value.normalize() + 0 if isinstance(value, decimal.Decimal) else value)
 
 
@@ -36,10 +36,13 @@ class Oracle:
         self.source.execute("PRAGMA synchronous = OFF")
         with self.source:
             setup(self.source)
-        self.views, self.in_memory = {}, in_memory
+
+        self.views = {}
+        self.in_memory = in_memory
         self.attach(lake)
 
     def attach(self, lake):
+        """Opens DuckDB, attaches the store and makes the mirror's schema the default."""
         self.mirror = connect(":memory:" if self.in_memory else "olap.db")
         self.run("SET threads = 1")
         if lake:
@@ -50,9 +53,16 @@ class Oracle:
             "CALL maniac_attach('db.maniac', mode := 'streaming'"
             + (", lake := 'lake')" if lake else ")")
         )
-        self.run(f"USE {'lake' if lake else 'memory' if self.in_memory else 'olap'}.db")
+        if lake:
+            catalog = "lake"
+        elif self.in_memory:
+            catalog = "memory"
+        else:
+            catalog = "olap"
+        self.run(f"USE {catalog}.db")
 
     def run(self, sql, *parameters):
+        """Returns the rows of a statement in DuckDB."""
         return self.mirror.execute(sql, parameters).fetchall()
 
     def create(self, name, query):
@@ -64,27 +74,35 @@ class Oracle:
         self.views[name] = query
 
     def change(self, sql):
+        """Commits statements in the store, and waits until the mirror has applied them."""
         with self.source:
             self.source.execute(sql)
         self.run(f"CALL maniac_wait('db', timeout := '{TIMEOUT}')")
 
     def answer(self, query):
+        """Returns the column types and the canonical rows of a query in DuckDB."""
         cursor = self.mirror.execute(query)
-        return [str(column[1]) for column in cursor.description], [
-            tuple(map(canonical, row)) for row in cursor.fetchall()
-        ]
+        types = [str(column[1]) for column in cursor.description]
+        rows = [tuple(map(canonical, row)) for row in cursor.fetchall()]
+        return types, rows
 
     def differences(self, ordered=()):
         """Describes the views that differ from their queries, for `ordered` also in order."""
-        found = []
+        descriptions = []
         for name, query in self.views.items():
-            (types, rows), (view_types, view_rows) = self.answer(query), self.answer(f"FROM {name}")
-            missing, extra = collections.Counter(rows), collections.Counter(view_rows)
-            if types != view_types or missing != extra or name in ordered and rows != view_rows:
-                found.append(
-                    f"{name}: {query}\n{types} {view_types}\nmissing {[*missing - extra][:3]}, extra {[*extra - missing][:3]}"
+            types, rows = self.answer(query)
+            view_types, view_rows = self.answer(f"FROM {name}")
+            expected = collections.Counter(rows)
+            actual = collections.Counter(view_rows)
+            is_misordered = name in ordered and rows != view_rows
+            if types != view_types or expected != actual or is_misordered:
+                descriptions.append(
+                    f"{name}: {query}\n{types} {view_types}\nmissing {[*expected - actual][:3]}, extra {[*actual - expected][:3]}"
                 )
+
         # A statement that fails has its view recomputed, which would hide the failure.
-        if (status := self.run("SELECT repaired_tables, stopped_views FROM maniac_status()"))[0][0]:
-            found.append(f"views were recomputed after errors: {status}")
-        return found
+        status = self.run("SELECT repaired_tables, stopped_views FROM maniac_status()")
+        repaired_tables = status[0][0]
+        if repaired_tables:
+            descriptions.append(f"views were recomputed after errors: {status}")
+        return descriptions

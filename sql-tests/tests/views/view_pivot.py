@@ -25,10 +25,13 @@ CASTS = {
         "iif(typeof(value) IN ('integer', 'real'), value, NULL)",
     ),
 }
+DUCKDB_SPELLING = 0
+SQLITE_SPELLING = 1
 listed = [0, 1, 2]
 
 
 def pivot(aggregate, dialect):
+    """Returns the query of the wide table, with two columns for each listed attribute."""
     columns = [
         f"{aggregate}({cast[dialect]}) FILTER (WHERE attribute = 'a{n}') AS {name}{n}"
         for n in listed
@@ -38,7 +41,9 @@ def pivot(aggregate, dialect):
 
 
 def change():
-    entity, attribute = dice.randrange(20), f"'a{dice.choice([*listed, listed[-1] + 1])}'"
+    """Returns a random statement, which may use an attribute that is not yet listed."""
+    entity = dice.randrange(20)
+    attribute = f"'a{dice.choice([*listed, listed[-1] + 1])}'"
     return dice.choice(
         [f"INSERT OR REPLACE INTO facts VALUES ({entity}, {attribute}, {dice.choice(VALUES)});"] * 8
         + [
@@ -51,13 +56,13 @@ def change():
 
 
 def commit(statements):
+    """Commits the statements, and compares both views with SQLite's answers."""
     oracle.change(statements)
-    expected = oracle.source.execute(pivot("max", 1) + " ORDER BY entity").fetchall()
-    assert (rows := oracle.run("FROM wide ORDER BY entity")) == expected, (
-        statements,
-        rows,
-        expected,
-    )
+
+    expected = oracle.source.execute(pivot("max", SQLITE_SPELLING) + " ORDER BY entity").fetchall()
+    rows = oracle.run("FROM wide ORDER BY entity")
+    assert rows == expected, (statements, rows, expected)
+
     as_map = (
         "SELECT entity, unnest(map_entries(attributes), recursive := true) FROM maps ORDER BY 1, 2"
     )
@@ -72,21 +77,28 @@ def commit(statements):
 TABLE = "CREATE TABLE facts(entity INTEGER, attribute TEXT NOT NULL, value, PRIMARY KEY (entity, attribute));"
 oracle = Oracle(lambda db: db.execute(TABLE + "".join(change() for _ in range(80))), LAKE)
 MAPS = "SELECT entity, map_from_entries(list((attribute, value::VARCHAR) ORDER BY attribute)) AS attributes FROM facts GROUP BY entity"
-for name, query in ("wide", pivot("any_value", 0)), ("maps", MAPS):
-    assert (reason := oracle.create(name, query)) is None, reason
+for name, query in ("wide", pivot("any_value", DUCKDB_SPELLING)), ("maps", MAPS):
+    reason = oracle.create(name, query)
+    assert reason is None, reason
+
 for step in range(int(os.environ.get("MANIAC_STEPS", 12))):
     commit("".join(change() for _ in range(dice.choice([1, 5, 30]))))
     if step % 4 == 1:
+        # The view is replaced by one with another attribute.
         listed.append(listed[-1] + 1)
-        assert oracle.create("wide", pivot("any_value", 0)) is None
+        assert oracle.create("wide", pivot("any_value", DUCKDB_SPELLING)) is None
         commit(f"DELETE FROM facts WHERE attribute = 'a{listed[0]}'")
     elif step % 4 == 3:
+        # The view evolves to one without its first attribute.
         del listed[0]
-        oracle.run("CALL maniac_evolve('db', 'wide', query := ?)", pivot("any_value", 0))
+        oracle.run(
+            "CALL maniac_evolve('db', 'wide', query := ?)", pivot("any_value", DUCKDB_SPELLING)
+        )
         oracle.change(change())
         assert oracle.run(
             "SELECT DISTINCT state FROM maniac_evolve_status('db', wait := true)"
         ) == [("Done",)]
         commit(change())
+
 assert oracle.run("SELECT repaired_tables FROM maniac_status()") == [(0,)]
 print("compared")

@@ -3,11 +3,15 @@
 oracle = Oracle(lambda db: db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, k INT)"), lake=True)
 assert oracle.create("v", "SELECT k, list(id ORDER BY id) AS ids FROM t GROUP BY k") is None
 oracle.change("INSERT INTO t VALUES (0, 1), (1, 1), (2, 1), (3, 1), (4, 1)")
+
+# The mirror refuses to write to the lake, and names the remedy.
 oracle.run("SET GLOBAL default_order = 'DESC'")
 try:
     oracle.change("DELETE FROM t WHERE id IN (1, 2)")
     print("accepted", oracle.run("FROM v"))
 except duckdb.Error as error:
     assert "RESET GLOBAL default_order" in str(error), error
+
+# After the remedy, it catches up.
 oracle.run("RESET GLOBAL default_order; CALL maniac_resume('db'); CALL maniac_wait('db')")
 print(*oracle.differences(), "compared")

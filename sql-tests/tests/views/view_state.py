@@ -13,19 +13,22 @@ VIEWS = {
 }
 # After 2,048 rows, a column of DuckDB grows by 256 KiB at once. No view is so close below that size
 # that its tolerated dead rows exceed it.
-ROWS, ACCOUNTS = 3000, 300
+ROWS = 3000
+ACCOUNTS = 300
 # Even a short run replaces all rows three times.
 ROWS_PER_COMMIT = -(-3 * ROWS // COMMITS)
 
 
 def insert(first, count):
+    """Returns a statement that inserts `count` entries, from the id `first` on."""
     return f"""WITH g(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM g LIMIT {count})
         INSERT INTO entry SELECT i, i % {ACCOUNTS}, i % 1009, printf('%040d', i) FROM g;"""
 
 
 def measure(name, commits):
     """Returns the view's stored rows, of which some may be dead, and in memory its bytes, also by tag."""
-    os.mkdir(directory := f"{name}_{commits}")
+    directory = f"{name}_{commits}"
+    os.mkdir(directory)
     os.chdir(directory)
     tables = f"""CREATE TABLE entry(id INTEGER PRIMARY KEY, account INT, cents INT, memo TEXT); {insert(0, ROWS)}
         CREATE TABLE account(id INTEGER PRIMARY KEY, name TEXT); INSERT INTO account SELECT DISTINCT account, 'a' || account FROM entry"""
@@ -33,28 +36,38 @@ def measure(name, commits):
     if TARGET == "memory":
         # A checkpoint adds a row group of a constant size (findings/duckdb-in-memory-checkpoint.sh).
         oracle.run("SET wal_autocheckpoint = '1 TB'")
-    value = lambda sql: oracle.run(sql)[0][0]
-    names = lambda: {
-        name
-        for (name,) in oracle.run("SELECT table_name FROM duckdb_tables() WHERE schema_name = 'db'")
-    }
-    others = names() | {"_maniac_views"}
-    assert (reason := oracle.create(name, VIEWS[name])) is None, reason
-    own = names() - others
+
+    def value(sql):
+        return oracle.run(sql)[0][0]
+
+    def table_names():
+        rows = oracle.run("SELECT table_name FROM duckdb_tables() WHERE schema_name = 'db'")
+        return {table for (table,) in rows}
+
+    # Create the view, and note which tables hold its state.
+    other_tables = table_names() | {"_maniac_views"}
+    reason = oracle.create(name, VIEWS[name])
+    assert reason is None, reason
+    state_tables = table_names() - other_tables
+
+    # Each commit replaces the oldest rows by new ones.
     for first in range(0, commits * ROWS_PER_COMMIT, ROWS_PER_COMMIT):
         oracle.change(
             f"{insert(ROWS + first, ROWS_PER_COMMIT)} DELETE FROM entry WHERE id < {first + ROWS_PER_COMMIT}"
         )
-    assert not (differences := oracle.differences()), differences
+    differences = oracle.differences()
+    assert not differences, differences
     assert value("SELECT incremental_updates FROM maniac_views()") >= commits, (
         f"{name} was rebuilt, which would hide growth"
     )
+
+    # Measure the state.
     if TARGET == "lake":
         oracle.run("CALL maniac_maintain('db')")
     # Without the mirror's transactions, DuckDB frees a dropped table at once.
     oracle.run("CALL maniac_detach('db')")
     size = collections.Counter()
-    for table in own:
+    for table in state_tables:
         if TARGET == "lake":
             files = [
                 file
@@ -75,13 +88,16 @@ def measure(name, commits):
                 tag: before[tag] - used for tag, used in oracle.run(memory) if used != before[tag]
             }
             size.update(freed, bytes=sum(freed.values()))
+
     oracle.mirror.close()
     os.chdir("..")
     return size
 
 
 for name in NAMES:
-    start, end = measure(name, 0), measure(name, COMMITS)
+    start = measure(name, 0)
+    end = measure(name, COMMITS)
+
     for unit in ["rows", "bytes"] if TARGET == "memory" else ["rows"]:
         assert 0 < end[unit] <= 2 * start[unit], (
             f"the {unit} of {name} grew in {COMMITS} commits: {start} to {end}"
