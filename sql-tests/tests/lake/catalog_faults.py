@@ -19,10 +19,12 @@ import zlib
 
 from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store
 
-SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_SCALE"))
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+SCALE = int(os.environ.get("MANIAC_SCALE", 1))
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
 TIERS = ", tiered := true, flush_interval := '1 hour', hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
-WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
+WAIT = "CALL maniac_wait('shop')"
+MAINTAIN = "CALL maniac_maintain('shop')"
 RELATIVE = "DATA_PATH 'files'"
 GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
 
@@ -31,18 +33,26 @@ class Shop:
     """A store, and its mirror with a plain table, a table with a history, and a view."""
 
     def __init__(self, options="", server=None):
-        self.server, self.db, self.random = server or Postgres(), open_store(), random.Random(SEED)
-        self.proxy, self.options, self.past, self.value = Proxy(self.server), options, {}, 0
+        self.server = server or Postgres()
+        self.db = open_store()
+        self.random = random.Random(SEED)
+        self.proxy = Proxy(self.server)
+        self.options = options
+        self.past = {}
+        self.value = 0
+
         for table in "t", "plain":
             self.db.execute(
                 f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, k INTEGER, v INTEGER, day DATE)"
             )
         self.write(300)
+
         self.start()
         self.duck("CALL maniac_map('shop', 't', history_table := 'past')")
         self.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
 
     def start(self, more="", lake_options=RELATIVE):
+        """Starts a DuckDB that reaches the catalog through the proxy, and attaches the mirror."""
         self.duck = DuckDB(self.proxy.catalog, lake_options, database="hot.db")
         self.duck(ATTACH.format(self.options + more))
 
@@ -58,10 +68,12 @@ class Shop:
             )
             self.db.execute(f"DELETE FROM {table} WHERE id = {self.random.randrange(300)}")
         self.db.execute("COMMIT")
+
         version = self.db.execute("SELECT maniac_head()").fetchone()[0]
         self.past[version] = self.db.execute("SELECT id, v FROM t ORDER BY id").fetchall()
 
     def sync(self):
+        """Waits until the lake has all commits. A tiered mirror needs a flush for that."""
         return self.duck("CALL maniac_flush('shop')" if self.options else WAIT)
 
     def work(self):
@@ -74,6 +86,7 @@ class Shop:
             self.duck(MAINTAIN)
 
     def compare(self, reader, schema, has_views=True):
+        """Requires that `reader` sees SQLite's present and past rows in `schema`."""
         for table in "t", "plain":
             for condition in "true", f"v >= {self.value - 3}", f"v <= {3 - self.value}":
                 query = f"SELECT * FROM {{}}{table} WHERE {condition} ORDER BY id"
@@ -86,6 +99,7 @@ class Shop:
             )
         if has_views:
             assert reader(f"FROM {schema}groups ORDER BY k") == self.db.execute(GROUPS).fetchall()
+
         rows = reader(
             f"SELECT id, v, from_version, ifnull(to_version, 1000000) FROM {schema}past ORDER BY id"
         )
@@ -96,6 +110,7 @@ class Shop:
         return True
 
     def check_outside(self):
+        """Compares the lake with SQLite in a DuckDB without the extension or the proxy."""
         reader = DuckDB(self.server.catalog, maniac=False)
         try:
             return self.compare(reader, "lake.shop.", not self.options)
@@ -110,6 +125,7 @@ class Shop:
             self.compare(self.duck, "shop.")
 
     def check_iceberg(self):
+        """Requires that each Iceberg table counts as many rows as the mirror's table has."""
         for name, location in self.duck("CALL maniac_iceberg('shop')"):
             metadata = json.loads(pathlib.Path(location.removeprefix("file://")).read_text())
             summary = metadata["snapshots"][-1]["summary"]
@@ -119,7 +135,9 @@ class Shop:
 
 def sweep(shop, faults, stride, wanted=b""):
     """Injects each fault at one in `stride` of the distinct statements that match `wanted`."""
-    stride, done, connection = max(1, stride // SCALE), set(), threading.local()
+    stride = max(1, stride // SCALE)
+    done = set()
+    connection = threading.local()
 
     def choose(statement):
         # Statements differ by their words, and a COMMIT by what it commits.
@@ -128,19 +146,24 @@ def sweep(shop, faults, stride, wanted=b""):
         if statement == b"COMMIT":
             shape += b" " + getattr(connection, "last", b"")
         connection.last = shape
-        for fault in faults if len(done) < limit and re.match(wanted, shape) else []:
-            if (fault, shape) not in done and (
-                zlib.crc32(shape + fault.encode()) + SEED
-            ) % stride == 0:
+
+        if len(done) >= limit or not re.match(wanted, shape):
+            return None
+        for fault in faults:
+            is_selected = (zlib.crc32(shape + fault.encode()) + SEED) % stride == 0
+            if is_selected and (fault, shape) not in done:
                 done.add((fault, shape))
                 print(fault, "at", shape.decode(), file=sys.stderr)
                 return fault
+        return None
 
     for _ in itertools.count() if SCALE > 1 else range(2):
-        before, limit = len(done), len(done) + shop.random.randint(2, 6)
+        before = len(done)
+        limit = before + shop.random.randint(2, 6)
         shop.proxy.fault = choose
         shop.work()
         shop.proxy.fault = lambda statement: None
+
         shop.check()
         if not done and stride > 1:
             stride = 1  # This seed selects none of the statements.
@@ -151,6 +174,7 @@ def sweep(shop, faults, stride, wanted=b""):
 
 
 def cuts():
+    """The mirror recovers from a connection that is cut before or after any statement."""
     shop = Shop()
     sweep(shop, ["cut", "cut answer"], 12)
     assert shop.server.sql("SELECT count(*) FROM ducklake_inlined_data_tables") == "0"
@@ -165,10 +189,12 @@ def silences():
 
 
 def lost_answers():
+    """The mirror recovers when a commit has succeeded but its answer is lost."""
     sweep(Shop(), ["cut answer"], 2, rb"COMMIT .*ducklake_data_file .*ducklake_snapshot_changes")
 
 
 def tier_cuts():
+    """A tiered mirror and its Iceberg metadata recover from cuts at commits."""
     shop = Shop(TIERS)
     sweep(shop, ["cut", "cut answer"], 2, rb"COMMIT .*INSERT")
     shop.check_iceberg()
@@ -186,29 +212,35 @@ def death_after_lost_answer():
             if seen and statement == b"COMMIT":
                 seen.append("lost")
                 return "cut answer"
-            seen.extend(
-                ["written"] * (text in statement and b"ducklake_data_file VALUES" in statement)
-            )
+            if text in statement and b"ducklake_data_file VALUES" in statement:
+                seen.append("written")
+            return None
 
         shop.proxy.fault = fault
         if call == MAINTAIN:
             shop.db.execute("UPDATE t SET k = k + 1 WHERE id % 2")
         shop.write(250 if call == WAIT else 2)
         with contextlib.suppress(SqlError):
-            shop.sync(), shop.duck(call)
+            shop.sync()
+            shop.duck(call)
         assert "lost" in seen
+
         shop.duck.kill()
         shop.proxy.fault = lambda statement: None
+
         shop.start()
         shop.check()
 
 
 def set_backs():
+    """The mirror applies lost commits again when the catalog is set back to a backup."""
     shop = Shop()
+
     # An idle mirror notices by itself. The lost commits change the schema and create catalog tables.
     shop.server.back_up()
     shop.db.execute("ALTER TABLE plain ADD COLUMN note TEXT")
-    shop.write(), shop.sync()
+    shop.write()
+    shop.sync()
     shop.duck("CALL maniac_view('shop', 'later', 'SELECT count(*) AS n FROM plain')")
     shop.server.set_back()
     eventually(lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%has gone back%'"))
@@ -219,10 +251,13 @@ def set_backs():
         == shop.db.execute("SELECT count(*) FROM plain").fetchall()
     )
 
+    def newest():
+        return int(shop.server.sql("SELECT max(snapshot_id) FROM ducklake_snapshot"))
+
     # Another client reuses the snapshot ids before the next batch.
-    newest = lambda: int(shop.server.sql("SELECT max(snapshot_id) FROM ducklake_snapshot"))
     shop.server.back_up()
-    shop.write(), shop.sync()
+    shop.write()
+    shop.sync()
     shop.proxy.fault = lambda statement: "cut"
     last = newest()
     shop.server.set_back()
@@ -244,40 +279,54 @@ def set_backs():
 
 
 def set_back_before_the_mirror():
-    server, db = Postgres(), open_store()
+    """The mirror keeps its mapping and its view if the catalog goes back to before the attach."""
+    server = Postgres()
+    db = open_store()
     db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, secret); INSERT INTO t VALUES (1, 2)")
     duck = DuckDB(server.catalog)
     server.back_up()
     duck(ATTACH.format("") + "; CALL maniac_map('shop', 't', exclude_columns := ['secret'])")
     duck("CALL maniac_view('shop', 'n', 'SELECT count(*) AS n FROM t')")
+
     server.set_back()
     duck(WAIT)
+
     assert DuckDB(server.catalog, maniac=False)("FROM lake.shop.t, lake.shop.n") == [(1, 1)]
 
 
 def unfinished_restore():
+    """The mirror writes nothing to a restored catalog until that has its primary keys."""
     shop = Shop()
     shop.server._client("pg_dump", "-Fc", "-fdump", "lake")
-    shop.write(), shop.sync()
+    shop.write()
+    shop.sync()
+
+    # Restore the catalog without its constraints.
     for sql in "DROP DATABASE lake WITH (FORCE)", "CREATE DATABASE lake":
         shop.server.sql(sql, "postgres")
     shop.server._client("pg_restore", "-dlake", "--section=pre-data", "--section=data", "dump")
     snapshots = shop.server.sql("SELECT count(*) FROM ducklake_snapshot")
+
     shop.write()
     eventually(
         lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%lacks its primary keys%'")
     )
     assert shop.server.sql("SELECT count(*) FROM ducklake_snapshot") == snapshots
+
+    # Finish the restore.
     shop.server._client("pg_restore", "-dlake", "--section=post-data", "dump")
     shop.check()
 
 
 def tier_set_back():
+    """Both tiers and the Iceberg metadata recover when the catalog is set back."""
     shop = Shop(TIERS)
     shop.sync()
     shop.server.back_up()
     shop.work()
+
     shop.server.set_back()
+
     eventually(lambda: shop.compare(shop.duck, "shop."))
     eventually(shop.check_outside)
     shop.write()
@@ -299,6 +348,8 @@ def lost_files():
     lose("plain", "_maniac_columns")
     shop.start()
     shop.check()
+
+    # With all files lost, an attach fails with advice.
     pathlib.Path("mirror.toml").write_text(shop.duck("FROM maniac_config('shop')")[0][0])
     lose("")
     absolute = f"DATA_PATH '{os.path.abspath('files')}', OVERRIDE_DATA_PATH"
@@ -309,6 +360,8 @@ def lost_files():
             raise AssertionError("the loss was not reported")
         except SqlError as error:
             assert advice in str(error), error
+
+    # A resync rebuilds the mirror, even without its own state tables.
     shop.duck(ATTACH.format(", resync := true, config := 'mirror.toml'"))
     shop.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
     shop.past.clear()

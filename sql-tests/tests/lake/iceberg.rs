@@ -6,6 +6,7 @@ use maniac_sql_tests::{Tools, workspace_root};
 
 const LIFECYCLE: &str = "lake/iceberg_lifecycle.py";
 
+/// Runs the cases in the project's virtual environment.
 fn run_cases(program: &str, cases: &[&str]) {
     run_cases_with(program, cases, &[]);
 }
@@ -19,10 +20,13 @@ fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &std::ffi
     );
 }
 
+/// Runs the case `maintenance` in this kind of lake, whose files may be at an S3 `endpoint`.
 fn maintain_in(lake: Lake, endpoint: Option<&str>) {
     let attach = lake.attach(&Tools::find(), Lake::next()).unwrap();
     let mut environment = vec![("MANIAC_LAKE", attach.as_ref())];
-    environment.extend(endpoint.map(|endpoint| ("MANIAC_S3", endpoint.as_ref())));
+    if let Some(endpoint) = endpoint {
+        environment.push(("MANIAC_S3", endpoint.as_ref()));
+    }
     run_cases_with(LIFECYCLE, &["maintenance"], &environment);
 }
 

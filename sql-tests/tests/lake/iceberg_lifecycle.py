@@ -39,7 +39,8 @@ from polling import eventually
 # iceberg_readers has put this package on the path.
 from pyiceberg.table import StaticTable
 
-SEED, SCALE = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_SCALE", 1))
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+SCALE = int(os.environ.get("MANIAC_SCALE", 1))
 ORDERS = f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INTEGER, v TEXT);
     INSERT INTO t SELECT i, i % 5, 'row ' || i FROM {numbers(1000)};"""
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
@@ -48,6 +49,7 @@ GROUPS = "SELECT k, count(*) AS n, sum(id) AS total, avg(id) AS mean FROM t GROU
 
 
 def start(options=", iceberg := true", setup=ORDERS):
+    """Returns a store, a function that runs SQL in its mirror's DuckDB, and an Iceberg reader."""
     db = open_store("shop")
     db.execute(setup)
     run, url = start_duckdb()
@@ -56,10 +58,12 @@ def start(options=", iceberg := true", setup=ORDERS):
 
 
 def append(db, count=300):
+    """Inserts `count` rows in one commit."""
     db.execute(f"INSERT INTO t(k, v) SELECT i % 5, 'more' FROM {numbers(count)}")
 
 
 def files():
+    """Returns the paths of all files of the lake."""
     return {path for path in pathlib.Path("lake files").rglob("*") if path.is_file()}
 
 
@@ -74,6 +78,8 @@ def maintenance():
         run("CALL maniac_wait('shop')")
     run("CALL maniac_iceberg('shop')")
     before = entries(reader.table("shop", "t"))[0]
+
+    # The snapshots survive a merge, a rewrite, and cleanups by DuckLake and by another mirror.
     assert ("merge", "t") in [row[:2] for row in run("CALL maniac_maintain('shop')")]
     db.execute("DELETE FROM t WHERE id % 2")
     run("CALL maniac_wait('shop'); CALL maniac_maintain('shop'); CALL maniac_detach('shop')")
@@ -83,16 +89,20 @@ def maintenance():
     run("CALL ducklake_cleanup_old_files('lake', older_than => now() + INTERVAL 1 DAY)")
     run(ATTACH.format(""))
     table = reader.table("shop", "t")
-    assert len(table.snapshots()) == 4 and copies(table) == []
+    assert len(table.snapshots()) == 4
+    assert copies(table) == []
     assert_snapshots(table, "t")
     assert_snapshots(StaticTable.from_metadata(table.location(), PROPERTIES), "t")
+
+    # The mirror's own cleanup removes the old snapshots and their files.
     run(PURGE)
     table = reader.table("shop", "t")
-    assert len(table.snapshots()) == 1 and not any(
-        table.io.new_input(file.file_path).exists() for file in before
-    )
+    assert len(table.snapshots()) == 1
+    assert not any(table.io.new_input(file.file_path).exists() for file in before)
     assert_snapshots(table, "t")
     assert_no_garbage(run)
+
+    # No table stays readable after it is dropped, or after publishing is turned off.
     db.execute("CREATE TABLE brief(id INTEGER PRIMARY KEY)")
     run("CALL maniac_iceberg('shop')")
     brief = reader.table("shop", "brief")
@@ -115,9 +125,14 @@ def cost():
     """A publication writes files only for what has changed."""
     db, run, reader = start(setup=ORDERS + "CREATE TABLE quiet(id INTEGER PRIMARY KEY)")
     run("CALL maniac_map('shop', 't', computed := {part: 'id // 5'}, partition_by := ['part'])")
-    locations, before = dict(run("CALL maniac_iceberg('shop')")), files()
+    locations = dict(run("CALL maniac_iceberg('shop')"))
+    before = files()
+
+    # A restart publishes nothing.
     run("CALL maniac_detach('shop');" + ATTACH.format(""))
     assert dict(run("CALL maniac_iceberg('shop')")) == locations
+
+    # A small commit writes a few files for its table, and none for the other.
     db.execute("DELETE FROM t WHERE id = 7; INSERT INTO t(id) VALUES (2000)")
     assert dict(run("CALL maniac_iceberg('shop')"))["quiet"] == locations["quiet"]
     written = sorted(
@@ -127,7 +142,8 @@ def cost():
         written
     )
     table = reader.table("shop", "t")
-    assert len(entries(table)[0]) == 202 and len(table.scan().to_arrow()) == 1000
+    assert len(entries(table)[0]) == 202
+    assert len(table.scan().to_arrow()) == 1000
     assert run("SELECT iceberg_version FROM maniac_status()") == [(head(db),)]
 
 
@@ -136,16 +152,18 @@ def what_spark_needs():
     setup = """CREATE TABLE t(id INTEGER PRIMARY KEY, u UUID, tm TIME); CREATE TABLE docs(id INTEGER PRIMARY KEY, j JSON);
         INSERT INTO t VALUES (1, 'c0000000-0000-4000-8000-000000000000', '10:00:00'); INSERT INTO docs VALUES (1, '{}')"""
     db, run, reader = start(setup=setup)
+
+    # UUIDs, times and JSON are plain strings.
     for name, column in ("t", "u"), ("t", "tm"), ("docs", "j"):
         table = reader.table("shop", name)
         [file] = entries(table)[0]
         stored = run(
             f"SELECT converted_type FROM parquet_schema('{file.file_path}') WHERE name = '{column}'"
         )
-        assert (str(table.schema().find_type(column)), stored) == ("string", [("UTF8",)]), (
-            column,
-            stored,
-        )
+        assert str(table.schema().find_type(column)) == "string", column
+        assert stored == [("UTF8",)], (column, stored)
+
+    # The catalog answers a request for a metadata table with the error that Spark expects.
     try:
         answer = urllib.request.urlopen(
             f"{reader.catalog.uri}/v1/namespaces/shop%1Ft/tables/snapshots"
@@ -153,16 +171,20 @@ def what_spark_needs():
     except urllib.error.HTTPError as error:
         answer = error
     assert b"NoSuchTableException" in answer.read()
+
     directory = pathlib.Path("lake files/shop.iceberg/t/metadata")
-    numbered = lambda: (
-        (directory / "version-hint.text").read_text(),
-        sorted(file.name[:2] for file in directory.glob("v*.json")),
-    )
+
+    def numbered():
+        hint = (directory / "version-hint.text").read_text()
+        return hint, sorted(file.name[:2] for file in directory.glob("v*.json"))
+
+    # The numbers of the metadata files continue after publishing was turned off.
     assert numbered() == ("1", ["v1"])
     run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false"))
     assert numbered() == ("0", ["v1"])
     run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := true"))
     assert numbered() == ("2", ["v1", "v2"])
+
     # A table of format 1 starts again, because its files may have other types.
     before = reader.table("shop", "t").metadata.table_uuid
     older = '{"metadata_number": null, "table": {"format": null}}'
@@ -181,10 +203,12 @@ def what_spark_needs():
 
 
 def check_views(db, run, reader):
+    """Requires that views and a history are published, and that a dropped view is withdrawn."""
     run(
         f"CALL maniac_view('shop', 'groups', '{GROUPS}'); CALL maniac_view('shop', 'few', 'SELECT id FROM t WHERE k = 1')"
     )
     run("CALL maniac_map('shop', 't', history_table := 'history')")
+
     for change in "DELETE FROM t WHERE id % 7 = 0", "UPDATE t SET k = 1 WHERE id < 20":
         db.execute(change)
         assert [name for name, _ in run("CALL maniac_iceberg('shop')")] == [
@@ -198,11 +222,13 @@ def check_views(db, run, reader):
         assert version_of(reader.table("shop", "groups").current_snapshot()) == head(db)
     assert_snapshots(reader.table("shop", "t"), "t")
     assert run("CALL maniac_iceberg('shop')") == run("CALL maniac_iceberg('shop')")
+
     run("CALL maniac_view_drop('shop', 'few'); CALL maniac_iceberg('shop')")
     assert not reader.catalog.table_exists("shop.few")
 
 
 def views():
+    """Views, a history and a branch's mirror on a base mirror are published."""
     db, run, reader = start()
     check_views(db, run, reader)
     assert (
@@ -210,9 +236,11 @@ def views():
         == run("SELECT count(*) FROM lake.shop.history")[0][0]
         > 1000
     )
+
     rows(db, "SELECT maniac_branch_create('dev')")
     run("CALL maniac_map('shop', 't')")
-    (dev := open_store("shop", "&branch=dev")).execute("DELETE FROM t WHERE id > 900")
+    dev = open_store("shop", "&branch=dev")
+    dev.execute("DELETE FROM t WHERE id > 900")
     run(
         "CALL maniac_attach('shop.maniac', branch := 'dev', lake := 'lake', base_mirror := 'shop', iceberg := true)"
     )
@@ -222,6 +250,7 @@ def views():
 
 
 def tiers():
+    """A tiered mirror publishes its flushes, and follows files that move to the cold path."""
     db, run, reader = start(
         f", iceberg := true, tiered := true, flush_interval := '1 hour', hot_for := '1 second', cold_after := '2 seconds', cold_path := '{os.getcwd()}/cold', flush_rows := 100"
     )
@@ -231,21 +260,32 @@ def tiers():
     assert (
         len(reader.read("shop", "history")) == run("SELECT count(*) FROM shop.history")[0][0] > 1000
     )
-    is_cold = lambda: all(
-        "/cold/" in file.file_path for file in entries(reader.table("shop", "t"))[0]
-    )
+
+    def is_cold():
+        return all("/cold/" in file.file_path for file in entries(reader.table("shop", "t"))[0])
+
     db.execute("DELETE FROM t WHERE id = 500")
     run("CALL maniac_iceberg('shop')")
     eventually(
         lambda: run("CALL maniac_maintain('shop', step := 'move')") is not None and is_cold()
     )
     run("CALL maniac_maintain('shop', step := 'clean', older_than := 0)")
+
     assert entries(reader.table("shop", "t"))[1]
     assert_snapshots(reader.table("shop", "t"), "t")
 
 
 def errors():
+    """Wrong options are refused, and a failed publication is reported until it succeeds."""
     db, run, reader = start()
+
+    def status():
+        return run("SELECT state, last_error, iceberg_version FROM maniac_status()")[0]
+
+    def failed_status():
+        row = status()
+        return row if row[0] == "Error" else False
+
     refused(
         run,
         "CALL maniac_attach('shop.maniac', schema := 'native', iceberg := true)",
@@ -259,22 +299,24 @@ def errors():
         "is encrypted",
     )
     assert "iceberg = true" in run("FROM maniac_config('shop')")[0][0]
+
     # Scheduled maintenance publishes, reports its failure while batches continue, and recovers.
     run(
         "CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 second')"
     )
-    (obstacle := pathlib.Path("lake files/shop.iceberg/t/data")).touch()
+    obstacle = pathlib.Path("lake files/shop.iceberg/t/data")
+    obstacle.touch()
     db.execute("DELETE FROM t WHERE id = 1")
-    status = lambda: run("SELECT state, last_error, iceberg_version FROM maniac_status()")[0]
-    state, error, version = eventually(lambda: (found := status())[0] == "Error" and found)
-    assert "publishing lake.shop to Iceberg: table t: cannot create" in error and version < head(
-        db
-    ), error
+    _, error, version = eventually(failed_status)
+    assert "publishing lake.shop to Iceberg: table t: cannot create" in error, error
+    assert version < head(db), error
     append(db)
     run("CALL maniac_wait('shop')")
     obstacle.unlink()
     eventually(lambda: status()[::2] == ("Streaming", head(db)))
     assert_snapshots(reader.table("shop", "t"), "t")
+
+    # Another mirror's cleanup removes the metadata of a mirror that was dropped.
     run("CALL maniac_detach('shop'); DROP SCHEMA lake.shop CASCADE")
     run(
         "CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'next'); CALL maniac_maintain('next', older_than := 0)"
@@ -297,9 +339,11 @@ class Host:
         self.reader = PyIceberg(self.run("CALL maniac_iceberg_serve(port := 0)")[0][0])
 
     def send(self, sql):
+        """Starts `sql` without waiting. The shell prints a marker when it has finished."""
         print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
 
     def run(self, sql):
+        """Runs `sql`, and returns its rows as texts."""
         self.send(sql)
         lines = []
         while (line := self.process.stdout.readline()) != "@@\n":
@@ -309,11 +353,17 @@ class Host:
 
     def kill_during(self, sql, dice):
         """Kills the process while it runs `sql`, most often just after it has written a file."""
-        count = lambda: len(list(pathlib.Path("lake files/shop.iceberg").glob("*/*/*")))
-        before, files = count(), dice.randrange(1, 6)
+
+        def count():
+            return len(list(pathlib.Path("lake files/shop.iceberg").glob("*/*/*")))
+
+        def is_done():
+            return select.select([self.process.stdout], [], [], 0.0005)[0]
+
+        before = count()
+        files = dice.randrange(1, 6)
         self.send(sql)
         deadline = time.monotonic() + dice.choice([0.05, 0.3, 60, 60, 60])
-        is_done = lambda: select.select([self.process.stdout], [], [], 0.0005)[0]
         while abs(count() - before) < files and time.monotonic() < deadline and not is_done():
             pass
         self.process.kill()
@@ -321,15 +371,18 @@ class Host:
 
 
 def random_change(db, dice, number):
+    """Returns a random change of rows or of the schema. `number` makes values and names unique."""
     tables = [name for (name,) in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")]
     free = sorted({"t", "u", "w"} - {*tables})
-    if not tables or free and dice.random() < 0.1:
+    if not tables or (free and dice.random() < 0.1):
         return f"CREATE TABLE {dice.choice(free)}(id INTEGER PRIMARY KEY, k INTEGER, v TEXT)"
+
     table = dice.choice(tables)
     columns = [
         name for (name,) in rows(db, "SELECT name FROM pragma_table_info(?) WHERE NOT pk", table)
     ]
-    column, some = dice.choice(columns), f"id % {dice.choice([2, 9, 101])} = {dice.randrange(2)}"
+    column = dice.choice(columns)
+    some = f"id % {dice.choice([2, 9, 101])} = {dice.randrange(2)}"
     name = dice.choice([name for name in ("k", "v", f"c{number}") if name not in columns])
     insert = f"INSERT INTO {table}({column}) SELECT i * {number} FROM {numbers(dice.choice([1, 20, 300]))}"
     default = dice.choice(["", f" DEFAULT {number}"])
@@ -354,9 +407,12 @@ def random_change(db, dice, number):
 
 def history(options):
     """Every listed snapshot equals SQLite at its version, after any change, maintenance or kill."""
-    dice, db = random.Random(f"{SEED}{options}"), open_store("shop")
+    dice = random.Random(f"{SEED}{options}")
+    db = open_store("shop")
     db.execute(ORDERS)
-    host, checked, listed = Host(", iceberg := true" + options), set(), {}
+    host = Host(", iceberg := true" + options)
+    checked = set()
+    listed = {}
     steps = ["rewrite", "merge"]
     commands = ["CALL maniac_iceberg('shop')"] * 5 + [
         f"CALL maniac_maintain('shop', step := '{step}')" for step in steps
@@ -366,43 +422,55 @@ def history(options):
         "CALL maniac_maintain('shop', step := 'clean', older_than := 0)",
         PURGE,
     ]
+
     for step in range(6 * SCALE):
         for number in range(step * 5, step * 5 + dice.randint(1, 5)):
-            db.execute(change := random_change(db, dice, number + 1))
+            change = random_change(db, dice, number + 1)
+            db.execute(change)
             print(change, file=sys.stderr)
+
+        # Run a command. In every third step, the process is killed during it.
         command = dice.choice(commands)
         print(command, file=sys.stderr)
         host.run(f"CALL maniac_{'flush' if options and dice.random() < 0.5 else 'wait'}('shop')")
-        if step % 3 == 1:
+        is_killed = step % 3 == 1
+        if is_killed:
             print("kill", file=sys.stderr)
             host.kill_during(command, dice)
             # Only a cleanup without a grace period removes the files of a table that was dropped.
-            for name, table in listed.items() if command != PURGE else ():
-                assert_snapshots(StaticTable.from_metadata(table.location()), name)
+            if command != PURGE:
+                for name, table in listed.items():
+                    assert_snapshots(StaticTable.from_metadata(table.location()), name)
             host = Host(options)
         else:
             host.run(command)
+
+        # Check each snapshot once, and again after a cleanup.
         listed = {
             name: host.reader.table("shop", name)
             for _, name in host.reader.catalog.list_tables("shop")
         }
-        checked = set() if "older_than" in command else checked
+        if "older_than" in command:
+            checked = set()
         for name, table in listed.items():
             for snapshot in table.snapshots():
                 if snapshot.snapshot_id not in checked:
                     assert_snapshot(table, name, snapshot)
                     checked.add(snapshot.snapshot_id)
-        if "maniac_iceberg" in command and step % 3 != 1:
+
+        # After a publication, the tables are those of SQLite's head.
+        if "maniac_iceberg" in command and not is_killed:
             assert sorted(listed) == [
                 name for (name,) in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")
             ]
             for name, table in listed.items():
-                found = [tuple(map(str, row)) for row in tuples(table.scan().to_arrow())]
+                published = [tuple(map(str, row)) for row in tuples(table.scan().to_arrow())]
                 assert_rows(
-                    found,
+                    published,
                     [map(str, row) for row in rows(db, f"SELECT * FROM {name}")],
                     f"{name} at the head",
                 )
+
     assert host.run("SELECT state, errors FROM maniac_status()")[0][1] == "0", host.run(
         "FROM maniac_status()"
     )

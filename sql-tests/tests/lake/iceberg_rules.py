@@ -32,14 +32,19 @@ from iceberg_readers import (
 import pyarrow.parquet
 
 CASES = []
-case = lambda function: CASES.append(function)
+
+
+def case(function):
+    """Registers a case, which the end of this file runs."""
+    CASES.append(function)
 
 
 class Mirror:
     """A store with a mirror of the same name. Each has a lake, because a small lake is faster."""
 
     def __init__(self, name, setup, options="iceberg := true"):
-        self.name, self.db = name, open_store(name)
+        self.name = name
+        self.db = open_store(name)
         self.db.execute(setup)
         # Sail 0.7.2 does not find a table whose directory has a space.
         files = f"{name} files" if sys.argv[2] != "readers" else f"{name}_files"
@@ -56,7 +61,8 @@ class Mirror:
         run(f"CALL maniac_iceberg('{self.name}')")
         for where in ("true", *filters):
             query = f"SELECT * FROM ({expected or f'SELECT * FROM [{table}]'}) WHERE {where.replace('DATE ', '')}"
-            assert (wanted := rows(self.db, query)) or where == "true", f"no row has {where}"
+            wanted = rows(self.db, query)
+            assert wanted or where == "true", f"no row has {where}"
             for reader in readers:
                 assert_rows(
                     reader.read(self.name, table, where),
@@ -67,14 +73,17 @@ class Mirror:
 
 
 def table_of(count):
+    """Returns statements that create the table `t` with `count` rows."""
     return f"CREATE TABLE t(id INTEGER PRIMARY KEY, x REAL); INSERT INTO t SELECT i, i / 7.0 FROM {numbers(count)};"
 
 
 def sparks():
+    """Returns the readers that are Spark, of which this run may have none."""
     return [reader for reader in readers if isinstance(reader, Spark)]
 
 
 def parquet(file):
+    """Opens the Parquet file of a manifest's entry."""
     return pyarrow.parquet.ParquetFile(file.file_path.removeprefix("file://"))
 
 
@@ -87,6 +96,7 @@ def delete_files_have_icebergs_field_ids():
     run(
         "CALL maniac_iceberg('deletes'); CALL ducklake_delete_orphaned_files('lake_deletes', cleanup_all => true)"
     )
+
     table = mirror.check("t", "id < 20")
     [deletes] = entries(table)[1]
     assert [field.metadata[b"PARQUET:field_id"] for field in parquet(deletes).schema_arrow] == [
@@ -106,9 +116,11 @@ def paths_match_to_the_letter():
     )
     run("CALL maniac_map('paths', 't', partition_by := ['k'])")
     mirror.db.execute("DELETE FROM t WHERE id % 3 = 0")
+
     data, deletes = entries(mirror.check())
     named = {path for file in deletes for path in parquet(file).read()["file_path"].to_pylist()}
-    assert named == {file.file_path for file in data} and len(named) == 2
+    assert named == {file.file_path for file in data}
+    assert len(named) == 2
     assert all(path.startswith("file:///") and "%20" in path for path in named), named
 
 
@@ -124,10 +136,13 @@ def parquet_has_version_1():
     )
     run("CALL maniac_detach('old'); SET preserve_insertion_order = false")
     mirror.db.execute("DELETE FROM t WHERE id % 100 = 0 AND id > 100000")
+
     mirror.attach("iceberg := true")
     mirror.db.execute(f"INSERT INTO t(x) SELECT i / 3.0 FROM {numbers(1000)}")
     run("CALL maniac_iceberg('old'); RESET preserve_insertion_order")
-    table, where = pyiceberg.table("old", "t"), "id > 122000"
+
+    table = pyiceberg.table("old", "t")
+    where = "id > 122000"
     for reader in readers:
         assert_rows(
             reader.read("old", "t", where),
@@ -135,11 +150,13 @@ def parquet_has_version_1():
             reader.name,
         )
     data, deletes = entries(table)
-    assert deletes and 0 < len(copies(table)) < len(data), data
+    assert deletes, data
+    assert 0 < len(copies(table)) < len(data), data
     for file in data:
-        assert not {"BYTE_STREAM_SPLIT", "DELTA_BINARY_PACKED"} & {
-            *parquet(file).metadata.row_group(0).column(0).encodings
-        }
+        encodings = {*parquet(file).metadata.row_group(0).column(0).encodings}
+        assert not {"BYTE_STREAM_SPLIT", "DELTA_BINARY_PACKED"} & encodings
+
+    # After a resync, the lake's own files suit all readers.
     run("CALL maniac_resync('old')")
     assert copies(pyiceberg.table("old", "t")) == []
 
@@ -151,13 +168,12 @@ def old_rows_have_the_default_of_a_new_column():
     mirror.db.execute("DELETE FROM t WHERE id % 7 = 0")
     mirror.db.execute("ALTER TABLE t ADD plain TEXT")
     assert copies(mirror.check("t", "plain IS NULL")) == []
+
     defaults = [
         "TEXT DEFAULT 'it''s'",
         "TEXT DEFAULT ''",
         "TEXT DEFAULT 'NULL'",
         "REAL DEFAULT 0.41000000000000003",
-    ]
-    defaults += [
         "BLOB DEFAULT x'005c78'",
         "BOOLEAN DEFAULT 1",
         "DATE DEFAULT '2026-01-31'",
@@ -167,8 +183,10 @@ def old_rows_have_the_default_of_a_new_column():
         "".join(f"ALTER TABLE t ADD d{n} {default};" for n, default in enumerate(defaults))
     )
     mirror.db.execute("INSERT INTO t(id, d0) VALUES (501, NULL)")
+
     table = mirror.check("t", "d0 IS NULL", "d1 = ''")
-    assert table.format_version == 2 and len(table.snapshots()) == 3
+    assert table.format_version == 2
+    assert len(table.snapshots()) == 3
     assert_snapshots(table, "t", "defaults")
 
 
@@ -180,13 +198,17 @@ def columns_keep_their_identity():
         "columns",
         f"CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, c INT); INSERT INTO t SELECT i, i, -i, 7 FROM {numbers(300)}",
     )
+
     mirror.db.execute("ALTER TABLE t RENAME a TO z")
     assert copies(mirror.check("t", "z > 290")) == []
+
     mirror.db.execute("ALTER TABLE t RENAME b TO a; ALTER TABLE t RENAME z TO b")
     mirror.check("t", "a < -290")
+
     mirror.db.execute("ALTER TABLE t DROP b; ALTER TABLE t DROP c; ALTER TABLE t ADD c TEXT")
     before = mirror.check("t", "c IS NULL")
     assert_snapshots(before, "t", "columns")
+
     mirror.db.execute("UPDATE t SET a = 'text' WHERE id = 1")
     after = mirror.check(expected="SELECT id, CAST(a AS TEXT), c FROM t")
     assert after.metadata.table_uuid == before.metadata.table_uuid
@@ -206,11 +228,12 @@ def partitions_are_pruned_by_bounds():
     run(
         "CALL maniac_map('parts', 't', partition_by := ['month(day)', 'bucket(2, price)', 'bucket(2, u)'])"
     )
+
     table = mirror.check("t", "day = DATE '2026-02-03'", "price = 7.00")
-    assert table.spec().is_unpartitioned() and len(copies(table)) == 12
-    assert [
-        len(table.scan(row_filter=where).plan_files()) for where in ("true", "day = '2026-02-03'")
-    ] == [12, 4]
+    assert table.spec().is_unpartitioned()
+    assert len(copies(table)) == 12
+    assert len(table.scan(row_filter="true").plan_files()) == 12
+    assert len(table.scan(row_filter="day = '2026-02-03'").plan_files()) == 4
 
 
 @case
@@ -224,6 +247,7 @@ def names_ignore_case_and_escapes():
             for name in names
         ),
     )
+
     for name in names:
         mirror.check(name)
     assert sorted(name for _, name in pyiceberg.catalog.list_tables("my_shop")) == sorted(names)
@@ -233,16 +257,17 @@ def names_ignore_case_and_escapes():
 def the_catalog_is_read_only():
     """In Trino 434, DROP TABLE on a table from `register_table` deletes the lake's data files."""
     mirror = Mirror("guarded", table_of(300))
+
     for method, path in ("DELETE", "/t?purgeRequested=true"), ("POST", "/t"), ("POST", ""):
         request = urllib.request.Request(f"{url}/v1/namespaces/guarded/tables{path}", method=method)
         refused(urllib.request.urlopen, request, "405")
     for reader in readers:
         if isinstance(reader, Trino):
             refused(reader.cluster.query, "DROP TABLE ice.guarded.t")
+
     assert mirror.check().properties["gc.enabled"] == "false"
-    assert not pyiceberg.catalog.table_exists(
-        "guarded.missing"
-    ) and not pyiceberg.catalog.namespace_exists("missing")
+    assert not pyiceberg.catalog.table_exists("guarded.missing")
+    assert not pyiceberg.catalog.namespace_exists("missing")
 
 
 @case
@@ -271,6 +296,7 @@ def all_types_and_their_bounds():
             f"INSERT INTO t VALUES ({end}, {', '.join(ends[end] for ends in (columns | others).values()).replace('DATE ', '')})"
         )
     mirror.db.execute("INSERT INTO t(id) VALUES (2)")
+
     # Sail 0.7.2 converts some decimal literals to DOUBLE inexactly, so r is not searched by equality.
     filters = [
         f"{column.split()[0]} = {end}"
@@ -292,6 +318,8 @@ def all_types_and_their_bounds():
                 f"b = {others['b BLOB'][end]}",
             ):
                 assert [row[0] for row in reader.read("types", "t", where)] == [end], where
+
+    # The bounds are also tight, so a search beyond them reads no file.
     beyond = [
         "r > 1234567.5",
         "s < 'a'",
@@ -317,11 +345,11 @@ def uuids_times_and_json_are_strings():
         "DELETE FROM t WHERE id % 7 = 0; UPDATE t SET tm = '23:59:59.999999', u = NULL WHERE id = 1"
     )
     mirror.db.execute("ALTER TABLE t ADD opens TIME DEFAULT '08:30:00'")
-    filters = [f"u = '{first}000000-0000-4000-8000-000000000000'" for first in ("20", "c0")] + [
+
+    filters = [f"u = '{first}000000-0000-4000-8000-000000000000'" for first in ("20", "c0")]
+    filters += [
         "u > '7f'",
         "u IS NULL",
-    ]
-    filters += [
         "tm = '00:10:00'",
         "tm > '23:59:59'",
         "j = '[9]'",
@@ -329,6 +357,8 @@ def uuids_times_and_json_are_strings():
         f"s = '{chr(65655)}'",
     ]
     mirror.check("t", *filters)
+
+    # If a mapping makes these columns texts, no file needs a copy.
     run(
         "CALL maniac_map('texts', 't', computed := {u: 'u::VARCHAR', tm: 'tm::VARCHAR', j: 'j::VARCHAR', opens: 'opens::VARCHAR'})"
     )
@@ -342,6 +372,7 @@ def metadata_tables_and_directories():
     mirror = Mirror("meta", table_of(300))
     mirror.db.execute("DELETE FROM t WHERE id % 3 = 0")
     table = mirror.check()
+
     counts = {
         "snapshots": 2,
         "history": 2,
@@ -351,8 +382,6 @@ def metadata_tables_and_directories():
         "delete_files": 1,
         "manifests": 2,
         "entries": 2,
-    }
-    counts |= {
         "partitions": 1,
         "all_files": 2,
         "all_manifests": 3,
@@ -360,9 +389,10 @@ def metadata_tables_and_directories():
         "position_deletes": 100,
     }
     for reader in sparks():
-        assert (
-            found := {name: len(reader.load("meta", "t", name).collect()) for name in counts}
-        ) == counts, found
+        actual = {name: len(reader.load("meta", "t", name).collect()) for name in counts}
+        assert actual == counts, actual
+
+    # The directory is no table while publishing is off, and is current once it is on again.
     run("CALL maniac_detach('meta')")
     mirror.attach("iceberg := false")
     for reader in sparks():
@@ -377,6 +407,8 @@ def metadata_tables_and_directories():
 def other_types_are_converted_or_refused():
     """Trino 434 reads UINTEGER from 2^31 as negative, and refuses UBIGINT."""
     mirror = Mirror("casts", table_of(300) + "CREATE TABLE other(id INTEGER PRIMARY KEY)")
+
+    # Unsigned, narrow and nested types are converted.
     computed = "a: '(id + 4000000000)::UINTEGER', b: '(id * 1000)::UBIGINT', c: '(id % 100)::TINYINT', d: 'id::FLOAT'"
     run(f"CALL maniac_map('casts', 't', computed := {{{computed}}})")
     mirror.db.execute("DELETE FROM t WHERE id % 2")
@@ -388,6 +420,7 @@ def other_types_are_converted_or_refused():
         "d = 6",
         expected="SELECT *, id + 4000000000 AS a, id * 1000 AS b, id % 100 AS c, id AS d FROM t",
     )
+
     computed = "c: '(id % 100)::TINYINT', z: 'to_timestamp(id)', ms: 'epoch_ms(id)::TIMESTAMP_MS', n: '{j: to_json(id)}'"
     run(f"CALL maniac_map('casts', 't', computed := {{{computed}}}); CALL maniac_iceberg('casts')")
     for reader in sparks():
@@ -398,18 +431,23 @@ def other_types_are_converted_or_refused():
             "n.j = '2'",
         ):
             assert [row[0] for row in reader.read("casts", "t", where)] == [2], where
+
     run(
         "CALL maniac_map('casts', 't', columns := ['id'], computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})"
     )
     run("CALL maniac_iceberg('casts')")
     assert pyiceberg.read("casts", "t", "id = 2") == [(2, [2], {"a": 2}, [("k", 2)])]
     assert all(reader.read("casts", "t", "id = 2")[0][1] == [2] for reader in readers)
+
+    # A table with nanoseconds is refused, while the other tables are still published.
     run("CALL maniac_map('casts', 't', computed := {nanos: 'make_timestamp_ns(id)'})")
     mirror.db.execute("INSERT INTO other VALUES (1)")
     refused(run, "CALL maniac_iceberg('casts')", "table t: column nanos has the type TIMESTAMP_NS")
     [(state, error)] = run("SELECT state, last_error FROM maniac_status(mirror := 'casts')")
-    assert state == "Error" and "TIMESTAMP_NS" in error, error
+    assert state == "Error", error
+    assert "TIMESTAMP_NS" in error, error
     assert pyiceberg.read("casts", "other") == [(1,)]
+
     run("CALL maniac_map('casts', 't')")
     mirror.check()
     assert run("SELECT state FROM maniac_status(mirror := 'casts')") == [("Streaming",)]
@@ -423,7 +461,8 @@ with contextlib.ExitStack() as stack:
 
         readers = [Trino(stack.enter_context(TrinoCluster(pathlib.Path("trino"), url, workers=1)))]
     elif sys.argv[2] == "spark":
-        readers = [spark := Spark(url), SparkOnDirectories(spark, pyiceberg)]
+        spark = Spark(url)
+        readers = [spark, SparkOnDirectories(spark, pyiceberg)]
     else:
         readers = [pyiceberg, Sail(url)]
     for function in CASES:

@@ -13,12 +13,17 @@ import time
 from lake_catalog import DuckDB, open_store
 from polling import eventually
 
-SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_SCALE"))
-MINUTE, HOUR, DAY, WEEK = 60, 3600, 86400, 604800
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+SCALE = int(os.environ.get("MANIAC_SCALE", 1))
+MINUTE = 60
+HOUR = 60 * MINUTE
+DAY = 24 * HOUR
+WEEK = 7 * DAY
 rng = random.Random(SEED)
 
 
 def parquet_sizes():
+    """Returns the size of each Parquet file in the lake's directory."""
     return [path.stat().st_size for path in pathlib.Path("files").rglob("*.parquet")]
 
 
@@ -26,13 +31,17 @@ class Lake:
     """A mirror of tables with the given numbers of rows. It is maintained only on request."""
 
     def __init__(self, **tables):
-        self.app, self.tables, self.age, self.past = open_store(), tables, 0, {}
+        self.app = open_store()
+        self.tables = tables
+        self.age = 0
+        self.past = {}
         for table, rows in tables.items():
             self.app.executescript(
                 f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, n INTEGER, note TEXT); "
                 f"WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) "
                 f"INSERT INTO {table} SELECT i, 0, hex(randomblob(50)) FROM s"
             )
+
         self.wait(0)
         os.environ.update(
             LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1", FAKETIME_TIMESTAMP_FILE="clock"
@@ -45,15 +54,18 @@ class Lake:
         self.change("")
 
     def wait(self, seconds):
+        """Moves DuckDB's clock ahead, without sleeping."""
         self.age += round(seconds)
         pathlib.Path("clock.new").write_text(f"+{self.age}\n")
         os.rename("clock.new", "clock")
 
     def digest(self, name):
+        """Returns a query for a checksum of each table. `name` is a format for the table's name."""
         sums = "SELECT count(*), CAST(sum(id * (n + unicode(note))) AS BIGINT) FROM "
         return " UNION ALL ".join(sums + name.format(table) for table in self.tables)
 
     def change(self, sql):
+        """Commits `sql`, records the checksums of that version, and waits for the mirror."""
         self.app.executescript(f"BEGIN; {sql}; COMMIT")
         [(version,)] = self.app.execute("SELECT maniac_head()")
         self.past[version] = self.app.execute(self.digest("{}")).fetchall()
@@ -63,6 +75,7 @@ class Lake:
         return self.duck(f"CALL maniac_maintain('shop'{arguments})")
 
     def snapshots(self, condition="true"):
+        """Returns the time of each snapshot that meets the condition, by its id."""
         return dict(
             self.duck(
                 f"SELECT snapshot_id, epoch(snapshot_time) FROM lake.snapshots() WHERE {condition}"
@@ -70,6 +83,7 @@ class Lake:
         )
 
     def files(self, table):
+        """Returns the paths of the table's current data files."""
         return {
             path
             for (path,) in self.duck(
@@ -99,10 +113,14 @@ class Lake:
 
 def thinning():
     """Exactly the documented snapshots stay, whenever maintenance runs."""
-    lake, made = Lake(t=10), {}
-    now = lambda: lake.duck("SELECT epoch(now())")[0][0]
+    lake = Lake(t=10)
+    made = {}
+
+    def now():
+        return lake.duck("SELECT epoch(now())")[0][0]
 
     def expected(time):
+        """Returns the snapshots that stay: all new ones, then one a minute, then one an hour."""
         kept = {id for id, at in made.items() if time - at < WEEK}
         for age, period in (2 * HOUR, MINUTE), (6 * HOUR, HOUR):
             old = sorted(id for id, at in made.items() if time - at >= age)
@@ -115,25 +133,32 @@ def thinning():
             lake.change("INSERT INTO t(n, note) VALUES (1, 'new')")
         lake.wait(pause * rng.uniform(0.7, 1.3))
         made |= lake.snapshots("author = 'maniac'")
+
         before = now()
         lake.maintain(", step := 'expire', dry_run := true")
         lake.maintain(", step := 'expire'")
-        made |= (kept := lake.snapshots("author = 'maniac'"))
+
+        kept = lake.snapshots("author = 'maniac'")
+        made |= kept
         assert expected(now()) <= set(kept) <= expected(before), (kept, expected(before))
+
+    # With a later `thin_after`, all snapshots of the last day stay.
     lake.duck(
         "CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', thin_after := '7 days')"
     )
     for _ in range(3):
         lake.change("INSERT INTO t(n, note) VALUES (1, 'new')")
     new = lake.snapshots(f"snapshot_id > {max(made)}")
-    lake.wait(DAY), lake.maintain()
+    lake.wait(DAY)
+    lake.maintain()
     assert set(new) <= set(lake.snapshots())
     lake.check()
 
 
 def levelling():
     """Snapshots, files and bytes stop growing once the lake is older than its retention."""
-    lake, weeks = Lake(hot=2000, queue=300), [[] for _ in range(4 * SCALE)]
+    lake = Lake(hot=2000, queue=300)
+    weeks = [[] for _ in range(4 * SCALE)]
     for week, sizes in enumerate(weeks):
         if week == 1:
             lake.change("ALTER TABLE hot ADD COLUMN added TEXT")
@@ -151,30 +176,39 @@ def levelling():
                     lake.change(sql)
                 lake.maintain()
             sizes.append((len(lake.snapshots()), len(parquet_sizes()), sum(parquet_sizes())))
+
     means = [[sum(values) // len(values) for values in zip(*sizes)] for sizes in weeks]
     print("snapshots, files and bytes by week:", means, file=sys.stderr)
     # Steady growth would make the fourth week 2.3 times the second.
     assert all(late < 1.5 * early for week in means[2:] for early, late in zip(means[1], week))
     lake.check()
+
+    # Once the changes have stopped, only the current files remain.
     for step in "expire", "clean":
         lake.wait(WEEK + HOUR)
         lake.maintain(f", step := '{step}'")
     [(needed,)] = lake.duck(
         "SELECT sum(file_count + delete_file_count)::INT FROM lake.table_info()"
     )
-    assert (len(lake.snapshots()), len(parquet_sizes())) == (2, needed)
+    assert len(lake.snapshots()) == 2
+    assert len(parquet_sizes()) == needed
     lake.check()
 
 
 def check_large_file_stays(change, first=""):
+    """Requires that a large file outlasts small changes, but not the deletion of a third."""
     lake = Lake(t=40_000)
-    large, before = lake.files("t"), sum(parquet_sizes())
+    large = lake.files("t")
+    before = sum(parquet_sizes())
     lake.change(first)
+
     for minute in range(18):
         lake.change(change.format(minute + 2))
         lake.maintain()
-        assert large <= lake.files("t") and len(lake.files("t")) <= 11, minute
+        assert large <= lake.files("t"), minute
+        assert len(lake.files("t")) <= 11, minute
     assert sum(parquet_sizes()) < 1.2 * before
+
     lake.change("DELETE FROM t WHERE id % 3 = 0")
     lake.maintain()
     assert not large & lake.files("t")
@@ -197,7 +231,8 @@ def appended_rows():
 
 def seasons():
     """Only the clock moves: scheduled maintenance promotes and demotes the rows of an idle mirror."""
-    lake, year = Lake(early=3000, dated=3000, punctual=3000), time.gmtime().tm_year + 2
+    lake = Lake(early=3000, dated=3000, punctual=3000)
+    year = time.gmtime().tm_year + 2
 
     def go_to(*date):
         lake.wait(
@@ -217,6 +252,7 @@ def seasons():
             dated: 'every January, 3 days ahead: n = year(CURRENT_DATE) - 1 AND length(''now()'') = 5',
             punctual: 'every January: n = year(now()) - 1'}); CALL maniac_flush('tiered')""")
     assert hot() == []
+
     for date, tables in (
         ((year - 1, 12, 29, 1), ["dated", "early"]),
         ((year, 1, 1, 1), sorted(lake.tables)),

@@ -18,6 +18,7 @@ HOME = os.getcwd()
 
 
 def create_shop():
+    """Returns a connection to a new store with 100 orders."""
     app = open_store()
     app.execute("CREATE TABLE orders(id INTEGER PRIMARY KEY, amount INTEGER, note TEXT)")
     app.execute(f"{SERIES.format(100)} INSERT INTO orders SELECT i, i % 7, 'a' FROM s")
@@ -25,6 +26,7 @@ def create_shop():
 
 
 def attach(duck, options=""):
+    """Attaches the store's mirror in `duck`, and returns `duck`."""
     duck(ATTACH.format(HOME, options))
     return duck
 
@@ -121,6 +123,7 @@ def catalog_in_sqlite():
 
 
 def catalog_in_sqlite_that_cannot_be_changed():
+    """The attach is refused with advice if it cannot make the settings that it needs."""
     create_shop()
     duck = DuckDB(SQLITE, "DATA_PATH 'files', META_JOURNAL_MODE 'DELETE'")
     refused(attach, duck, "META_JOURNAL_MODE 'WAL'")
@@ -140,6 +143,7 @@ def catalog_in_sqlite_that_cannot_be_changed():
 
 
 def relative_data_path():
+    """From another working directory, the attach is refused until the data path is overridden."""
     app = create_shop()
     catalog = f"{HOME}/lake.ducklake"
     attach(DuckDB(catalog, "DATA_PATH 'files'")).kill()
@@ -169,11 +173,15 @@ def relative_data_path():
 
 
 def options_that_protect_data():
+    """Maintenance keeps snapshots and files as long as the lake's own options demand."""
     app = create_shop()
     duck = attach(DuckDB("lake.ducklake"), ", snapshot_retention := 0")
     app.execute("UPDATE orders SET amount = 0")
     duck(WAIT)
-    steps = lambda: {row[0] for row in duck("CALL maniac_maintain('shop')")}
+
+    def steps():
+        """Maintains the lake, and returns the steps that had work."""
+        return {row[0] for row in duck("CALL maniac_maintain('shop')")}
 
     duck("CALL lake.set_option('expire_older_than', '1 day')")
     assert "expire" not in steps()

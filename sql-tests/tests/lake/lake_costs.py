@@ -30,20 +30,24 @@ class Shop:
         )
 
     def commit(self, sql):
+        """Runs `sql` in the store, and waits for the mirror."""
         self.app.executescript(sql)
         self.duck(WAIT)
 
     def bytes_read_for(self, sql):
+        """Returns how many bytes DuckDB's process reads while it applies `sql`."""
         counters = pathlib.Path(f"/proc/{self.duck.process.pid}/io")
         before = int(counters.read_text().split()[1])
         self.commit(sql)
         return int(counters.read_text().split()[1]) - before
 
     def files(self):
+        """Returns the paths of the table's current data files."""
         rows = self.duck("SELECT data_file FROM ducklake_list_files('lake', 't', schema => 'shop')")
         return {path for (path,) in rows}
 
     def native_rows(self):
+        """Returns how many rows of the table are in the hot tier or its delta."""
         tiers = "FROM maniac_tiers('shop') WHERE table_name = 't' AND tier IN ('hot', 'delta')"
         return self.duck(f"SELECT sum(rows)::BIGINT {tiers}")[0][0]
 
@@ -51,6 +55,7 @@ class Shop:
         return self.duck("SELECT repaired_tables FROM maniac_status()")[0][0]
 
     def assert_equal(self, table="lake.shop.t"):
+        """Requires that the mirror equals SQLite, by `maniac_verify` and by a checksum."""
         results = self.duck("SELECT DISTINCT result FROM maniac_verify('shop')")
         assert results == [("equal",)], results
         digest = "SELECT count(*), max(id), CAST(sum(length(body)) AS BIGINT) FROM {}"
@@ -58,12 +63,14 @@ class Shop:
 
 
 def text_keys_are_not_read():
+    """Only the first update reads the column of keys. Later ones read less than a twentieth."""
     shop = Shop(300_000, has_text_keys=True)
     update = "UPDATE t SET n = -n WHERE rowid % 1500 = {}"
     key_bytes = shop.bytes_read_for(update.format(0))
 
     for remainder in 1, 1, 2:
         assert shop.bytes_read_for(update.format(remainder)) < key_bytes / 20
+
     # A compaction moves rows. Only the moved ones are read again.
     for remainder in range(3, 15):
         shop.commit(update.format(remainder) + " OR rowid = 7")
@@ -159,6 +166,7 @@ def pieces_of_a_backlog():
 
 
 def a_late_piece_needs_a_reload():
+    """A transaction's last piece has a value that does not fit, and the table still ends right."""
     shop = Shop(100, has_text_keys=True)
     consumer = FeedConsumer(shop.duck, "t", "id", "n")
     rows = f"{SERIES.format(3600)} INSERT INTO t SELECT {{}}, printf('%.10000c', 'b') FROM s"
@@ -171,6 +179,7 @@ def a_late_piece_needs_a_reload():
 
 
 def tiers_reload_from_the_lake(has_text_keys):
+    """Requires that a large change or a reload leaves almost no rows in the hot tier."""
     shop = Shop(30_000, has_text_keys, TIERS + ", flush_rows := 20000")
     for sql in (
         "UPDATE t SET body = 'b'",
@@ -206,10 +215,12 @@ def tiers_reload_text_keys_from_the_lake():
 
 
 def statistics_do_not_age():
+    """Repeated updates inflate neither the estimated size nor the catalog's statistics."""
     shop = Shop(1000, options=TIERS)
     estimate = "SELECT estimated_size FROM duckdb_tables() WHERE database_name = 'lake' AND table_name = 't'"
     count_stats = f"SELECT count(*) FROM {METADATA}.ducklake_file_column_stats"
     stats = []
+
     for turn in range(6):
         shop.commit(f"UPDATE t SET n = n + 1 WHERE id % 2 = {turn % 2}")
         shop.duck(f"{FLUSH}; {estimate}; {MAINTAIN}")
@@ -220,6 +231,7 @@ def statistics_do_not_age():
 
 
 def small_files_are_compacted_between_batches():
+    """The number of files stays bounded, although scheduled maintenance is not due."""
     shop = Shop(2000, maintenance_interval="'1 hour'")
     for turn in range(30):
         shop.commit(f"UPDATE t SET n = n + 1 WHERE (id * {turn + 3} + {turn}) % 23 = 0")

@@ -9,12 +9,12 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
 
 const ROWS: u64 = 300;
+/// The most snapshots that one check compares with the store.
 const LOOKS: usize = 40;
-/// Half seconds that the stream may take to leave that many behind.
+/// How many half seconds the writer gets to produce enough snapshots.
 const TIMEOUT: usize = 240;
 
-/// One to some hundred rows of a table of a few hundred change, by key or by range; sometimes rows
-/// come and go.
+/// Returns statements that update, insert or delete between one and a few hundred rows.
 fn change(dice: &mut Dice) -> String {
     let low = dice.below(ROWS);
     let number = dice.below(1_000_000);
@@ -38,7 +38,7 @@ fn integer(value: &Value) -> i64 {
     }
 }
 
-/// The snapshots that name a version.
+/// Returns the id and the version of each snapshot that names a version.
 fn marked(duckdb: &mut Session) -> Vec<Vec<Value>> {
     duckdb
         .run(
@@ -48,12 +48,14 @@ fn marked(duckdb: &mut Session) -> Vec<Vec<Value>> {
         .unwrap()
 }
 
+/// Counts the snapshots that have rewritten files.
 fn rewrites(duckdb: &mut Session) -> i64 {
     let count = "SELECT count(*) FROM lake.snapshots() WHERE changes::VARCHAR LIKE '%rewrite%'";
     integer(&duckdb.run(count).unwrap()[0][0])
 }
 
 /// Compares snapshots, spread over those that name a version, with the store at that version.
+/// Returns how many snapshots name a version.
 fn check_the_past(duckdb: &mut Session) -> usize {
     let marked = marked(duckdb);
     let step = marked.len().div_ceil(LOOKS);
@@ -63,14 +65,11 @@ fn check_the_past(duckdb: &mut Session) -> usize {
         };
         let snapshot = integer(snapshot);
         for table in ["t", "k"] {
-            let sides = [
-                format!("FROM lake.shop.{table} AT (VERSION => {snapshot})"),
-                format!("FROM maniac_scan('shop.maniac', '{table}', at := '{version}')"),
-            ];
-            let [a, b] = &sides;
+            let in_lake = format!("FROM lake.shop.{table} AT (VERSION => {snapshot})");
+            let in_store = format!("FROM maniac_scan('shop.maniac', '{table}', at := '{version}')");
             let differing = duckdb
                 .run(&format!(
-                    "SELECT count(*) FROM (({a} EXCEPT ALL {b}) UNION ALL ({b} EXCEPT ALL {a}))"
+                    "SELECT count(*) FROM (({in_lake} EXCEPT ALL {in_store}) UNION ALL ({in_store} EXCEPT ALL {in_lake}))"
                 ))
                 .unwrap_or_else(|error| {
                     panic!("snapshot {snapshot}, version {version}, {table}: {error}")
@@ -111,6 +110,8 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
             tools.ducklake.display()
         )
     };
+
+    // The mirror is killed three times while a writer commits without a pause.
     std::thread::scope(|scope| {
         let stream = scope.spawn(|| {
             while !stop.load(Ordering::Acquire) {
@@ -120,24 +121,26 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
                 std::thread::sleep(Duration::from_millis(15));
             }
         });
-        let ended = SetOnDrop(&stop);
+        let stop_writer = SetOnDrop(&stop);
         for _ in 0..3 {
             duckdb.run(&attach(3600)).unwrap();
             std::thread::sleep(Duration::from_millis(1500 + dice.below(1500)));
             duckdb.kill().unwrap();
         }
         duckdb.run(&attach(3600)).unwrap();
-        // However slow the machine is, until there is enough of a past, and a part of it was
-        // rewritten.
+
+        // Wait until there are enough snapshots and a rewrite, however slow the machine is.
         for _ in 0..TIMEOUT {
             std::thread::sleep(Duration::from_millis(500));
             if marked(&mut duckdb).len() > 2 * LOOKS && rewrites(&mut duckdb) > 0 {
                 break;
             }
         }
-        drop(ended);
+        drop(stop_writer);
         stream.join().unwrap();
     });
+
+    // The lake's present and its past equal the store.
     duckdb
         .run("CALL maniac_wait('shop'); CALL maniac_maintain('shop')")
         .unwrap();
@@ -146,10 +149,13 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
         2
     );
     assert!(rewrites(&mut duckdb) > 0, "files were rewritten meanwhile");
-    let all = check_the_past(&mut duckdb);
-    assert!(all > LOOKS, "{all} snapshots name their version");
+    let snapshot_count = check_the_past(&mut duckdb);
+    assert!(
+        snapshot_count > LOOKS,
+        "{snapshot_count} snapshots name their version"
+    );
 
-    // With less to keep, most of them go, and those that stay are as right.
+    // With a short retention, snapshots expire, and those that stay are still right.
     duckdb.run("CALL maniac_detach('shop')").unwrap();
     duckdb.run(&attach(1)).unwrap();
     for n in 0..30 {
@@ -160,26 +166,28 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
             duckdb.run(&attach(1)).unwrap();
         }
     }
+
     // Paused, it expires only what a call asks for.
-    let still = "CALL maniac_wait('shop'); CALL maniac_pause('shop'); CALL maniac_maintain('shop', step := 'expire')";
-    duckdb.run(still).unwrap();
-    assert!(check_the_past(&mut duckdb) < all);
+    let pause_and_expire = "CALL maniac_wait('shop'); CALL maniac_pause('shop'); CALL maniac_maintain('shop', step := 'expire')";
+    duckdb.run(pause_and_expire).unwrap();
+    assert!(check_the_past(&mut duckdb) < snapshot_count);
     assert_eq!(
         compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap(),
         2
     );
-    let troubles = duckdb
+    let status = duckdb
         .run("SELECT repaired_tables, errors, last_error FROM maniac_status()")
         .unwrap();
     assert_eq!(
-        troubles,
+        status,
         [[
             Value::Integer("0".into()),
             Value::Integer("0".into()),
             Value::Null
         ]]
     );
-    println!("{all} snapshots");
+
+    println!("{snapshot_count} snapshots");
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }

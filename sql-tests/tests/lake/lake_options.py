@@ -41,6 +41,7 @@ def check(options, catalog="lake.ducklake", before=None, after="", mirror=""):
 
     run = start()
     commit(*["INSERT INTO t(x, v) VALUES (1, 'b')"] * 3, "DELETE FROM t WHERE id BETWEEN 9 AND 300")
+
     run.kill()
     run = start()
     commit(
@@ -48,7 +49,9 @@ def check(options, catalog="lake.ducklake", before=None, after="", mirror=""):
         "INSERT INTO t(x, v) VALUES (1, 'z{SNAPSHOT_ID}')",
     )
     commit("DELETE FROM t WHERE id = 2")
+
     assert_equal()
+
     run("CALL maniac_maintain('shop')")
     assert_equal()
     assert run("SELECT errors FROM maniac_status()") == [(0,)], options
@@ -56,6 +59,7 @@ def check(options, catalog="lake.ducklake", before=None, after="", mirror=""):
 
 
 def locations():
+    """The mirror finds the catalog and the files wherever the options put them."""
     check(
         """METADATA_CATALOG 'my "catalog"', METADATA_SCHEMA 'my.schema'""",
         mirror=", iceberg := true",
@@ -75,26 +79,34 @@ def locations():
 
 
 def storage():
+    """Options for storage change no value, and a lake that is read-only is refused."""
     for options in "ENCRYPTED", "WRITE_DELETION_VECTORS", "DATA_INLINING_ROW_LIMIT 50":
         check(options)
     check(
         "DATA_PATH 'files'",
         after="CALL lake.set_option('data_inlining_row_limit', 50, schema => 'shop', table_name => 't')",
     )
+
     for options in "READ_ONLY", "SNAPSHOT_VERSION 1", "SNAPSHOT_TIME '2999-01-01'":
-        refused(run := DuckDB("lake.ducklake", options), ATTACH.format(""), "read only")
+        run = DuckDB("lake.ducklake", options)
+        refused(run, ATTACH.format(""), "read only")
         run.kill()
 
 
 def two_lakes_in_one_database():
+    """A mirror writes nothing to another lake whose catalog is in the same database."""
     server = Postgres()
     DuckDB(server.catalog, "DATA_PATH 'first'").kill()
+
     check("DATA_PATH 'second', METADATA_SCHEMA 'second'", server.catalog)
+
     assert server.sql("SELECT count(*) FROM public.ducklake_snapshot") == "1"
 
 
 def grants():
-    server, db = Postgres(), open_store()
+    """The guide's grants let another role read the lake."""
+    server = Postgres()
+    db = open_store()
     server.sql(
         "CREATE ROLE mirror LOGIN; CREATE ROLE reader LOGIN; GRANT CREATE ON SCHEMA public TO mirror"
     )
@@ -103,10 +115,12 @@ def grants():
     )
     run = DuckDB(server.catalog.replace("user=postgres", "user=mirror"))
     run(ATTACH.format(""))
+
     manual = (TOOLS.parent.parent / "docs/guides/lake-operations.md").read_text()
     server.sql(manual[manual.index("GRANT USAGE") :].partition("```")[0])
     db.execute("DELETE FROM t WHERE i = 1")
     run("CALL maniac_wait('shop')")
+
     reader = DuckDB(
         server.catalog.replace("user=postgres", "user=reader"), "READ_ONLY", maniac=False
     )
@@ -114,11 +128,15 @@ def grants():
 
 
 def exact_versions():
-    db, run = open_store(), DuckDB("lake.ducklake")
+    """`maniac_at` gives a snapshot of exactly the version, or refers to `maniac_query_at`."""
+    db = open_store()
+    run = DuckDB("lake.ducklake")
     db.executescript("CREATE TABLE t(n INT); INSERT INTO t VALUES (2)")
     run(ATTACH.format("") + "; CALL maniac_pause('shop')")
     db.executescript("SELECT maniac_branch_create('b'); UPDATE t SET n = 4; UPDATE t SET n = 5")
+
     refused(run, "SELECT maniac_at('shop', 5)", "maniac_query_at")
+
     run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
     refused(run, "SELECT maniac_at('shop', 4)", "maniac_query_at")
     for function, version, n in ("at", 2, 2), ("at", 3, 2), ("at_or_before", 4, 2), ("at", 5, 5):
@@ -128,17 +146,20 @@ def exact_versions():
 
 
 def the_shared_lake_from_another_directory():
+    """The recipe's reader works from another working directory than its writer."""
     recipes = (pathlib.Path(__file__).parents[3] / "docs/guides/recipes.md").read_text()
     writer, reader = re.findall(r"ATTACH 'ducklake:sqlite:catalog[^;]*", recipes)
     shell = [f"{TOOLS}/duckdb", "-csv", "-noheader", "-c"]
     load = (
         f"LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{TOOLS}/sqlite_scanner.duckdb_extension'"
     )
+
     subprocess.run(
         [*shell, f"{load}; {writer}; CREATE TABLE lake.t AS FROM range(1000)"],
         env=os.environ | {"PWD": HOME},
         check=True,
     )
+
     query = f"{load}; {reader.replace('catalog', f'{HOME}/catalog')}; SELECT sum(range) FROM lake.t"
     assert subprocess.check_output([*shell, query], cwd="/", text=True).split() == ["499500"]
 

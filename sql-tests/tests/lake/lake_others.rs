@@ -8,6 +8,7 @@ use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
+/// Opens the store, and runs `setup` in it.
 fn writer(directory: &Path, setup: &str) -> Session {
     let mut writer = Session::new(Kind::Sqlite, &Tools::find(), directory);
     writer.open(STORE).unwrap();
@@ -15,6 +16,7 @@ fn writer(directory: &Path, setup: &str) -> Session {
     writer
 }
 
+/// Opens a DuckDB that has the lake attached.
 fn duckdb(directory: &Path) -> Session {
     let tools = Tools::find();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
@@ -26,6 +28,7 @@ fn duckdb(directory: &Path) -> Session {
     duckdb
 }
 
+/// Returns the first value of the query's result, which must be an integer.
 fn integer(session: &mut Session, sql: &str) -> i64 {
     match &session.run(sql).unwrap()[0][0] {
         Value::Integer(digits) => digits.parse().unwrap(),
@@ -33,7 +36,7 @@ fn integer(session: &mut Session, sql: &str) -> i64 {
     }
 }
 
-/// The mirror has what the store has, and has copied nothing to have it.
+/// Requires that the mirror equals the store, and that it needed no repair to get there.
 fn assert_same(writer: &mut Session, duckdb: &mut Session, mirror: &str) {
     duckdb
         .run(&format!("CALL maniac_wait('{mirror}')"))
@@ -48,7 +51,7 @@ fn assert_same(writer: &mut Session, duckdb: &mut Session, mirror: &str) {
     );
 }
 
-/// Changes of rows that leave deleted rows behind in files.
+/// Returns a transaction that leaves deleted rows behind in the lake's files.
 fn churn(round: usize) -> String {
     format!(
         "BEGIN; DELETE FROM t WHERE id % 7 = {round} % 7; INSERT OR REPLACE INTO t WITH RECURSIVE n(i) AS \
@@ -72,16 +75,19 @@ fn a_failed_batch_is_retried_after_the_snapshots_of_others_expired() {
     duckdb
         .run("CALL maniac_wait('shop'); CALL maniac_pause('shop'); INSERT INTO lake.own VALUES (1)")
         .unwrap();
-    let own = integer(&mut duckdb, "SELECT max(snapshot_id) FROM lake.snapshots()");
+
+    // The user's snapshot expires, and the dropped table makes the next batch fail.
+    let users_snapshot = integer(&mut duckdb, "SELECT max(snapshot_id) FROM lake.snapshots()");
     duckdb
         .run(&format!(
-            "DROP TABLE lake.shop.t; CALL ducklake_expire_snapshots('lake', versions => [{own}])"
+            "DROP TABLE lake.shop.t; CALL ducklake_expire_snapshots('lake', versions => [{users_snapshot}])"
         ))
         .unwrap();
     writer.run(&churn(1)).unwrap();
     duckdb
         .run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
         .unwrap();
+
     compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap();
 }
 
@@ -101,6 +107,7 @@ fn one_mirror_is_maintained_while_another_follows() {
             ))
             .unwrap();
     }
+
     for round in 0..10 {
         for part in 0..4 {
             writer.run(&churn(4 * round + part)).unwrap();
@@ -109,6 +116,7 @@ fn one_mirror_is_maintained_while_another_follows() {
         writer.run(&churn(round)).unwrap();
         duckdb.run("CALL maniac_maintain('one')").unwrap();
     }
+
     assert_same(&mut writer, &mut duckdb, "one");
     assert_same(&mut writer, &mut duckdb, "another");
 }

@@ -17,9 +17,11 @@ import threading
 from feed_consumer import FeedConsumer
 from lake_catalog import TOOLS, DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 
-SEED, STEPS = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_STEPS", 15))
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+STEPS = int(os.environ.get("MANIAC_STEPS", 15))
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
-WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
+WAIT = "CALL maniac_wait('shop')"
+MAINTAIN = "CALL maniac_maintain('shop')"
 NEWEST = "SELECT id::BIGINT FROM lake.current_snapshot()"
 SQLITE = "sqlite:catalog.sqlite"
 FACTS = "SELECT k, count(*) AS rows, max(n) AS top FROM t JOIN log ON log.id = t.id GROUP BY k"
@@ -27,7 +29,8 @@ FILTERS = "true", "id <= 40", "id = 3", "n < 0", "n >= 20", "n IS NULL", "note =
 FACTS_VIEW = f"CALL maniac_view('shop', 'facts', '{FACTS}', partition_by := ['k'])"
 SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
 # Changes of this many documents with such a body are applied in pieces.
-LARGE_ROWS, LARGE_BODY = 3600, "printf('%.10000c', '{}')"
+LARGE_ROWS = 3600
+LARGE_BODY = "printf('%.10000c', '{}')"
 DIGESTS = {
     "docs": "SELECT count(*), CAST(sum(n * unicode(body)) AS BIGINT), max(id) FROM {}",
     "bulk": "SELECT count(*), max(tag), count(*) FILTER (WHERE CAST(n AS TEXT) LIKE '7%') FROM {}",
@@ -61,6 +64,7 @@ class Shop:
         self.start()
 
     def client(self, maniac=False):
+        """Starts another DuckDB on the lake, by default without the extension."""
         # See findings/ducklake-sdk-absolute-data-path.sh.
         options = f"DATA_PATH 'file://{os.getcwd()}/files'{self.lake_options}"
         client = DuckDB(self.catalog, options, maniac)
@@ -74,10 +78,12 @@ class Shop:
         self.duck(ATTACH.format(self.options))
 
     def commit(self, sql, parameters=()):
+        """Commits `sql` with a row in `log`, and records SQLite's answers at that version."""
         self.app.execute("BEGIN")
         self.app.execute(sql, parameters)
         self.app.execute("INSERT INTO log(k) VALUES (?)", [rng.randrange(3)])
         self.app.execute("COMMIT")
+
         queries = [
             ("t", f"SELECT * FROM {{}} WHERE {condition} ORDER BY id") for condition in FILTERS
         ]
@@ -91,7 +97,8 @@ class Shop:
             for table, query in queries
         }
         answers["facts", "FROM {} ORDER BY k"] = self.app.execute(FACTS).fetchall()
-        self.past[self.app.execute("SELECT maniac_head()").fetchone()[0]] = answers
+        version = self.app.execute("SELECT maniac_head()").fetchone()[0]
+        self.past[version] = answers
 
     def change_rows(self):
         """Deletes the ends of columns, and writes files without bounds."""
@@ -112,6 +119,7 @@ class Shop:
                 )
 
     def change_schema(self):
+        """Adds a column, or renames or drops the one that was added last."""
         name = f"c{len(self.past)}"
         if not self.added or rng.random() < 0.4:
             self.commit(
@@ -120,7 +128,8 @@ class Shop:
         elif rng.random() < 0.5:
             self.commit(f"ALTER TABLE t RENAME COLUMN {self.added.pop()} TO {name}")
         else:
-            return self.commit(f"ALTER TABLE t DROP COLUMN {self.added.pop()}")
+            self.commit(f"ALTER TABLE t DROP COLUMN {self.added.pop()}")
+            return
         self.added.append(name)
 
     def add_tables(self, bulk_rows):
@@ -132,6 +141,7 @@ class Shop:
         self.commit(f"{SERIES.format(bulk_rows)} INSERT INTO bulk SELECT i, i, 'a' FROM s")
 
     def change_docs(self):
+        """Updates a few documents, and changes the keys of a few."""
         step = len(self.past)
         self.commit(f"UPDATE docs SET n = n + 1 WHERE rowid % 31 = {rng.randrange(31)}")
         self.commit(f"UPDATE docs SET id = id || '.{step}' WHERE rowid % 301 = {step}")
@@ -161,6 +171,7 @@ class Shop:
         self.commit("UPDATE bulk SET n = ? WHERE id = 1", [value])
 
     def consumers(self):
+        """Returns a consumer of the change feed for each of the three tables."""
         return [
             FeedConsumer(self.duck, "t", "id", "concat(n, note)"),
             FeedConsumer(self.duck, "docs", "id", "concat(n, body[:2])"),
@@ -179,26 +190,29 @@ class Shop:
         }
 
     def check(self, condition="true", facts_from=None):
+        """Kills the mirror, and compares each snapshot with SQLite's answers. Returns the reader.
+
+        The view is compared only from the snapshot `facts_from` on."""
         self.duck.kill()
         reader = self.client()
         versions = self.versions(reader, condition)
         assert max(versions.values()) == max(self.past)
         for snapshot, version in versions.items():
             for (table, query), rows in self.past[version].items():
-                if table != "facts" or facts_from and snapshot >= facts_from:
+                if table != "facts" or (facts_from and snapshot >= facts_from):
                     query = query.format(f"lake.shop.{table} AT (VERSION => {snapshot})")
                     assert reader(query) == rows, f"version {version}: {query}"
-        assert (
-            reader(
-                "FROM __ducklake_metadata_lake.ducklake_inlined_data_tables JOIN __ducklake_metadata_lake.ducklake_table "
-                "USING (table_id) WHERE schema_id > 0 AND end_snapshot IS NULL"
-            )
-            == []
+
+        inlined_tables = reader(
+            "FROM __ducklake_metadata_lake.ducklake_inlined_data_tables JOIN __ducklake_metadata_lake.ducklake_table "
+            "USING (table_id) WHERE schema_id > 0 AND end_snapshot IS NULL"
         )
+        assert inlined_tables == []
         return reader
 
 
 def history(catalog, options=""):
+    """Runs changes, maintenance and kills in a random order, and then checks every snapshot."""
     shop = Shop(catalog, options)
     sync = "CALL maniac_flush('shop')" if options else WAIT
     shop.add_tables(bulk_rows=30_000)
@@ -260,17 +274,23 @@ def history(catalog, options=""):
         + [shop.change_all_of_bulk, resync, write_beside_a_batch, query_during_a_flush]
         + [kill, checkpoint]
     )
-    steps = (kinds + [expire] * (not options)) * (STEPS // 15)
+    if not options:
+        kinds.append(expire)
+    steps = kinds * (STEPS // 15)
     for step in rng.sample(steps, len(steps)):
         step()
         shop.duck(sync)
         if rng.random() < 0.3:
             consume()
+
     # The second deletion replaces delete files, which running queries may still need.
     for condition in "id % 2", "id % 6 = 0 OR id <= 40":
-        shop.commit(f"DELETE FROM t WHERE {condition}"), shop.duck(sync)
+        shop.commit(f"DELETE FROM t WHERE {condition}")
+        shop.duck(sync)
     done = {row[0] for row in shop.duck(MAINTAIN)}
-    assert "rewrite" in done and "clean" not in done, done
+    assert "rewrite" in done, done
+    assert "clean" not in done, done
+
     assert shop.duck("SELECT errors, repaired_tables, last_error FROM maniac_status()") == [
         (0, 0, None)
     ]
@@ -304,6 +324,7 @@ def short_history(lake_options="", settings="SELECT 1"):
 
 
 def options_of_attach():
+    """No option of ATTACH makes a snapshot wrong."""
     for option in (
         "ENCRYPTED",
         "WRITE_DELETION_VECTORS",
@@ -325,6 +346,7 @@ OPTION_GROUPS = (
 
 
 def options_of_the_lake():
+    """No option of `set_option` makes a snapshot wrong."""
     for group in OPTION_GROUPS:
         calls = [f"CALL lake.set_option('{name}', {value!r})" for name, value in group.items()]
         short_history(settings="; ".join(calls))
@@ -334,12 +356,14 @@ def options_that_are_set_later():
     """The options of a table take precedence over those that the mirror has set for its schema."""
     shop = Shop("lake.ducklake")
     consumer = FeedConsumer(shop.duck, "t", "id", "n")
+
     for scope in "schema => 'shop'", "schema => 'shop', table_name => 't'":
         for option in "'write_deletion_vectors', true", "'data_inlining_row_limit', 50":
             shop.duck(f"CALL lake.set_option({option}, {scope})")
         for _ in range(2):
             shop.commit("DELETE FROM t WHERE id = (SELECT min(id) FROM t)")
             shop.duck(WAIT)
+
     consumer.catch_up(shop.duck)
     shop.check()
 
@@ -362,14 +386,16 @@ def with_tiers():
 
 def read_with(scan, reads_the_past, default, offset):
     """`scan` reads with Polars. docs/guides/lakes.md lists the faults that the next two arguments avoid."""
-    server, stride = Postgres(), int(os.environ.get("MANIAC_STRIDE", 2))
+    server = Postgres()
+    stride = int(os.environ.get("MANIAC_STRIDE", 2))
     catalogs = (
         (SQLITE, "sqlite:///catalog.sqlite"),
         (server.catalog, f"postgresql://postgres@127.0.0.1:{server.port}/lake"),
     )
     for catalog, url in catalogs[offset % stride :: stride]:
         os.chdir(tempfile.mkdtemp(dir="."))
-        shop, versions = Shop(catalog), {}
+        shop = Shop(catalog)
+        versions = {}
         shop.duck(FACTS_VIEW)
 
         def compare(snapshot):
@@ -384,52 +410,57 @@ def read_with(scan, reads_the_past, default, offset):
             "DELETE FROM t WHERE id % 2",
         ):
             for _ in range(2):
-                shop.change_rows(), shop.duck(WAIT)
-            shop.commit(change), shop.commit("INSERT INTO t(n) VALUES (1)")
+                shop.change_rows()
+                shop.duck(WAIT)
+            shop.commit(change)
+            shop.commit("INSERT INTO t(n) VALUES (1)")
             for call in WAIT, MAINTAIN:
                 done = shop.duck(call)
                 versions[shop.duck(NEWEST)[0][0]] = max(shop.past)
                 compare(max(versions))
         assert {"rewrite", "merge"} <= {row[0] for row in done}
-        for snapshot in versions if reads_the_past else []:
-            compare(snapshot)
+
+        if reads_the_past:
+            for snapshot in versions:
+                compare(snapshot)
 
 
 def ducklake_sdk():
+    """The package `ducklake` reads the current rows."""
     from ducklake import connect
 
-    read_with(
-        lambda url, table, _: connect(url).table(("shop", table)).scan_polars(), False, 7, offset=1
-    )
+    def scan(url, table, _snapshot):
+        return connect(url).table(("shop", table)).scan_polars()
+
+    read_with(scan, reads_the_past=False, default=7, offset=1)
 
 
 def ducklake_dataframe():
+    """The package `ducklake_polars` reads the current rows and earlier snapshots."""
     from ducklake_polars import scan_ducklake
 
     # Polars calls the reader on several threads, which share its connection.
     sqlite3.connect = functools.partial(sqlite3.connect, check_same_thread=False)
 
-    read_with(
-        lambda url, table, at: scan_ducklake(
-            url.removeprefix("sqlite:///"), table, schema="shop", snapshot_version=at
-        ),
-        True,
-        "NULL",
-        offset=0,
-    )
+    def scan(url, table, snapshot):
+        return scan_ducklake(
+            url.removeprefix("sqlite:///"), table, schema="shop", snapshot_version=snapshot
+        )
+
+    read_with(scan, reads_the_past=True, default="NULL", offset=0)
 
 
 def beside_another_writer():
     """The other writer takes the snapshot id of chosen commits."""
-    proxy = Proxy(server := Postgres())
-    shop, other = (
-        Shop(proxy.catalog),
-        DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False),
-    )
+    server = Postgres()
+    proxy = Proxy(server)
+    shop = Shop(proxy.catalog)
+    other = DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False)
     other("CREATE TABLE lake.theirs(n INTEGER)")
     consumer = FeedConsumer(other, "t", "id", "n")
 
     def overtake(times, work):
+        """Runs `work`, while the other writer commits just before the mirror `times` times."""
         left = list(range(times))
 
         def fault(statement):
@@ -442,11 +473,14 @@ def beside_another_writer():
         return result
 
     def update(key):
-        shop.commit(f"UPDATE t SET n = 0 WHERE id = {key}"), shop.duck(WAIT)
+        shop.commit(f"UPDATE t SET n = 0 WHERE id = {key}")
+        shop.duck(WAIT)
 
+    # Batches and compactions that lose a few times still commit, without an error.
     update(1)
     overtake(2, lambda: update(2))
-    shop.commit("DELETE FROM t WHERE id > 60"), shop.duck(WAIT)
+    shop.commit("DELETE FROM t WHERE id > 60")
+    shop.duck(WAIT)
     assert overtake(2, lambda: shop.duck(MAINTAIN)) == [("rewrite", "t", 1, "files")]
     assert shop.duck(
         "SELECT count(delete_file) FROM ducklake_list_files('lake', 't', schema => 'shop')"
@@ -528,25 +562,33 @@ def two_mirrors():
 
 
 def second_process():
+    """With a catalog in SQLite, a second process may attach only once the first has no mirror."""
     shop = Shop(SQLITE)
-    second, attach = shop.client(maniac=True), ATTACH.format(", schema := 'second'")
+    second = shop.client(maniac=True)
+    attach = ATTACH.format(", schema := 'second'")
+
     refused(second, attach, "PostgreSQL")
+
     shop.duck(attach + "; CALL maniac_detach('shop')")
     refused(second, ATTACH.format(""), "PostgreSQL")
+
     shop.duck("CALL maniac_detach('second')")
     second(attach)
 
 
 def unknown_format():
-    shop, set_format = (
-        Shop("lake.ducklake"),
-        "UPDATE __ducklake_metadata_lake.ducklake_metadata SET value = '{}' WHERE key = 'version'",
+    """The mirror writes nothing to a lake of a newer format, and continues once that is undone."""
+    shop = Shop("lake.ducklake")
+    set_format = (
+        "UPDATE __ducklake_metadata_lake.ducklake_metadata SET value = '{}' WHERE key = 'version'"
     )
     before = shop.duck(set_format.format("1.1") + ";" + NEWEST)
+
     shop.change_rows()
     for call in WAIT, MAINTAIN, ATTACH.format(", schema := 'second'"):
         refused(shop.duck, call, "has format 1.1")
     assert shop.duck(NEWEST) == before
+
     shop.duck(set_format.format("1.0"))
     eventually(lambda: shop.duck(WAIT))
     shop.check()
@@ -555,22 +597,24 @@ def unknown_format():
 def failed_step():
     """A table that cannot be rewritten stops neither the other tables nor the later steps."""
     shop = Shop("lake.ducklake", ", snapshot_retention := 0")
-    (
-        shop.commit("DELETE FROM log WHERE id < 50"),
-        shop.commit("DELETE FROM t WHERE id < 50"),
-        shop.duck(WAIT),
-    )
-    count = lambda table: shop.duck(
-        f"SELECT count(delete_file) FROM ducklake_list_files('lake', '{table}', schema => 'shop')"
-    )
+    shop.commit("DELETE FROM log WHERE id < 50")
+    shop.commit("DELETE FROM t WHERE id < 50")
+    shop.duck(WAIT)
+
+    def count_delete_files(table):
+        return shop.duck(
+            f"SELECT count(delete_file) FROM ducklake_list_files('lake', '{table}', schema => 'shop')"
+        )
+
     for broken, other in ("log", "t"), ("t", "log"):
         os.rename(f"files/shop/{broken}", "aside")
         refused(shop.duck, MAINTAIN, "step rewrite")
-        assert count(other) == [(0,)] and shop.duck("SELECT count(*) FROM lake.snapshots()") == [
-            (2,)
-        ]
+        assert count_delete_files(other) == [(0,)]
+        assert shop.duck("SELECT count(*) FROM lake.snapshots()") == [(2,)]
+
         os.rename("aside", f"files/shop/{broken}")
-        shop.commit("DELETE FROM t WHERE id < 80"), shop.duck(WAIT)
+        shop.commit("DELETE FROM t WHERE id < 80")
+        shop.duck(WAIT)
 
 
 def earlier_release():
@@ -579,8 +623,13 @@ def earlier_release():
     shop.duck(
         f"CALL maniac_map('shop', 't', history_table := 'past'); CALL maniac_view('shop', 'facts', '{FACTS}')"
     )
-    [(since,)], opened_at = shop.duck(NEWEST), max(shop.past)
-    shop.commit("UPDATE t SET n = 0 WHERE id < 4"), shop.duck(WAIT), shop.duck.kill()
+    [(since,)] = shop.duck(NEWEST)
+    opened_at = max(shop.past)
+    shop.commit("UPDATE t SET n = 0 WHERE id < 4")
+    shop.duck(WAIT)
+    shop.duck.kill()
+
+    # Make the lake look as an earlier release left it.
     old = shop.client()
     old(f"""DELETE FROM __ducklake_metadata_lake.ducklake_metadata WHERE key = 'data_inlining_row_limit';
         DETACH lake; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_INLINING_ROW_LIMIT 200); USE lake.shop;
@@ -590,46 +639,54 @@ def earlier_release():
         UPDATE past SET n = n WHERE id < 9; UPDATE t SET n = n WHERE id = 9; DELETE FROM log WHERE id = 1""")
     rows = old("FROM past ORDER BY ALL")
     old.kill()
+
+    # The attach converts the lake, and keeps the history.
     tables = "SELECT table_name, table_id FROM lake.table_info() ORDER BY 1"
     shop.options = ", thin_after := '1 day'"
     shop.start()
-    [(first,)], converted = shop.duck(NEWEST), shop.duck(tables)
+    [(first,)] = shop.duck(NEWEST)
+    converted = shop.duck(tables)
     assert shop.duck("FROM lake.shop.past ORDER BY ALL") == rows
     assert shop.duck("FROM ducklake_flush_inlined_data('lake')") == []
+
+    # The next attach replaces no table, and the mirror goes on.
     shop.duck("CALL maniac_detach('shop');" + ATTACH.format(""))
-    assert (
-        shop.duck(tables) == converted
-        and 'thin_after = "1 day"' in shop.duck("FROM maniac_config('shop')")[0][0]
-    )
-    shop.commit("DELETE FROM t WHERE id < 50"), shop.duck(f"{WAIT}; {MAINTAIN}")
+    assert shop.duck(tables) == converted
+    assert 'thin_after = "1 day"' in shop.duck("FROM maniac_config('shop')")[0][0]
+    shop.commit("DELETE FROM t WHERE id < 50")
+    shop.duck(f"{WAIT}; {MAINTAIN}")
     shop.check(f"snapshot_id >= {first}", first)
 
 
 def idle_tables():
     """The statements of a maintenance do not grow with the tables that need none."""
-    proxy, counts = Proxy(Postgres()), []
+    proxy = Proxy(Postgres())
     shop = Shop(proxy.catalog)
+
+    counts = []
     for tables in range(1), range(1, 12):
         shop.app.executescript(
             f"BEGIN; {''.join(f'CREATE TABLE t{n} AS SELECT * FROM log;' for n in tables)} COMMIT"
         )
         shop.duck(f"{WAIT}; CALL maniac_pause('shop'); {MAINTAIN}")
-        proxy.fault = (statements := []).append
+        statements = []
+        proxy.fault = statements.append
         assert shop.duck(MAINTAIN) == []
         counts.append(len(statements))
         shop.duck("CALL maniac_resume('shop')")
+
     assert 0 < counts[1] < counts[0] + 11, counts
 
 
 def long_list():
     """A file is rewritten for its list of deletions, although less than a quarter is deleted."""
     shop = Shop("lake.ducklake")
-    (
-        shop.app.execute("CREATE TABLE large AS SELECT a.id FROM t a, t b, t c LIMIT 400000"),
-        shop.duck(WAIT),
-    )
+    shop.app.execute("CREATE TABLE large AS SELECT a.id FROM t a, t b, t c LIMIT 400000")
+    shop.duck(WAIT)
+
     for last, done in (10_000, []), (20_000, [("rewrite", "large", 1, "files")]):
-        shop.app.execute(f"DELETE FROM large WHERE rowid <= {last}"), shop.duck(WAIT)
+        shop.app.execute(f"DELETE FROM large WHERE rowid <= {last}")
+        shop.duck(WAIT)
         assert shop.duck(MAINTAIN) == done
 
 

@@ -20,10 +20,13 @@ ROWS = "SELECT id, n FROM {}t ORDER BY id"
 
 
 class Shop:
+    """A store, and its mirror in a lake whose catalog is behind a proxy."""
+
     def __init__(
         self, parameters="", attach=ATTACH, setting="idle_in_transaction_session_timeout = 0"
     ):
-        self.server, self.app = Postgres(), open_store()
+        self.server = Postgres()
+        self.app = open_store()
         self.server.sql(f"ALTER DATABASE lake SET {setting}")
         self.proxy = Proxy(self.server)
         self.app.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER)")
@@ -41,12 +44,14 @@ class Shop:
         return self.duck(f"SELECT {column} FROM maniac_status()")[0][0]
 
     def get(self, path):
+        """Returns the status code and the body of a page of the mirror's dashboard."""
         with contextlib.closing(http.client.HTTPConnection(self.address, timeout=90)) as client:
             client.request("GET", path)
             response = client.getresponse()
             return response.status, response.read().decode()
 
     def reports(self, text):
+        """Waits until the status has an error with `text`, and the health check fails."""
         eventually(
             lambda: (
                 self.status(f"state = 'Error' AND contains(last_error, '{text}')") in (True, "true")
@@ -55,18 +60,19 @@ class Shop:
         eventually(lambda: self.get("/healthz")[0] == 503)
 
     def converges(self):
+        """Waits until the mirror is current, and requires SQLite's rows in another DuckDB."""
         eventually(
             lambda: self.duck("CALL maniac_wait('shop')") and self.status("state") == "Streaming"
         )
-        reader, rows = (
-            DuckDB(self.server.catalog, maniac=False),
-            self.app.execute(ROWS.format("")).fetchall(),
-        )
+
+        reader = DuckDB(self.server.catalog, maniac=False)
+        rows = self.app.execute(ROWS.format("")).fetchall()
         assert reader(ROWS.format("lake.shop.")) == rows
         assert reader("SELECT count(*) FROM lake.shop.t") == [(len(rows),)]
         reader.kill()
 
     def refuses(self, sql, text):
+        """Requires that `sql` fails with `text` in its message, and returns the message."""
         try:
             self.duck(sql)
         except SqlError as error:
@@ -76,6 +82,8 @@ class Shop:
 
 
 def in_background(function, argument):
+    """Calls the function in a new thread, which it returns. The call may fail."""
+
     def run():
         with contextlib.suppress(SqlError, AssertionError, EOFError):
             function(argument)
@@ -95,6 +103,8 @@ def silent_proxy():
         shop.write()
         tiered(f"CALL maniac_{name}('hot')")
     shop.duck("CALL maniac_wait('shop')")
+
+    # While the catalog is silent, both mirrors report it, and the hot tier still follows.
     shop.proxy.fault = lambda _: "silence"
     shop.write()
     assert shop.get("/metrics")[0] == 200
@@ -105,11 +115,15 @@ def silent_proxy():
             "FROM maniac_status() WHERE state = 'Error' AND contains(last_error, 'has not finished')"
         )
     )
+
+    # Calls end at their timeouts, and a process can exit.
     refused(tiered, "CALL maniac_detach('hot', timeout := '1 second')", "has not stopped")
     tiered.process.stdin.close()
     for name in "wait", "detach":
         shop.refuses(f"CALL maniac_{name}('shop', timeout := '1 second')", "has not finished after")
     assert tiered.process.wait(90) >= 0
+
+    # Once the connections are ended, the mirror can be attached again.
     shop.proxy.fault = lambda _: None
     shop.server.sql(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'lake'", "postgres"
@@ -121,40 +135,46 @@ def silent_proxy():
 
 
 def lock():
+    """A lock on the catalog is reported, and does not prevent a detach."""
     shop = Shop(setting="lock_timeout = '1s'")
     in_background(
         shop.server.sql, "BEGIN; LOCK ducklake_snapshot IN SHARE MODE; SELECT pg_sleep(600)"
     )
     sleeper = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     holder = eventually(lambda: shop.server.sql(sleeper))
+
     shop.write()
     shop.reports("lock timeout")
     shop.duck("CALL maniac_detach('shop')")
     assert shop.server.sql(sleeper) == holder
+
     shop.server.sql(f"SELECT pg_terminate_backend({holder})")
     eventually(lambda: shop.duck(ATTACH))
     shop.converges()
 
 
 def password():
+    """No error, status or page shows the catalog's password."""
     shop = Shop(r" password=''hunter2 \'' hunter2''")
     shop.server._stop()
     shop.write()
     shop.reports("password=***")
+
     texts = [
         shop.refuses(f"CALL maniac_{name}('shop')", "password=***") for name in ("wait", "maintain")
     ]
-    texts += [shop.get(path)[1] for path in ("/healthz", "/metrics")] + shop.duck(
-        "FROM maniac_status()"
-    )
+    texts += [shop.get(path)[1] for path in ("/healthz", "/metrics")]
+    texts += shop.duck("FROM maniac_status()")
     assert "hunter2" not in str(texts), texts
+
     shop.server._start()
     shop.converges()
 
 
 def take_over(shop, is_due, work="maintain", expire=False):
     """Freezes the mirror at a statement, lets a successor work, and thaws it."""
-    old, frozen = shop.duck, threading.Event()
+    old = shop.duck
+    frozen = threading.Event()
 
     def freeze(statement):
         if not frozen.is_set() and is_due(statement):
@@ -171,16 +191,18 @@ def take_over(shop, is_due, work="maintain", expire=False):
     shop.proxy.fault = lambda _: None
     if not frozen.is_set():
         return False
+
+    # A successor on another host takes over, and commits.
     shop.duck = on_new_host(shop.proxy.catalog)
     shop.duck(ATTACH)
     shop.write()
     shop.duck("CALL maniac_wait('shop')")
     if expire:
         shop.duck("CALL maniac_maintain('shop', step := 'expire', older_than := '0 seconds')")
-    ((snapshot,),), rows = (
-        shop.duck("FROM lake.current_snapshot()"),
-        shop.app.execute(ROWS.format("")).fetchall(),
-    )
+    ((snapshot,),) = shop.duck("FROM lake.current_snapshot()")
+    rows = shop.app.execute(ROWS.format("")).fetchall()
+
+    # The old mirror wakes up and stops, and the successor's snapshot is intact.
     old.process.send_signal(signal.SIGCONT)
     call.join()
     shop.write()
@@ -205,47 +227,63 @@ def on_new_host(catalog):
 
 
 def nth(number, word=b""):
+    """Returns a predicate that is true for the statement with `word` that has this number."""
     seen = itertools.count(1)
     return lambda statement: word in statement and next(seen) == number
 
 
 def frozen_in_commit():
+    """A mirror that freezes while it commits a batch or a compaction is fenced."""
     shop = Shop(setting=IDLE_TIMEOUT)
     assert take_over(shop, nth(1, b"ducklake_snapshot VALUES"), "wait")
     assert take_over(shop, nth(1, b"ducklake_snapshot VALUES"))
 
 
 def frozen_in_maintenance():
-    shop, seed = Shop(setting=IDLE_TIMEOUT), int(os.environ.get("MANIAC_SEED", 1))
+    """A mirror that freezes at a random statement of its maintenance is fenced."""
+    shop = Shop(setting=IDLE_TIMEOUT)
+    seed = int(os.environ.get("MANIAC_SEED", 1))
     shop.write()
     shop.duck("CALL maniac_wait('shop')")
+
+    # Count the statements of a maintenance, and choose some.
     statements = []
     shop.proxy.fault = statements.append
     shop.duck("CALL maniac_maintain('shop')")
     numbers = random.Random(seed).sample(
         range(1, len(statements)), int(os.environ.get("MANIAC_CASES", 4))
     )
-    assert any([take_over(shop, nth(number), expire=number % 2) for number in numbers])
+
+    were_frozen = [take_over(shop, nth(number), expire=number % 2) for number in numbers]
+    assert any(were_frozen)
 
 
 def frozen_beyond_retention():
+    """A frozen mirror is fenced even if the snapshot that it has read has expired."""
     shop = Shop()
     assert take_over(shop, nth(1, b"ducklake_table_stats"), "wait", expire=True)
 
 
 def takeovers_under_load():
-    shop = Shop(attach=(attach := ATTACH[:-1] + ", mode := 'streaming')"))
+    """A process on another host takes over a busy mirror, and no table needs a repair."""
+    attach = ATTACH[:-1] + ", mode := 'streaming')"
+    shop = Shop(attach=attach)
     refused(DuckDB(shop.server.catalog), attach, "on this machine applies changes to")
+
     for _ in range(3):
-        old, shop.duck = shop.duck, on_new_host(shop.server.catalog)
+        successor = on_new_host(shop.server.catalog)
+        old = shop.duck
+        shop.duck = successor
         taker = in_background(shop.duck, attach)
         while taker.is_alive():
-            shop.write(), taker.join(0.02)
+            shop.write()
+            taker.join(0.02)
         shop.write()
         assert shop.status("repaired_tables") == 0
         eventually(
             lambda: "no longer applied" in str(old("SELECT last_error FROM maniac_status()"))
         )
+
     shop.converges()
     assert shop.status("repaired_tables") == 0
 
